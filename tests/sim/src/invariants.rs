@@ -1,8 +1,8 @@
 //! Checks the invariants of `docs/protocol.md` against the true state of the simulated world.
 //!
-//! The main check keeps a list of the WAL records that clients rely on, because their commit was acknowledged
-//! or could be read. Every later leader must have all of them (S1, S8), in the same order (S3). The other
-//! invariants are checked at the event that could break them.
+//! The main check keeps a list of the WAL records that clients rely on: the log up to the last commit that
+//! was acknowledged or readable. Every later leader must have all of these WAL records, in the same order
+//! (S1, S8, S3). Each other invariant is checked at the event that could break it.
 
 pub(crate) mod asynchronous;
 mod authority;
@@ -39,7 +39,7 @@ pub struct Oracle {
     pub(crate) acknowledged_to: usize,
     /// The member that acknowledged the last commit.
     pub(crate) acknowledged_on: Option<usize>,
-    /// The total duration of all gaps between acknowledgements that exceeded one second.
+    /// The total duration of all gaps of more than one second between acknowledgements.
     pub gaps: u64,
     acknowledged_by: Option<(Epoch, Boot)>,
     /// The number of won elections, including forced ones.
@@ -50,7 +50,7 @@ pub struct Oracle {
     timelines: BTreeMap<u32, MemberId>,
     followed: BTreeMap<(Incarnation, Epoch), (Incarnation, Boot)>,
     published: Epoch,
-    /// The epoch that each life last won.
+    /// For each life, the last epoch that it began as leader.
     led: BTreeMap<Boot, Epoch>,
     /// Forced promotions that humans asked for and that have not happened yet.
     asked: BTreeSet<(MemberName, Epoch)>,
@@ -58,18 +58,19 @@ pub struct Oracle {
     forced: Option<Epoch>,
     /// The number of forced promotions.
     pub forced_terms: u64,
-    /// When each epoch began, and whether it was committed (its record got a `fence_xid`).
+    /// When each epoch began, and whether it was committed: its record got a `fence_xid` when the electorates
+    /// of older epochs were removed.
     terms: BTreeMap<Epoch, (u64, bool)>,
-    /// The number of WAL records that clients relied on and that forced promotions lost.
+    /// The number of WAL records that forced promotions lost although clients relied on them.
     pub given_up: u64,
     /// The operator has restored a deleted record in this world.
     put_back: bool,
     two_primaries_since: Option<(BTreeSet<usize>, u64)>,
     /// When the switchover in the record was announced.
     pub(crate) planned_at: Option<u64>,
-    /// The volume that each incarnation was first seen on.
+    /// For each incarnation, the first volume that had it.
     volumes: BTreeMap<Incarnation, u64>,
-    /// Per running primary: the last time that the API server or peers could have confirmed that it leads.
+    /// For each running primary, the last time that the API server or peers could confirm it as leader.
     confirmed: BTreeMap<usize, authority::Confirmed>,
     /// The first WAL record that each life wrote after it last left recovery.
     first_records: BTreeMap<Boot, u64>,
@@ -90,7 +91,7 @@ impl World {
         self.check_cut_off_primaries();
     }
 
-    /// Checks that seals are durable and only grow (I3). `oracle.seals` also keeps those of lost volumes.
+    /// Checks that seals are durable and only grow (I3). `oracle.seals` also keeps the seals of lost volumes.
     fn check_seals(&mut self) {
         let mut broken = None;
         for member in self.members.iter().filter(|member| !member.zombie) {
@@ -114,8 +115,8 @@ impl World {
         }
     }
 
-    /// Checks that no two unfrozen primaries have open gates at once for longer than `settings.fence` (after
-    /// which an unconfirmed leader stops itself) plus a margin of 5% and 2.5 s (I15).
+    /// Checks that two primaries do not both have open gates for longer than `settings.fence` plus a margin
+    /// (I15). A leader that nobody confirms stops itself after `settings.fence`. Frozen members are exempt.
     fn check_one_primary(&mut self) {
         let now = self.now;
         let open: BTreeSet<usize> = (0..self.members.len())
@@ -132,7 +133,7 @@ impl World {
         match &self.oracle.two_primaries_since {
             Some((known, since)) if *known == open => {
                 let fence = u64::try_from(self.settings.fence.as_nanos()).unwrap_or(u64::MAX);
-                // A frozen supervisor cannot stop its primary, so allow for the kubelet's liveness probe.
+                // A frozen supervisor cannot stop its primary, so allow time for the liveness probe to fail.
                 let hangs =
                     |m: &usize| self.members.get(*m).is_some_and(|member| member.supervisor_frozen > now);
                 let probe = if open.iter().any(hangs) { LIVENESS_TIMEOUT } else { 0 };
@@ -147,7 +148,7 @@ impl World {
         }
     }
 
-    /// The newest record ever written, even if a restored older one has replaced it.
+    /// The newest record ever written, even if it has since been overwritten with an older backup.
     fn newest(&self) -> &ha::Record {
         self.api.newest.as_ref().unwrap_or(&self.api.record)
     }
@@ -162,7 +163,7 @@ impl World {
         life.or_else(|| self.members.iter().position(|member| member.id() == leader))
     }
 
-    /// Whether the record names this life of this member.
+    /// Whether the record names the current life of member `m` as leader.
     fn names_life_of(&self, m: usize) -> bool {
         let boot = self.boot(m);
         boot.is_some() && self.newest().leader.as_ref().map(|leader| leader.boot) == boot
@@ -260,7 +261,7 @@ impl World {
         self.rely_on(m, at, "S1");
     }
 
-    /// Checks that in asynchronous mode the old primary stops acknowledging before the new one starts. A
+    /// In asynchronous mode, checks that the old primary stops acknowledging before the new one starts. A
     /// process that has just resumed from a freeze is exempt (§1.2, A1).
     fn check_one_acknowledges(&mut self, m: usize) {
         if self.settings.mode == DurabilityMode::Quorum {
@@ -287,7 +288,8 @@ impl World {
         let Some(first) = self.members.get(m).and_then(|member| Some(member.primary()?.first)) else {
             return;
         };
-        // A leader that was deposed while frozen may still open its gate. It then shows only old data.
+        // A leader that was replaced while frozen may still open its gate. That is allowed, because it only
+        // shows old data. So these two checks apply only to the current leader.
         if self.names_life_of(m) {
             self.judge_gate(m);
             self.must_hold_all(m, "S1");
@@ -300,7 +302,7 @@ impl World {
         }
     }
 
-    /// Checks that a promotion begins exactly at the position where the member won (I5).
+    /// Checks that a member is promoted at exactly the WAL position with which it won the election (I5).
     pub fn judge_promoted(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let (Some(data), Some(record)) = (&member.data, &member.promise.last_record) else { return };
@@ -313,7 +315,7 @@ impl World {
         }
     }
 
-    /// Checks a read from this primary (S8).
+    /// Checks that a client reads from primary `m` only what `oracle.relied_on` contains (S8).
     pub fn judge_read(&mut self, m: usize, visible: usize) {
         if self.settings.mode == DurabilityMode::Async || visible == 0 || self.is_forced_out(m) {
             return;
@@ -333,8 +335,8 @@ impl World {
         }
     }
 
-    /// Remembers the first WAL record of a life that has left recovery, and checks its
-    /// `synchronous_standby_names`.
+    /// Called when a server leaves recovery. Remembers the first WAL record that the server writes, and
+    /// checks the server's `synchronous_standby_names`.
     pub(crate) fn judge_started(&mut self, m: usize, record: u64, names: &Names) {
         if let Some(pod) = self.members.get(m).and_then(|member| member.pod.as_ref()) {
             self.oracle.first_records.insert(pod.boot, record);
@@ -362,26 +364,27 @@ impl World {
         self.oracle.published = self.oracle.published.max(epoch);
     }
 
-    /// Restarts the check of S5, because the write route's epoch was deleted with its EndpointSlice.
+    /// Forgets the write route's epoch, because that epoch was deleted with the EndpointSlice (S5).
     pub fn judge_route_deleted(&mut self) {
         self.oracle.published = Epoch(0);
     }
 
-    /// Checks that a wiped data directory is not needed by an electorate and is not the last copy (S6).
+    /// Checks that no electorate needs the data directory that is being wiped, and that this directory is not
+    /// the last copy (S6).
     pub fn judge_wiped(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let id = member.id();
         let record = self.newest();
         let needed = record.phase == Phase::Running
             && (record.names(&id) || record.electorates.iter().any(|e| e.members.contains(&id)));
-        // A directory that is half-rewound, or comes from an initdb that was never recorded, does not count
-        // as a copy. It may be wiped if the leader's copy is complete.
+        // A directory does not count as a copy if it is half-rewound, or if the record does not know of its
+        // initdb. Such a directory may be wiped if the leader's copy is complete.
         let half = member.promise.rewinding
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // The recorded leader may be a zombie, an old server that ran on beside its member's new life. If the
-        // zombie has ended, the data that only it held is already lost. This wipe is not the cause, and a
+        // The recorded leader may be a zombie: an old server that kept running after its member restarted.
+        // Data that only the zombie held was lost when the zombie ended. This wipe is not the cause, and a
         // human must handle the loss (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
@@ -394,8 +397,8 @@ impl World {
 
     /// Checks that a restored record is not older than a record that any member uses (S4).
     ///
-    /// The restored record may lack the last write if no member has learned of that write. It then had no
-    /// effect: its writer got no response and did not act, and sealed members stay sealed.
+    /// The restored record may lack the last write if no member has learned of that write. Such a write had
+    /// no effect: its sender got no response and did not act, and sealed members stay sealed.
     pub(crate) fn judge_rebuilt(&mut self, put_back: &ha::Record) {
         let newer = |member: &Member| {
             let kept = member.promise.last_record.as_ref();
@@ -413,7 +416,7 @@ impl World {
         if put_back.is_older_than(&lost) {
             self.say(|| format!("RECORD nobody knows write {} of epoch {}", lost.generation, lost.epoch));
         }
-        // If the lost write was a forced promotion, the human's request may be granted again.
+        // If the lost write was a forced promotion, the human's request for it counts as unused again.
         let forced = |record: &ha::Record| record.data_loss.as_ref().map(|loss| loss.epoch);
         if forced(&lost) > forced(put_back)
             && let Some(leader) = &lost.leader
@@ -424,8 +427,8 @@ impl World {
         self.oracle.put_back = true;
     }
 
-    /// Called when a member learns that its swap succeeded. If a deleted record was restored, checks that the
-    /// current record is not older than the one that the swap wrote (S4).
+    /// Called when a member learns that its swap succeeded. If the operator has restored a deleted record,
+    /// checks that the current record is at least as new as the record that the swap wrote (S4).
     pub(crate) fn judge_heard(&mut self, m: usize, swap: &Swap) {
         if self.oracle.put_back && self.api.hidden.is_none() && self.newest().is_older_than(&swap.record) {
             self.report_violation(format!(
@@ -500,9 +503,10 @@ impl World {
         }
     }
 
-    /// The member that holds the data of this record's leader; usually `m`, which sent the swap. But before
-    /// the swap arrives, the volume may have moved to another member, or the sending life may have become a
-    /// zombie: it still runs, with newer data, beside its member's new life.
+    /// The member that holds the data of the leader that `record` names. This is usually `m`, the sender of
+    /// the swap. But the volume may have moved to another member while the swap was in flight. Or the sender
+    /// may have become a zombie: an old server that keeps running, with newer data, after its member
+    /// restarted.
     fn holder(&self, m: usize, record: &ha::Record) -> usize {
         let Some(leader) = &record.leader else { return m };
         let holds = |member: &Member| member.promise.incarnation == leader.incarnation;
@@ -514,7 +518,7 @@ impl World {
         first(&|member| holds(member) && lives(member)).or_else(|| first(&holds)).unwrap_or(m)
     }
 
-    /// Checks a win against the seals and logs that are really on the volumes (I4, I5).
+    /// Checks an election's result against the seals and logs that are really on the volumes (I4, I5).
     fn judge_win(&mut self, m: usize, old: &ha::Record, new: &ha::Record) {
         if old.lease_millis.is_some() {
             return;

@@ -21,7 +21,7 @@ impl World {
         self.members.get(m).filter(|member| !member.zombie)?.pod.as_ref().map(|pod| pod.boot)
     }
 
-    /// The first pod whose label is wrong. The leader's own pod comes first.
+    /// The first pod with a wrong label, and the role that it should have. The leader's pod comes first.
     pub(crate) fn wrong_label(&self, leader: usize) -> Option<(Boot, Role)> {
         let own = [(leader, Role::Master)].into_iter();
         let others = (0..self.member_count()).filter(|m| *m != leader).map(|m| (m, Role::Replica));
@@ -31,7 +31,7 @@ impl World {
         })
     }
 
-    /// Fixes one wrong label, if member `m` leads, its gate is open, and the write route points at it.
+    /// Fixes one wrong label, if member `m` leads, its gate is open, and the write route points at `m`.
     pub(crate) fn label_next_pod(&mut self, m: usize, life: u64) {
         let Some(member) = self.members.get(m) else { return };
         let open = member.has_open_gate();
@@ -45,7 +45,7 @@ impl World {
         if !leads || agent.doing.contains(&ShortAct::Label) {
             return;
         }
-        // Scripted scenarios without an operator skip labeling, which would only consume random numbers.
+        // Skip scripted scenarios without an operator, where labeling would only consume random numbers.
         if self.operators.is_none() {
             return;
         }

@@ -1,13 +1,14 @@
-//! A seeded simulator of the protocol. It runs the agents' real `decide` against models of PostgreSQL, the
-//! API server, the network, disks, processes and clocks, and checks every invariant after every event.
+//! A seeded simulator of the protocol. It runs the agents' real decision function, `ha::decide`, against
+//! models of PostgreSQL, the API server, the network, disks, processes and clocks. It checks every invariant
+//! after every event.
 //!
 //! A *world* is one simulated cluster. All of its randomness derives from one seed, so a failing seed replays
-//! exactly. The model is never kinder than reality: clients write to *any* primary whose gate is open,
-//! responses get lost after their request took effect, and frozen processes resume where they stopped.
-//! `matriarch-sim --mutations` breaks the protocol on purpose, to show that the simulator finds the bugs.
+//! exactly. The model assumes the worst. Clients write to *any* primary whose gate is open, responses get
+//! lost after their request took effect, and frozen processes resume where they stopped. `matriarch-sim
+//! --mutations` breaks the protocol on purpose, to show that the simulator finds the bugs.
 //!
-//! In all modules, `m` is an index into `World::members`, and times are in nanoseconds. "The names" are
-//! `synchronous_standby_names`.
+//! In all modules, `m` is an index into `World::members`, and times are in nanoseconds. "The names" is short
+//! for `synchronous_standby_names`.
 
 pub mod actions;
 pub mod agent;

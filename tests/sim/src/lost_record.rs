@@ -1,16 +1,18 @@
 //! Models how the operator restores a lost record from the members' copies of it (`ha::lost_record`).
 //!
-//! An operator process that finds the record missing first creates an empty Lease, which members do not
-//! accept as a record. It then asks every member that has a volume, evaluates the answers after a second, and
-//! writes the restored record into the empty Lease unless too much time has passed. Questions and answers can
-//! be delayed or lost, and a member answers with what it knew when its agent last made a decision. The write
-//! may arrive late, twice, or after the record was deleted again. In the last case the Lease is a different
-//! object, so the write fails.
+//! An operator process that finds the record missing takes these steps:
 //!
-//! A restored record must never be older than one that a member uses. `invariants.rs` checks this when the
-//! record is restored, and when a member learns late that it has won an election. See also
-//! `scenarios/record-rebuilt.txt`, and the entries `rebuild-…` in `mutation.rs`, each of which switches off
-//! one safeguard of the restore.
+//! 1. It creates an empty Lease, which members do not accept as a record.
+//! 2. It asks every member that has a volume for its copy, and waits up to a second for the answers.
+//! 3. It writes the restored record into the empty Lease, unless `MAX_REBUILD_TIME` has passed.
+//!
+//! Questions and answers can be delayed or lost. A member answers with what its agent knew at its last
+//! decision. The write may arrive late or twice. It may even arrive after the record was deleted again. The
+//! write then fails, because the Lease is a different object.
+//!
+//! A restored record must never be older than a record that any member uses. `invariants.rs` checks this when
+//! the record is restored, and when a member learns that its swap succeeded. See also
+//! `scenarios/record-rebuilt.txt`. Each mutation `rebuild-…` in `mutation.rs` switches off one safeguard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,10 +27,10 @@ use crate::operator::Operators;
 use crate::world::World;
 
 const ANSWER_TIMEOUT: u64 = SECOND;
-/// A member answers only if its last decision is at most this old.
+/// A member answers only if its agent last called `ha::decide` at most this long ago.
 const MAX_ANSWER_AGE: u64 = 2 * SECOND;
-/// The longest time from the read that found no record to the request that restores it. Safety does not
-/// depend on this limit.
+/// The longest allowed time between finding the record missing and sending the request that restores it.
+/// Safety does not depend on this limit.
 const MAX_REBUILD_TIME: u64 = 5 * SECOND;
 /// The operator must restore the record within this time after the last fault, unless that needs a human.
 pub(crate) const REBUILD_DEADLINE: u64 = 25 * SECOND;
@@ -36,11 +38,11 @@ pub(crate) const REBUILD_DEADLINE: u64 = 25 * SECOND;
 /// A step in restoring a lost record.
 #[derive(Debug, Clone)]
 pub enum Rebuild {
-    /// The question arrives at a member.
+    /// The operator's request for a copy of the record arrives at member `m`.
     Ask { attempt: u64, m: usize },
     /// The member's answer arrives at the operator.
     Answer { attempt: u64, kept: Box<Kept> },
-    /// The time for answers is over.
+    /// `ANSWER_TIMEOUT` has expired, so the operator evaluates the answers that it has.
     Judge { attempt: u64 },
     /// The operator sends the request that restores the record.
     Send { attempt: u64, record: Box<Record> },
@@ -62,8 +64,8 @@ pub(crate) struct RebuildAttempt {
 }
 
 impl World {
-    /// Reads the record, bypassing the cache. If it is missing, creates the empty Lease or, once that exists,
-    /// asks every member that has a volume.
+    /// Reads the record, bypassing the cache. If the record is missing, creates the empty Lease. If that
+    /// Lease exists already, asks every member that has a volume for its copy of the record.
     pub(crate) fn restore_record_if_missing(&mut self, all: &mut Operators, copy: u64) {
         if self.api.hidden != Some(Hidden::Missing) {
             all.not_rebuilt = None;
@@ -129,7 +131,7 @@ impl World {
         self.operators = Some(all);
     }
 
-    /// A member's answer: what it knew at its agent's last decision. `None` if that decision is too old.
+    /// A member's answer: what its agent knew at its last decision. `None` if that decision is too old.
     fn answer_of(&self, m: usize) -> Option<Kept> {
         let agent = self.members.get(m)?.agent()?;
         if !self.world_rules.rebuild_closed {
@@ -161,8 +163,9 @@ impl World {
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // Once the faults have ended (`calm`), a late answer must not turn a stored reason that needs
-                // a human into `Silent`, which `check_record_restored` reports as a violation.
+                // `all.not_rebuilt` may hold a reason that needs a human. Once the faults have ended
+                // (`calm`), do not overwrite that reason with `Silent` just because an answer was late:
+                // `check_record_restored` reports `Silent` as a violation.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {
@@ -181,7 +184,7 @@ impl World {
         }
     }
 
-    /// Sends a request to the API server, which arrives soon, late, twice or never.
+    /// Sends a request to the API server. The request arrives soon, late, twice or never.
     fn send_operator_request(&mut self, all: &mut Operators, request: Rebuild) {
         if self.api.down || all.dice.permille(self.api.refuses) {
             return;
@@ -204,9 +207,8 @@ impl World {
         }
     }
 
-    /// Restores the record if it is still missing and the empty Lease is the one that existed when the
-    /// members were asked. The response is not modeled, because an operator that misses it just reconciles
-    /// again.
+    /// Restores the record if it is still missing, and the empty Lease has not changed since the members were
+    /// asked. The response is not modeled, because an operator that gets no response just reconciles again.
     fn put_back(&mut self, all: &mut Operators, place: Option<u64>, record: Record) {
         let same = self.api.place == place || !self.world_rules.rebuild_in_place;
         if self.api.down || !same || self.api.hidden != Some(Hidden::Missing) {
@@ -245,8 +247,8 @@ impl World {
     }
 }
 
-/// Deliberately unsafe, for the mutation `rebuild-without-all`: assumes that members know no newer record if
-/// they did not answer, or if their volume is not the one that the record names.
+/// Deliberately unsafe, for the mutation `rebuild-without-all`. Assumes that a member knows no newer record
+/// if it did not answer, or if it has a different volume than the record names.
 fn assume_silent_members_know_nothing(
     asked: &mut BTreeSet<MemberName>,
     answers: &mut BTreeMap<MemberName, Kept>,

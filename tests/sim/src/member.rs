@@ -1,10 +1,10 @@
 //! One simulated member: a volume, which survives restarts, and a pod with supervisor, agent and PostgreSQL.
 //!
-//! **Clocks.** Each member has a `CLOCK_BOOTTIME` with its own offset and a rate of 0.9 to 1.1, which never
-//! goes back. After a suspend, the clock has jumped ahead. After a virtual machine was paused, the clock
-//! resumes where it stopped (`World::thaw`), which only quorum mode tolerates (§1.2). The wall clock is not
-//! modeled, because no decision uses it. The fault that steps the wall clock has an effect only under the
-//! mutation `wall-clock`, a deliberate bug that makes deadlines depend on that clock.
+//! **Clocks.** Each member has a `CLOCK_BOOTTIME` that never goes back, with its own offset and a rate of 0.9
+//! to 1.1. After a suspend, the clock has jumped ahead. After a pause of the virtual machine, the clock
+//! resumes where it stopped (`World::thaw`). Only quorum mode tolerates such a pause (§1.2). The wall clock
+//! is not modeled, because no decision uses it. The fault that steps the wall clock has an effect only under
+//! the mutation `wall-clock`, which makes deadlines depend on that clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,14 +36,14 @@ pub struct Data {
     pub signal: bool,
     /// The `hba_file` admits clients.
     pub gate_open: bool,
-    /// Set by a rewind: the timeline of the last checkpoint in common with the source. The next start begins
-    /// at that checkpoint and writes this timeline to the control file.
+    /// Set by a rewind: the timeline of the last checkpoint that this copy shares with the rewind's source.
+    /// The next start begins at that checkpoint and writes this timeline to the control file.
     pub backup_label: Option<u32>,
-    /// How long the checkpoint after a promotion takes, if a scenario says so (P22).
+    /// How long the checkpoint after a promotion takes, if a scripted scenario sets this delay (P22).
     pub late_checkpoint: Option<u64>,
     /// Timeline history files that the agent wrote to make a promotion skip these timelines (P11).
     pub planted: BTreeSet<u32>,
-    /// How many records were removed from the beginning of the log, so that no standby can stream them.
+    /// How many WAL records were removed from the beginning of the log. No standby can stream them any more.
     pub begins: usize,
     /// A rewind needed WAL that was removed, so PostgreSQL finds no checkpoint to start from.
     pub unstartable: bool,
@@ -67,15 +67,16 @@ pub struct StandbyState {
     pub end: Option<Position>,
     /// The new timeline and `synchronous_standby_names` of a running promotion.
     pub promoting: Option<(u32, Names)>,
-    /// The standby accepts no connections until then, because a transaction with more than 64 subtransactions
-    /// is open on the leader (P29).
+    /// The standby accepts no connections until this time, because a transaction with more than 64
+    /// subtransactions is open on the leader (P29).
     pub silent_until: u64,
-    /// Until when, and at which position, replay is stalled by a conflict, a restart or a slow disk (P8).
+    /// While replay is stalled: until when, and at which position. The cause is a recovery conflict, a
+    /// restart or a slow disk (P8).
     pub stall: Option<(u64, usize)>,
 }
 
 impl StandbyState {
-    /// Whether replay is paused until further notice.
+    /// Whether replay is paused indefinitely.
     pub fn is_paused(&self) -> bool {
         self.stall.is_some_and(|(until, _)| until == u64::MAX)
     }
@@ -85,7 +86,7 @@ impl StandbyState {
 #[derive(Debug, Clone)]
 pub struct Sender {
     pub conn: u64,
-    /// The last flush position that arrived.
+    /// The last flush position that the standby reported.
     pub flushed: Option<usize>,
 }
 
@@ -95,18 +96,18 @@ pub struct PrimaryState {
     pub timeline: u32,
     /// The end of the first WAL record that this run of the server wrote as a primary.
     pub first: usize,
-    /// The `synchronous_standby_names` in effect. During a change, some processes still use these.
+    /// The `synchronous_standby_names` in effect. During a change, this is the old value.
     pub names: Names,
-    /// During a change, the new names, which some processes already use.
+    /// During a change of `synchronous_standby_names`, the new value, which some processes already use.
     pub next_names: Option<Names>,
-    /// Counts the changes of the names.
+    /// Counts the changes of `synchronous_standby_names`.
     pub changes: u64,
     pub gate: Gate,
-    /// The next transaction id, once it was read.
+    /// The next transaction id, once the driver has read it.
     pub fence_xid: Option<u64>,
     /// When the driver will have read `fence_xid`.
     pub fence_read_at: u64,
-    /// Streams by incarnation.
+    /// The walsenders, by the incarnation of their standby.
     pub senders: BTreeMap<Incarnation, Sender>,
     /// The members that have a replication slot.
     pub prepared: BTreeSet<Incarnation>,
@@ -114,10 +115,10 @@ pub struct PrimaryState {
     pub waiting: BTreeSet<usize>,
     /// Clients can read everything up to this position. A commit whose wait was cancelled does not raise it.
     pub visible: usize,
-    /// A fast stop is under way.
+    /// A fast shutdown is under way.
     pub stopping: bool,
-    /// The epoch that the agent knew when it last let this server lead; used for the trace, and to check that
-    /// an old primary stops acknowledging before a new one starts (A1).
+    /// The epoch in the member's promise when this server became a primary. Used to check that an old primary
+    /// stops acknowledging before a new one starts (A1).
     pub epoch: Epoch,
 }
 
@@ -140,7 +141,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// The id of a swap whose outcome only the next read of the record can show.
+    /// Replaces `id` when the swap's outcome is unknown until the next read of the record.
     pub(crate) const UNKNOWN: u64 = 0;
 }
 
@@ -149,7 +150,7 @@ impl Pending {
 pub struct SeenRecord {
     pub record: Record,
     pub version: u64,
-    /// When the newest read of this version was sent, by the member's clock.
+    /// When the agent sent the latest read request that returned this version, by the member's clock.
     pub confirmed_at: Instant,
     /// When the agent first saw this version, by the member's clock.
     pub changed_at: Instant,
@@ -166,7 +167,7 @@ pub enum LongAct {
 }
 
 impl LongAct {
-    /// The action's name in the agent's view.
+    /// The action's name in `ha::View`, the input of `ha::decide`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Initdb => "initdb",
@@ -196,18 +197,19 @@ pub struct Agent {
     pub keeping: bool,
     /// Why the record cannot be read.
     pub hidden: Option<Hidden>,
-    /// The id of the newest read that set `hidden`. A record that an older read returns is ignored.
+    /// The id of the newest read request that set `hidden`. If an older request returns a record, the agent
+    /// ignores that record.
     pub hidden_by: u64,
     /// The time of the agent's last decision, and what the agent knew of the record then. The operator asks
-    /// for this in order to restore a lost record.
+    /// for this knowledge when it restores a lost record.
     pub kept: Option<(u64, ha::Kept)>,
     /// The decision log, if `World::logs` is set.
     pub log: Option<String>,
-    /// The time of the decision that `World::wake_agent` scheduled last.
+    /// The time for which `World::wake_agent` last scheduled a decision.
     pub wakeup_at: u64,
     pub peers: BTreeMap<MemberName, Peer>,
-    /// The epoch and boot in the write Service's EndpointSlice, as last read. The outer `None` means that it
-    /// has not been read yet.
+    /// The epoch and boot in the write Service's EndpointSlice, as last read. The outer `None` means that the
+    /// agent has not read the EndpointSlice yet.
     pub route: Option<Option<(Epoch, Boot)>>,
     pub pending: Option<Pending>,
     pub busy: Option<LongAct>,
@@ -216,18 +218,18 @@ pub struct Agent {
     /// way has no effect.
     pub names_ordered: Option<Names>,
     pub decision: Decision,
-    /// When the agent last sent an announcement, by the world's clock.
+    /// When the agent last sent its state to its peers, by the world's clock.
     pub announced: u64,
     /// When the agent last requested the record, by the world's clock. Setting it to 0 forces a read.
     pub asked: u64,
-    /// When an already running PostgreSQL first answers this agent, by the world's clock.
+    /// If PostgreSQL was running when this agent started: the world time at which it first answers the agent.
     pub first_answer_at: u64,
-    /// When the next periodic decision is scheduled. Prevents scheduling a second one.
+    /// The time of the next periodic decision. Stored so that the decision is not scheduled twice.
     pub next_tick: u64,
 }
 
 impl Agent {
-    /// If `id` is the pending swap, marks its outcome as unknown and forces a read. Returns true if so.
+    /// If the pending swap has this `id`, marks its outcome as unknown, forces a read, and returns true.
     pub(crate) fn lose_outcome_of(&mut self, id: u64) -> bool {
         let Some(pending) = self.pending.as_mut().filter(|pending| pending.id == id) else { return false };
         pending.id = Pending::UNKNOWN;
@@ -235,7 +237,7 @@ impl Agent {
         true
     }
 
-    /// Drops the actions that were meant for a PostgreSQL that has died, so that none reaches the next one.
+    /// Drops the actions for a PostgreSQL that has died, so that they do not affect the next server to start.
     pub(crate) fn cancel_server_actions(&mut self) {
         if matches!(self.busy, Some(LongAct::Promotion | LongAct::Stop)) {
             self.busy = None;
@@ -251,13 +253,13 @@ pub struct Pod {
     /// Identifies this run of the supervisor.
     pub boot: Boot,
     pub agent: Option<Agent>,
-    /// When the agent was last alive. `u64::MAX` if only backends remain, which outlived their postmaster.
+    /// When the agent was last alive. `u64::MAX` if the postmaster has died and only its backends remain.
     pub beat: u64,
     /// Identifies this run of PostgreSQL.
     pub pg: u64,
     pub state: PostgresState,
     pub terminating: bool,
-    /// In asynchronous mode, when the leader's lease began, as the agent last reported to the supervisor.
+    /// In asynchronous mode, when the leader's lease began. The agent reports this time to the supervisor.
     pub lease_from: Option<ha::Instant>,
 }
 
@@ -267,16 +269,16 @@ pub struct Member {
     pub promise: Promise,
     pub data: Option<Data>,
     pub pod: Option<Pod>,
-    /// The agent is frozen until then.
+    /// The agent is frozen until this time.
     pub agent_frozen: u64,
-    /// PID 1 hangs until then.
+    /// The supervisor hangs until this time.
     pub supervisor_frozen: u64,
-    /// Postgres is frozen until then.
+    /// PostgreSQL is frozen until this time.
     pub pg_frozen: u64,
-    /// Until then PostgreSQL serves open sessions but answers no new connection, not even the agent's. This
-    /// models a catalog lock or a hung postmaster.
+    /// Until this time, PostgreSQL serves open sessions but answers no new connection, not even the agent's.
+    /// This models a catalog lock or a hung postmaster.
     pub unanswered_until: u64,
-    /// The disk is full until then.
+    /// The disk is full until this time.
     pub full_until: u64,
     /// When the member last resumed from a freeze.
     pub thawed: u64,
@@ -284,15 +286,15 @@ pub struct Member {
     pub settings: Settings,
     /// The version of `settings`. Older settings that arrive late are ignored.
     pub settings_version: u64,
-    /// The claim was deleted, so the volume disappears when the pod ends.
+    /// The PersistentVolumeClaim was deleted, so the volume disappears when the pod ends.
     pub claim_deleted: bool,
-    /// Since when the node, and with it the volume, has been gone (K14).
+    /// When the node disappeared, together with the volume (K14).
     pub node_gone: Option<u64>,
     /// The node on which the pod runs or ran last.
     pub node: u64,
     /// The true identity of the volume, independent of the incarnation that is stored on it.
     pub volume: u64,
-    /// This entry is an old process of another member that is still running (`zombie.rs`).
+    /// This entry is a zombie: an old server of a real member that is still running (`zombie.rs`).
     pub zombie: bool,
     /// The clock's offset in nanoseconds.
     pub offset: u64,

@@ -1,7 +1,7 @@
 //! Deliberate errors that can be switched on in the simulator's model of PostgreSQL, one at a time.
 //!
-//! The comparison with real servers (`tests/differential`) must detect each of them, which shows that it
-//! would also detect a real error in the model. Normal simulator runs have none of them.
+//! The comparison with real servers (`tests/differential`) must detect each of these errors. That shows that
+//! the comparison would also detect an accidental error in the model. Normal runs switch no error on.
 
 use crate::member::Data;
 use crate::world::World;
@@ -9,27 +9,27 @@ use crate::world::World;
 /// A false belief about PostgreSQL. The comment on each variant describes the error, not the real behavior.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Misreading {
-    /// What a walsender has sent counts as flushed.
+    /// WAL counts as flushed on a standby as soon as the walsender has sent it.
     SentIsFlushed,
     /// A standby confirms what it has replayed, not what it has flushed.
     ReplayedIsFlushed,
-    /// A standby's readers see everything that it has received, even while replay is paused.
+    /// Queries on a standby see all WAL that it has received, even while replay is paused.
     ReceivedIsReplayed,
-    /// New `synchronous_standby_names` take effect at the reload, without the checkpointer (P5).
+    /// A new `synchronous_standby_names` takes effect at the reload, even if the checkpointer stalls (P5).
     NamesAtOnce,
     /// Any standby can acknowledge a commit, even if `synchronous_standby_names` does not list it.
     AnybodyCounts,
     /// One standby's acknowledgement is enough for a commit, however many are required.
     OneIsEnough,
-    /// A commit with `synchronous_commit = local` waits (P15).
+    /// A commit with `synchronous_commit = local` waits for standbys (P15).
     WeakCommitsWait,
     /// A commit whose wait is cancelled is rolled back (P2).
     CancelRollsBack,
     /// A commit that waits for acknowledgements is invisible on standbys, as it is on the primary (P1).
     WaitingIsHidden,
-    /// Commits that were waiting stay hidden on a standby after its promotion (P6).
+    /// Commits that were waiting for acknowledgements stay invisible on a standby after its promotion (P6).
     PromotionHides,
-    /// A crash loses the commits that waited (P6).
+    /// A crash loses the commits that were waiting for acknowledgements (P6).
     CrashLosesWaiting,
     /// A promoted server keeps streaming from the old primary.
     PromotionStreams,
@@ -37,9 +37,9 @@ pub enum Misreading {
     NextTimeline,
     /// A start without `standby.signal` recovers to the newest timeline, not to the control file's (P24).
     NewestTimeline,
-    /// A standby with WAL beyond the point where the primary's timeline forked off can still stream (P12).
+    /// A standby can stream even if its WAL goes beyond the fork point of the primary's timeline (P12).
     StrangerFollows,
-    /// A fast stop does not send the shutdown checkpoint (P23).
+    /// A fast shutdown does not send the shutdown checkpoint to the standbys (P23).
     StopSendsNothing,
     /// A standby's clean stop leaves the control file as it was.
     StopIsNoRestartpoint,
@@ -74,8 +74,8 @@ impl Misreading {
 }
 
 impl World {
-    /// The commits that stay hidden after a promotion under [`Misreading::PromotionHides`]. In reality a
-    /// promotion shows every commit in its log, including those that were still waiting (P6).
+    /// The commits that stay invisible after a promotion under [`Misreading::PromotionHides`]. In reality, a
+    /// promoted server shows every commit in its WAL, even one that is not acknowledged yet (P6).
     pub(crate) fn hidden_by_a_promotion(&self, m: usize) -> Vec<usize> {
         let ours = self.data(m);
         let Some(ours) = ours.filter(|_| self.misreading == Some(Misreading::PromotionHides)) else {

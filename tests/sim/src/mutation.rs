@@ -1,14 +1,14 @@
 //! Mutations are deliberate bugs: each switches off one rule of the protocol, to show that the rule matters.
 //!
-//! For most rules, an invariant then fails in the simulation. The remaining rules only duplicate another
-//! rule's protection, or reduce downtime or the number of elections.
+//! Without most of the rules, an invariant fails in the simulation. Each remaining rule either duplicates
+//! another rule's protection, or only reduces downtime or the number of elections.
 
 use ha::{Rule, Rules};
 
 use crate::run::SeedKind;
 
-/// Switches for the rules outside the protocol's function `decide`: those of the driver, the operator and
-/// PostgreSQL.
+/// Switches for the rules that the driver, the operator or PostgreSQL enforce. `ha::Rules` has the switches
+/// for the rules in `ha::decide`.
 #[derive(Debug, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
 pub struct WorldRules {
@@ -16,34 +16,35 @@ pub struct WorldRules {
     pub seal_stops_stream: bool,
     /// A seal is on disk before it is reported (I3).
     pub seal_durable: bool,
-    /// The API server refuses a write of the record that expects another version.
+    /// The API server accepts a write of the record only if the write expects the current version.
     pub compare_and_swap: bool,
     /// The new electorate's `synchronous_standby_names` are in effect before the promotion (I7).
     pub names_before_promotion: bool,
-    /// A new `synchronous_standby_names` counts only once every process of PostgreSQL uses it (P5).
+    /// The agent relies on a new `synchronous_standby_names` only once every PostgreSQL process uses it (P5).
     pub names_surely_in_force: bool,
     /// A standby flushes before it acknowledges.
     pub flush_before_reply: bool,
     /// A new volume has a new incarnation (I3).
     pub new_incarnation: bool,
-    /// The end of a standby's WAL is measured, not inferred from a sleeping startup process (P8).
+    /// The agent finds the end of a standby's WAL by reading the WAL. A sleeping startup process does not
+    /// prove that replay has reached the end (P8).
     pub measure_end: bool,
     /// Timeline history files are written before a promotion, so that PostgreSQL takes the recorded timeline
     /// (P11).
     pub plant_timelines: bool,
-    /// Those history files are removed if the promotion does not complete (P11).
+    /// The history files of `plant_timelines` are removed if the promotion does not complete (P11).
     pub remove_planted: bool,
     /// A member that has no fence token creates `standby.signal` before every start (P24).
     pub signal_before_start: bool,
     /// The gate is closed before every start and every promotion (P6, P21).
     pub close_gate: bool,
-    /// Every process of an older life has ended before a start (P7).
+    /// Every process of the previous PostgreSQL server has ended before a new server starts (P7).
     pub end_every_process: bool,
     /// A compare-and-swap expects the version of the record on which the decision was based.
     pub snapshot_version: bool,
     /// A leader of an older epoch cannot change the write route (the EndpointSlice of `pgwrite`) (S5).
     pub route_guard: bool,
-    /// The promise file notes a rewind before the rewind begins (§4 step 10).
+    /// Before a rewind begins, the promise file marks the copy as being rewound (§4 step 10).
     pub mark_rewinding: bool,
     /// `restore_command` is cleared before a promotion (§4 step 6).
     pub strip_restore: bool,
@@ -54,24 +55,23 @@ pub struct WorldRules {
     /// The operator empties the write route only if the route has not changed since the operator read it
     /// (K3).
     pub route_compare: bool,
-    /// The operator gives up a member's volume only when no electorate names the member (K14, S6).
+    /// The operator discards a member's volume only when no electorate names the member (K14, S6).
     pub give_up_spare_only: bool,
-    /// The operator reads the record once more before it gives up a volume (K14, S6).
+    /// The operator reads the record once more before it discards a volume (K14, S6).
     pub give_up_rereads: bool,
-    /// A lost record is restored only after all members have reported the record that they have stored (§2).
+    /// A lost record is restored only after every member has reported its stored copy of the record (§2).
     pub rebuild_with_all: bool,
-    /// A member reports its stored record only after it has itself seen that the record is lost, and only
-    /// while none of its writes of the record is pending (§2).
+    /// A member reports its stored copy of the record only after it has seen for itself that the record is
+    /// lost. It does not report while one of its swaps is pending (§2).
     pub rebuild_closed: bool,
     /// The operator creates an empty Lease before it asks the members about a lost record, and restores the
     /// record only into that same Lease (§2).
     pub rebuild_in_place: bool,
-    /// A leader stores the record on disk before it sets `synchronous_standby_names` from it (§2, I9).
+    /// A leader stores a record on disk before it sets the matching `synchronous_standby_names` (§2, I9).
     pub keep_before_names: bool,
-    /// The state of a standby that accepts no connections is known from its files (P29).
+    /// If a standby accepts no connections, the agent reads the standby's state from its files (P29).
     pub act_without_session: bool,
-    /// A member that an electorate names keeps its old data until the clone that replaces it is complete
-    /// (S6).
+    /// A member of an electorate keeps its old data until the new clone is complete (S6).
     pub keep_counted_copies: bool,
 }
 
@@ -115,13 +115,14 @@ impl Default for WorldRules {
 pub enum Serves {
     /// An invariant fails without the rule.
     Safety,
-    /// Names the mutation of another rule with the same protection. An invariant fails only if both are off.
+    /// Another rule gives the same protection, so an invariant fails only if both rules are off. The string
+    /// names the other rule's mutation.
     Redundancy(&'static str),
-    /// Nothing is lost without the rule, but this cost rises.
+    /// Without the rule no data is lost, but the given `Cost` rises.
     Progress(Cost),
 }
 
-/// A cost that rises without a rule that serves [`Serves::Progress`].
+/// A cost that rises when a [`Serves::Progress`] rule is switched off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
     /// Time in which nothing is acknowledged.
@@ -141,12 +142,12 @@ pub struct Mutation {
     pub focus: &'static [&'static str],
     /// The mutation is tested in asynchronous mode.
     pub asynchronous: bool,
-    /// With the rule off, the cluster only stalls (L1), because other rules prevent a loss.
+    /// With the rule off, the cluster only stalls (L1), because other rules prevent data loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
 }
 
-/// A mutation of a safety rule that needs no special faults to be detected.
+/// A mutation of a safety rule. By default it is tested in quorum mode, with the usual mix of faults.
 const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &mut WorldRules)) -> Mutation {
     Mutation {
         name,
@@ -297,7 +298,7 @@ impl Mutation {
             "a recorded leader starts as primary without a fresh authority (§4): it starts again for ever, behind its gate",
             |r, _| r.switch_off(Rule::StartAsStandby),
         )
-        // The gate and the leader's own fencing prevent a loss.
+        // No data is lost, because the gate stays closed and the leader stops itself.
         .standing_still(),
         safety(
             "initialise-again",
@@ -381,7 +382,7 @@ impl Mutation {
             |_, w| w.remove_planted = false,
         )
         .focused(&["promotion"])
-        // The member loses nothing and can still seal itself, but it never streams again (L1).
+        // The member loses no data and can still seal itself, but it never streams again (L1).
         .standing_still(),
         safety(
             "restore-command-kept",

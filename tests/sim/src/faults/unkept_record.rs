@@ -1,11 +1,14 @@
-//! A fault that adds a standby to an electorate, and deletes the new record before any member has stored
-//! ("kept") a copy on its disk.
+//! A fault that makes the leader add a standby to the electorate. The new record is then deleted before any
+//! member has stored ("kept") a copy on its disk.
 //!
-//! Four things must happen within seconds: the leader's disk is slow, the other members do not read the
-//! record, only the new standby acknowledges commits, and the agents that know the new record die before the
-//! operator restores it from the members' copies. Each could happen by chance. Only this fault exposes the
-//! deliberate bug `names-before-keeping`, in which a leader sets `synchronous_standby_names` before it has
-//! stored the new record.
+//! Only this fault exposes the mutation `names-before-keeping`, in which a leader sets
+//! `synchronous_standby_names` before it has stored the new record. Four things must happen within seconds,
+//! and each of them could happen by chance:
+//!
+//! - The leader's disk is slow.
+//! - The other members do not read the new record.
+//! - Only the new standby acknowledges commits.
+//! - Every agent that knows the new record dies before the operator restores the deleted record.
 
 use crate::dice::{MS, SECOND};
 use crate::event::Event;
@@ -23,14 +26,13 @@ impl World {
         });
         self.kill_pod(m, false);
         self.arm_trigger(Moment::Unkept, 1);
-        // Restart the pod only after the leader has removed it from the electorate, so that it is added
-        // again.
+        // Restart the pod late, so that the leader removes it from the electorate and then adds it back.
         let shrunk = self.dice.millis(7_000, 10_000);
         self.later(shrunk, Event::PodStart { m });
     }
 
-    /// Called when a new record adds `joined` to the electorate. Cuts all members but the leader off from the
-    /// API server, so that they cannot read this record, and makes the leader store it late.
+    /// Called when a new record adds member `joined` to the electorate. Delays the leader's write of this
+    /// record to disk. Cuts the other members off from the API server, so that they cannot read the record.
     pub(super) fn delay_keeping(&mut self, leader: usize, joined: usize) {
         self.say(|| format!("FAULT pg-{leader}: what it keeps of the record is written late"));
         let agent = self.pod_mut(leader).and_then(|pod| pod.agent.as_mut());
@@ -47,8 +49,8 @@ impl World {
         self.later(in_force, Event::FollowUp { part: FollowUp::OneIsHeard(leader, joined) });
     }
 
-    /// Lets only the new standby reach the leader. A few commits later the record is deleted and all agents
-    /// restart.
+    /// Cuts the leader off from all standbys except `joined`. A few commits later, the record is deleted and
+    /// all agents restart.
     pub(super) fn isolate_with_new_standby(&mut self, leader: usize, joined: usize) {
         self.say(|| format!("FAULT only pg-{joined} still reaches pg-{leader}"));
         for m in (0..self.member_count()).filter(|m| *m != leader && *m != joined) {

@@ -1,8 +1,8 @@
 //! Faults that users cause (a deleted claim, a changed write route, a lowered `synchronous_commit`), and
 //! faults of wall clocks and nodes.
 //!
-//! Each fault ends on its own, or when the simulation ends all faults. The protocol must survive all of them,
-//! so a volume is lost only if the cluster can do without its data.
+//! Each fault ends on its own, or when the simulation ends all faults. The protocol is expected to survive
+//! every fault here. So a fault destroys a volume only if the cluster can do without that volume's data.
 
 use ha::Boot;
 
@@ -11,7 +11,7 @@ use crate::faults::Heal;
 use crate::world::World;
 
 impl World {
-    /// A user deletes a member's claim and pod. The claim disappears when the pod has ended.
+    /// A user deletes a member's PersistentVolumeClaim and pod. The claim disappears when the pod has ended.
     pub(super) fn delete_claim(&mut self, m: usize) {
         let Some(member) = self.members.get_mut(m).filter(|member| member.pod.is_some()) else { return };
         member.claim_deleted = true;
@@ -19,8 +19,9 @@ impl World {
         self.terminate(m);
     }
 
-    /// Called when the pod has ended. Replaces the volume if its claim was deleted, and returns whether it
-    /// did. A volume that the cluster cannot spare is kept, because no protocol survives that loss (§3).
+    /// Called when the pod has ended. If its claim was deleted, replaces the volume with an empty one and
+    /// returns true. Exception: a volume whose data the cluster needs is kept, because no protocol could
+    /// survive its loss (§3).
     pub(super) fn loses_claim(&mut self, m: usize) -> bool {
         let spare = self.can_spare(m);
         let Some(member) = self.members.get_mut(m) else { return false };
@@ -53,8 +54,8 @@ impl World {
         self.later(until, Event::Heal(Heal::SynchronousCommit));
     }
 
-    /// Sets the wall clock of a member's node forward or back. No deadline may depend on that clock (§5), so
-    /// the member sees the jump only if the rule `boottime` is switched off.
+    /// Sets the wall clock of a member's node forward or back. Deadlines use `CLOCK_BOOTTIME`, so the jump
+    /// has no effect unless a mutation switches off `WorldRules::boottime` (§5).
     pub(super) fn step_wall_clock(&mut self, m: usize) {
         let by = self.dice.millis(500, 60_000);
         let back = self.dice.permille(500);
@@ -72,7 +73,8 @@ impl World {
         }
     }
 
-    /// Removes a node and its Node object. The node may return before the operator gives up the volume.
+    /// Removes a member's node and its Node object. The node returns later, possibly before the operator has
+    /// replaced the member's volume.
     pub(super) fn lose_node(&mut self, m: usize) {
         let (until, now) = (self.dice.millis(10_000, 45_000), self.now);
         self.say(|| format!("FAULT pg-{m}: its node is gone"));

@@ -1,9 +1,9 @@
 //! A fault in which two members start on each other's volumes, because their claims were mixed up.
 //!
 //! The record identifies a member by a pair: pod name and volume incarnation. The mix-up creates two new
-//! pairs that are not in the record, so their seals count for no electorate and no commit depends on them
-//! (§2). No data may be lost, and the cluster must recover once the leader has added the new pairs to the
-//! record or the volumes are swapped back.
+//! pairs that are not in the record. So the two members' seals count for no electorate, and no commit depends
+//! on these members (§2). No data may be lost. The cluster must recover once the leader has added the new
+//! pairs to the record, or once the volumes are swapped back.
 
 use ha::MemberId;
 
@@ -24,9 +24,9 @@ impl World {
         }
     }
 
-    /// Models a human who repairs the mix-up. If the record names the old pairs of member and volume, the
-    /// volumes are swapped back. If it names only the new pairs, they stay. The human waits while the record
-    /// is missing, or while a serving leader is still changing from the old pairs to the new ones.
+    /// Models a human who repairs the mix-up. The volumes are swapped back only if the record still names an
+    /// old pair of pod name and incarnation. The human waits while the record is missing or outdated, and
+    /// while a serving leader is still replacing the old pairs with the new ones.
     pub(super) fn sort_out_volumes(&mut self) {
         let Some((one, other)) = self.mixed_up else { return };
         let record = &self.api.record;
@@ -47,8 +47,8 @@ impl World {
             return;
         }
         self.mixed_up = None;
-        // If the record names both an old and a new pair, an election would need both. That repair takes more
-        // manual work than is modeled, so the run is allowed to end without a leader.
+        // If the record names both an old and a new pair, an election needs both. The manual repair for this
+        // case is not modeled, so the run is allowed to end without a leader.
         self.lost_leader |= before && anew;
         if before {
             self.swap_volumes(one, other);

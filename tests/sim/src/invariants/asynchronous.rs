@@ -1,24 +1,24 @@
-//! Checks how much an asynchronous failover lost, by comparing the members' logs, their WAL (§1.2).
+//! Checks how much an asynchronous failover lost, by comparing the members' WAL (§1.2).
 //!
-//! The winner of an election is at most `maxLag` behind the WAL position that the old leader last stored in
-//! the record (A2). A switchover loses nothing while a member with the complete log may still win (A3).
+//! The winner of an election must be at most `maxLag` behind the WAL position that the old leader last stored
+//! in the record (A2). A switchover must lose nothing as long as a member with all WAL can still win (A3).
 
 use ha::{Handover, Record};
 
 use crate::dice::SECOND;
 use crate::world::World;
 
-/// `maxLag` for this seed, in WAL records. It is either two seconds of writes, which can bar a member from
-/// winning, or too large ever to matter.
+/// `maxLag` for this seed, in WAL records. Clients write 40 records within about two seconds, so that limit
+/// can bar a member from winning. The other limit is too large ever to matter.
 pub(crate) fn max_lag(seed: u64) -> u64 {
     if seed.is_multiple_of(3) { 1 << 20 } else { 40 }
 }
 
 /// How many WAL records the leader may write between two of its heartbeats.
 const RECORDS_PER_HEARTBEAT: u64 = 20;
-/// A member that wins this soon after a switchover was announced must have the complete log. One with an
-/// incomplete log waits ten seconds from when it learns of the switchover. This window is less than ten
-/// seconds, because that member's clock may run fast.
+/// A member that wins within this time after the announcement of a switchover must have all WAL. A member
+/// that lacks WAL must wait ten seconds after it learns of the switchover. The window is shorter than that,
+/// because the member's clock may run fast.
 const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
@@ -31,22 +31,23 @@ impl World {
         let Some((_, written)) = self.api.record.lease_millis.zip(self.api.record.written) else {
             return false;
         };
-        // The record has the leader's position at its last lease renewal. The standbys may know a later one
-        // from its heartbeats.
+        // The record has the leader's WAL position as of the last lease renewal. The standbys may know a
+        // later position from the leader's heartbeats.
         let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
         let left = self.members.iter().filter(|member| !member.zombie).filter_map(|it| it.data.as_ref());
         let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();
         written.saturating_sub(longest) > self.settings.max_lag_bytes
     }
 
-    /// Checks A2 and A3 when member `m` wins an election. `old` is the record that it replaced.
+    /// Checks the lag of member `m` when it wins an election (A2, A3). `old` is the record before the win.
     pub(crate) fn judge_lag(&mut self, m: usize, old: &Record) {
         let (Some(_), Some(written), Some(leader)) = (old.lease_millis, old.written, &old.leader) else {
             return;
         };
         let Some(winner) = self.data(m) else { return };
-        // Find the old leader by incarnation, because its volume may belong to another member by now. If a
-        // zombie (an old server) has that incarnation too, take the log that shares most with the winner's.
+        // Find the old leader by incarnation, because its volume may belong to another member by now. A
+        // zombie (an old server that still runs) can have the same incarnation. In that case, use the log
+        // that has the longest common prefix with the winner's log.
         let same = self.members.iter().filter(|member| member.promise.incarnation == leader.incarnation);
         let logs = same.filter_map(|member| Some(&member.data.as_ref()?.wal));
         let Some((held, all)) = logs.map(|log| (winner.wal.common(log), log.flushed)).max() else { return };

@@ -1,9 +1,9 @@
 //! Checks that a primary stops itself when nobody can confirm that it still leads (I14).
 //!
-//! The check uses the state of the network and the promises, not what the primary heard. A primary has
-//! authority while the API server can confirm it, or as many unsealed peers as a commit needs. The peers need
-//! not be reachable at the same moment, because a peer that is unsealed now was also unsealed earlier.
-//! Without authority, the primary may continue for the duration `settings.fence`, by its own clock.
+//! The check uses the true state of the network and the promises, not the messages that the primary received.
+//! A primary has authority while it can reach the API server, or as many unsealed peers as a commit needs.
+//! These peers need not all be reachable at the same moment, because a peer that is unsealed now was also
+//! unsealed earlier. Without authority, the primary may run for another `settings.fence`, by its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::dice::SECOND;
 use crate::member::Member;
 use crate::world::World;
 
-/// For each electorate, its volumes and how many of them must confirm.
+/// For each electorate, the incarnations of its standbys, and how many of them must confirm the primary.
 type Confirming = Vec<(BTreeSet<Incarnation>, u32)>;
 
 /// When a running primary could last have been confirmed.
@@ -21,9 +21,10 @@ type Confirming = Vec<(BTreeSet<Incarnation>, u32)>;
 pub(super) struct Confirmed {
     /// Identifies the current runs of the primary's agent and of its PostgreSQL.
     lives: (u64, u64),
-    /// The last time that the primary needed no confirmation, or the API server or peers could give one.
+    /// The last time that the API server or enough peers could confirm the primary, or that no confirmation
+    /// was needed.
     at: u64,
-    /// For each peer's volume, the last time that it could confirm the primary.
+    /// For each peer, by incarnation, the last time that it could confirm the primary.
     by: BTreeMap<Incarnation, u64>,
 }
 
@@ -35,7 +36,7 @@ impl World {
         // Allow for a clock that runs 10 % slow, and for the delay until a decision takes effect.
         let most = fence + fence / 8 + SECOND / 2;
         for m in 0..self.members.len() {
-            // A primary with a closed gate serves no client, and its recovery may take long.
+            // Skip a primary with a closed gate: it serves no client, and its recovery may take long.
             let open = |member: &&Member| member.has_open_gate();
             let lives = self.members.get(m).filter(open);
             let Some(lives) = lives.and_then(|member| Some((member.agent_life()?, member.pg_life()?))) else {
@@ -60,7 +61,7 @@ impl World {
                         at.sort_unstable_by(|one, other| other.cmp(one));
                         at.get((*acks as usize).checked_sub(1)?).copied()
                     });
-                    // Never move `known.at` back: a confirmation proves that nobody else led until then.
+                    // Never move `known.at` back: a confirmation proves that no other member led before it.
                     known.at = newest.max().unwrap_or_default().max(known.at);
                     if now - known.at > most {
                         self.report_violation(format!(
@@ -73,9 +74,11 @@ impl World {
         }
     }
 
-    /// This primary's epoch, and the electorates that could confirm it, from its `synchronous_standby_names`
-    /// and its record. `None` if the check does not apply: the API server is reachable, commits need no
-    /// standby, the primary uses a lease (asynchronous mode), the member is frozen, or its agent is busy.
+    /// The epoch of primary `m`, and the electorates that could confirm it. They come from the primary's
+    /// `synchronous_standby_names` and from the record that its agent knows.
+    ///
+    /// Returns `None` if the check does not apply: the API server is reachable, commits need no standby, the
+    /// primary uses a lease (asynchronous mode), the member is frozen, or its agent is busy.
     fn electorates_of(&self, m: usize) -> Option<(Epoch, Confirming)> {
         let member = self.members.get(m)?;
         let agent = member.agent()?;
@@ -101,7 +104,7 @@ impl World {
         electorates.iter().all(|(_, acks)| *acks > 0).then_some((record.epoch, electorates))
     }
 
-    /// The volumes of the peers that can answer the primary `m` and are not sealed against its `epoch`.
+    /// The incarnations of the peers that can answer the primary `m` and are not sealed against its `epoch`.
     fn answering(&self, m: usize, epoch: Epoch) -> Vec<Incarnation> {
         let answers = |(other, member): &(usize, &Member)| {
             !member.zombie

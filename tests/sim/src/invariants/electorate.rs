@@ -1,6 +1,8 @@
-//! Checks that a new electorate is added beside the old ones, that old ones stay as long as they are needed
-//! (I8, I9), and that no member rewinds before the leader's epoch is committed (I12). An epoch is committed
-//! when the electorates of older epochs leave the record.
+//! Checks changes of the record's electorates, and the timing of rewinds:
+//!
+//! - A new electorate is added beside the old ones, which stay as long as they are needed (I8, I9).
+//! - No member rewinds before the leader's epoch is committed (I12). An epoch is committed when the
+//!   electorates of older epochs are removed from the record.
 //!
 //! The checks run when a swap takes effect and when a rewind begins.
 
@@ -26,8 +28,8 @@ impl World {
         })
     }
 
-    /// How many of `members` have flushed the WAL record `rec` at position `at`. A member whose volume has
-    /// been lost cannot be checked, so it counts as having flushed it.
+    /// How many of `members` have flushed the WAL record `rec` at position `at`. A member whose volume is
+    /// lost cannot be checked, so it is counted too.
     pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: SimWalRecord) -> usize {
         let has = |member: &Member| {
             member.data.as_ref().is_some_and(|data| data.wal.flushed >= at && data.wal.at(at) == Some(rec))
@@ -38,8 +40,9 @@ impl World {
         holders.count() + members.difference(&living).count()
     }
 
-    /// Checks a change of the electorates. A new one must be added beside the old ones. The old ones must be
-    /// removed together, and only once the newest holds every commit (I8, I9).
+    /// Checks a change of the electorates. A new electorate must be added beside the old ones. The old ones
+    /// must be removed all at once, and only after enough standbys of the newest electorate have every commit
+    /// (I8, I9).
     pub(super) fn judge_joint_change(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let left: Vec<&Electorate> =
             old.electorates.iter().filter(|one| !new.electorates.contains(one)).collect();
@@ -62,8 +65,8 @@ impl World {
         }
     }
 
-    /// Checks a swap that removes the old electorates: `acks` standbys of the remaining one must have flushed
-    /// the first WAL record of the epoch and everything that clients rely on (I8).
+    /// Checks a swap that removes the old electorates. In the remaining electorate, `acks` standbys must have
+    /// flushed the first WAL record of the epoch, and all WAL that clients rely on (I8).
     fn judge_narrowing(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let Some(newest) = new.current_electorate() else { return };
         if new.electorates.len() != 1 || old.current_electorate() != Some(newest) {
@@ -92,10 +95,12 @@ impl World {
     }
 
     /// Checks that the leader's epoch is committed before a rewind, because a rewind that fails half-way
-    /// destroys a copy (I12). Exception: under `WhenShort::Block`, committing the epoch may need
-    /// acknowledgements from members that must rewind first, so they may once it has stayed uncommitted for
-    /// `shrink_after`. They should rewind one at a time, but only the tests in `ha` check that: in a
-    /// simulation, two members that cannot reach each other may begin together.
+    /// destroys a copy (I12).
+    ///
+    /// Exception: under `WhenShort::Block`, committing the epoch may need acknowledgements from members that
+    /// must rewind first. These members may rewind once the epoch has been uncommitted for `shrink_after`.
+    /// They should rewind one at a time, but only the tests in `ha` check that order. In a simulation, two
+    /// members that cannot reach each other may begin together.
     pub(crate) fn judge_rewinds(&mut self, m: usize, from: &Upstream) {
         let (began, committed) = self.oracle.terms.get(&from.epoch).copied().unwrap_or((self.now, false));
         if committed {

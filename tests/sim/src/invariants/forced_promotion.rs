@@ -11,23 +11,24 @@ impl World {
         self.oracle.asked.insert((forced.member, forced.epoch));
     }
 
-    /// Whether there was a forced promotion, and the current life of member `m` has won no epoch since.
-    /// Commits that such a life still acknowledges or shows to readers count as part of the accepted loss.
+    /// Whether there was a forced promotion, and the current life of member `m` has won no epoch since. Such
+    /// a life may still acknowledge commits or show them to readers. Those commits are part of the accepted
+    /// loss.
     pub(super) fn is_forced_out(&self, m: usize) -> bool {
         let Some(forced) = self.oracle.forced else { return false };
         let boot = self.boot(m);
         boot.and_then(|boot| self.oracle.led.get(&boot)).is_none_or(|led| *led < forced)
     }
 
-    /// Whether member `m` is forced out and has not learned of the forced promotion yet. Its standbys were
-    /// not sealed, so nothing stops it until it reads the record.
+    /// Whether a forced promotion has replaced member `m` (`is_forced_out`), and `m` does not know that yet.
+    /// A forced promotion needs no seals from the standbys, so nothing stops `m` until it reads the record.
     pub(super) fn is_unaware_of_force(&self, m: usize) -> bool {
         let known = |member: &Member| Some(member.known_record()?.epoch);
         self.is_forced_out(m) && self.members.get(m).and_then(known) < self.oracle.forced
     }
 
     /// Checks that a forced promotion was requested for this member and epoch, and that no request is used
-    /// twice (F1). WAL records that member `m` lacks count as accepted loss. All others must still survive.
+    /// twice (F1). WAL records that member `m` lacks count as accepted loss. Clients still rely on the rest.
     pub(super) fn judge_forced_win(&mut self, m: usize, old: &Record, new: &Record) {
         let Some(member) = self.members.get(m) else { return };
         let asked = (member.name.clone(), old.epoch);

@@ -1,13 +1,13 @@
-//! Checks that what a member reports to its peers about its seal is true (I2), and that its incarnation
-//! belongs to one volume (I10).
+//! Checks that a member reports its seal truthfully to its peers (I2), and that each incarnation belongs to
+//! only one volume (I10).
 
 use ha::SealReport;
 
 use crate::world::World;
 
 impl World {
-    /// Checks that the reported seal is on disk, no stream is left, and the position is the end of the log
-    /// (I2).
+    /// Checks that the reported seal is on disk, that the member no longer streams WAL, and that the reported
+    /// position is the end of the member's WAL (I2).
     pub(crate) fn judge_reported(&mut self, m: usize, report: &SealReport) {
         let Some(member) = self.members.get(m) else { return };
         // The directory may have been wiped since the report was made; then there is nothing to compare.
@@ -31,8 +31,8 @@ impl World {
         ));
     }
 
-    /// Checks that no two volumes share an incarnation, from which slots, roles and application names derive
-    /// (I10).
+    /// Checks that no two volumes share an incarnation (I10). The names of slots and roles, and the
+    /// `application_name`, are derived from the incarnation.
     pub(super) fn check_volumes(&mut self) {
         let mut twice = None;
         for member in self.members.iter().filter(|member| !member.zombie) {

@@ -1,6 +1,6 @@
-//! Checks that a primary serves clients only once it makes commits wait for an electorate in the record, and
-//! enough of these standbys hold the first WAL record of its epoch. Otherwise a failover could lose
-//! acknowledged commits (I7, I13).
+//! Checks that a primary does not serve clients too early. Its commits must wait for an electorate in the
+//! record. Enough standbys of that electorate must have the first WAL record of the primary's epoch.
+//! Otherwise a failover could lose acknowledged commits (I7, I13).
 //!
 //! The checks run when a leader sets `synchronous_standby_names` and when it opens its gate. They read the
 //! state of PostgreSQL and the disks, because the agent's own view may be wrong.
@@ -10,9 +10,9 @@ use ha::{DurabilityMode, Names};
 use crate::world::World;
 
 impl World {
-    /// Checks that new `synchronous_standby_names` match an electorate in the record, because an election
-    /// asks only the recorded standbys. The setting may be empty only if the record has an empty electorate
-    /// (I7, I9).
+    /// Checks that a new value of `synchronous_standby_names` matches an electorate in the record, because an
+    /// election considers only the recorded standbys. The value may be empty only if the record has an empty
+    /// electorate (I7, I9).
     pub(crate) fn judge_named(&mut self, m: usize, names: &Names) {
         if !self.names_life_of(m) || self.is_forced_out(m) {
             return;
@@ -31,12 +31,12 @@ impl World {
 
     /// Checks three conditions when a leader opens its gate, because clients can commit from then on:
     ///
-    /// - Every process of PostgreSQL waits for an electorate in the record (I7).
-    /// - Enough standbys for a commit have flushed the first WAL record that this primary wrote (I13).
+    /// - In every process of PostgreSQL, commits wait for an electorate in the record (I7).
+    /// - The primary's first WAL record has been flushed by as many standbys as a commit needs (I13).
     /// - The leader has read the next transaction id (I13).
     ///
-    /// During a change the record has two electorates. Either one is enough, because an election needs enough
-    /// seals from both.
+    /// While the electorate changes, the record has both the old and the new one. Flushes in either
+    /// electorate are enough, because an election needs enough seals from both.
     pub(super) fn judge_gate(&mut self, m: usize) {
         if self.settings.mode == DurabilityMode::Async {
             return;
