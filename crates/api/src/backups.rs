@@ -1,8 +1,9 @@
 //! `PostgresBackup`: one backup of a cluster, made by schedule or on demand.
 //!
-//! An object without `spec.existing` requests a backup. The operator passes a [`BackupRequest`] to the
-//! leader's agent, which makes the backup and reports it in the status of the PostgresCluster. For each
-//! reported backup that no object requested, the operator creates an object with `spec.existing`.
+//! A PostgresBackup without `spec.existing` requests a backup. The operator passes a [`BackupRequest`] to the
+//! leader's agent, which makes the backup and reports it in the status of the PostgresCluster. The agent also
+//! reports backups that were not requested, such as scheduled ones. For each of those, the operator creates a
+//! PostgresBackup with `spec.existing`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{CustomResource, KubeSchema};
@@ -49,12 +50,12 @@ pub struct PostgresBackupSpec {
     #[serde(rename = "type", default = "incremental")]
     pub kind: BackupType,
 
-    /// Name of the repository. By default the first one that the cluster writes to.
+    /// Name of the repository. Defaults to the first repository that the cluster writes to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// Name of the backup in the repository that this object represents. Set by the operator.
+    /// Name of the existing backup that this object represents, as in the repository. Set by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub existing: Option<String>,
@@ -76,7 +77,7 @@ pub struct PostgresBackupStatus {
     /// The state in one word.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<BackupPhase>,
-    /// The repository that holds the backup, once it is complete.
+    /// The repository that holds the backup. Set once the backup is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub repository: Option<String>,
@@ -88,7 +89,7 @@ pub struct PostgresBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub percent: Option<i32>,
-    /// The backup, once it is complete.
+    /// Details of the backup. Set once the backup is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<StoredBackup>,
 }
@@ -129,7 +130,7 @@ pub struct StoredBackup {
     pub started_at: Time,
     /// How long the backup took.
     pub duration: Duration,
-    /// The earliest time that can be restored from this backup: the second after its end.
+    /// The earliest time that can be restored from this backup: the first full second after the backup ended.
     pub restorable_from: Time,
     /// Size of the database in bytes.
     pub size: i64,
@@ -157,9 +158,9 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Returns the backups that found damaged pages themselves. A backup that builds on a damaged one is left
-    /// out, because pgBackRest marks it as damaged even if it read only intact pages. `backups` must be
-    /// sorted from oldest to newest.
+    /// Returns the backups that read damaged pages themselves. pgBackRest also marks a backup as damaged if
+    /// it only builds on a damaged backup, so such backups are left out. `backups` must be sorted oldest
+    /// first.
     pub fn sources_of_damage(backups: &[Self]) -> impl Iterator<Item = &Self> {
         let mut follows_damage = false;
         backups.iter().filter(move |backup| {
@@ -203,8 +204,8 @@ pub struct FailedBackup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupRequest {
-    /// UID of the PostgresBackup. It is stored with the backup, so that later leaders do not make the backup
-    /// again.
+    /// UID of the PostgresBackup. The UID is stored with the backup, so that a later leader does not make the
+    /// same backup again.
     pub uid: String,
     /// Name of the repository.
     pub repository: String,

@@ -1,9 +1,9 @@
 //! The schema of `PostgresCluster`.
 //!
-//! If the schema can express that a value is invalid, the API server refuses it at admission, with a message
-//! that says what to write instead. The operator reports all other invalid values in a condition. The schema
-//! contains only fields that are implemented. `tests/crd.rs` checks its limits and size, and the end-to-end
-//! tests check the CEL rules on a real API server (K23).
+//! The API server refuses every invalid value that the schema can detect, with a message that says what to
+//! write instead. The operator reports all other invalid values in a condition. The schema contains only
+//! fields that are implemented. `tests/crd.rs` checks the schema's size and its length limits (K23). The
+//! end-to-end tests check the CEL rules on a real API server.
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
@@ -103,14 +103,15 @@ pub use update::{Update, UpdateStrategy};
         .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
 )]
 pub struct PostgresClusterSpec {
-    /// Major version of PostgreSQL, 15 to 19. When left out, the operator picks its default and keeps it.
+    /// Major version of PostgreSQL, 15 to 19. When left out, the operator picks its current default version,
+    /// and the cluster stays on that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = ::parameters::NEWEST_MAJOR))]
     #[x_kube(validation = Rule::new(format!("self >= {}", ::parameters::OLDEST_MAJOR)).message(too_old().as_str()))]
     pub version: Option<i32>,
 
-    /// Image of PostgreSQL; stock images work. When left out, the operator's default image for the version is
-    /// used and updated to new minor versions as `update` allows.
+    /// Image of PostgreSQL; stock images work. When left out, the operator uses its default image for
+    /// `version` and rolls out new minor versions according to `spec.update`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][A-Za-z0-9._/:@-]*$')")
@@ -141,16 +142,16 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub postgres: Postgres,
 
-    /// Resources of the PostgreSQL container. When left out, the container has no limits and requests 100m of
-    /// CPU and as much memory as the parameters need, at least 512Mi.
+    /// Resources of the PostgreSQL container. When left out, the container has no limits. It then requests
+    /// 100m of CPU and the memory that PostgreSQL's parameters need, but at least 512Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
-    /// Where members may run. Without any constraint, they are spread over the available nodes and zones.
+    /// Where members may run. By default, members are spread over the available nodes and zones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduling: Option<Scheduling>,
 
-    /// User and group of the members' processes. Write `{}` where the platform assigns them.
+    /// User and group of the members' processes. Write `{}` if the platform assigns the IDs itself.
     #[serde(default)]
     pub security_context: SecurityContext,
 
@@ -158,8 +159,8 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub services: Services,
 
-    /// The certificate that PostgreSQL presents to clients. By default the cluster's own certificate
-    /// authority issues it.
+    /// The certificate that PostgreSQL presents to clients. By default, it is issued by the cluster's own
+    /// certificate authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 
@@ -171,7 +172,7 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub bootstrap: Bootstrap,
 
-    /// Archives the write-ahead log and makes backups. Adding or removing this field replaces all pods once.
+    /// Enables WAL archiving and backups. Adding or removing this field replaces all pods once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
 
@@ -181,11 +182,11 @@ pub struct PostgresClusterSpec {
     #[schemars(length(max = 64), inner(length(min = 1, max = 63)))]
     pub database_namespaces: Vec<String>,
 
-    /// When members are updated to a newer default image of the operator.
+    /// When members are updated after the operator's default PostgreSQL image has changed.
     #[serde(default)]
     pub update: Update,
 
-    /// A pod template that is merged over the generated one. It can add and replace values, not remove them.
+    /// A pod template that is merged over the generated one. It can add or replace values, not remove them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::preserved")]
     pub pod_template: Option<serde_json::Value>,
@@ -199,14 +200,14 @@ pub struct PostgresClusterSpec {
     pub deletion_policy: DeletionPolicy,
 }
 
-/// Makes a rule apply only once the cluster has data (K23). Until then every change is accepted, so that the
-/// user can correct an error that keeps the first primary from being created.
+/// Wraps a CEL rule so that it applies only once the cluster has data. Until then every change is accepted,
+/// so that the user can fix a mistake that prevents the creation of the first primary (K23).
 fn once_there_is_data(rule: &str) -> String {
     format!("!has(self.status) || !has(self.status.systemIdentifier) || ({rule})")
 }
 
-/// The message for versions that are too old. With a plain `minimum` in the schema, the API server would
-/// report only the number, but the user needs to know what to do with the old database.
+/// The validation message for a `version` that is too old. A plain `minimum` in the schema would only name
+/// the lowest allowed version, but the user also needs to know what to do with the old database.
 fn too_old() -> String {
     format!(
         "version: write {} or later; older versions of PostgreSQL do not work and get no more fixes. Dump the database and restore it into a new cluster",
@@ -242,7 +243,7 @@ impl ImagePullPolicy {
     }
 }
 
-/// What happens to volumes at deletion.
+/// What happens to the volumes when the PostgresCluster is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
     /// Keeps the volume claims, the record, the certificate authority, and the Secrets of the superuser and

@@ -8,33 +8,33 @@ pub mod types {
     pub const READY: &str = "Ready";
     /// True while objects or members are being changed.
     pub const PROGRESSING: &str = "Progressing";
-    /// True while fewer members than wanted are healthy.
+    /// True while fewer members are healthy than the spec asks for.
     pub const DEGRADED: &str = "Degraded";
-    /// True while enough members stream for commits and for the next failover.
+    /// True while enough standbys are streaming to acknowledge commits and to allow a failover.
     pub const QUORUM_AVAILABLE: &str = "QuorumAvailable";
     /// False if the operator refuses a spec that the API server has admitted.
     pub const SPEC_VALID: &str = "SpecValid";
-    /// True if a roll-out was stopped after its first member and reverted (K12).
+    /// True if a roll-out was reverted because the first updated member did not become healthy (K12).
     pub const ROLL_OUT_HALTED: &str = "RollOutHalted";
-    /// True while a new default image of the operator waits to be rolled out.
+    /// True while the roll-out of the operator's new default PostgreSQL image is postponed.
     pub const UPDATE_WAITING: &str = "UpdateWaiting";
-    /// True when a member's minor version of PostgreSQL is older than the newest that the operator knows.
+    /// True when the operator knows of a newer minor version of PostgreSQL than a member runs.
     pub const IMAGE_OUTDATED: &str = "ImageOutdated";
     /// True when a member needs a restart to apply changed parameters.
     pub const PENDING_RESTART: &str = "PendingRestart";
-    /// True while a member keeps diverged WAL that has not been deleted yet (§4 step 10).
+    /// True while a member keeps diverged WAL, which is WAL that the leader's history lacks (§4 step 10).
     pub const DIVERGED_MEMBER: &str = "DivergedMember";
-    /// True while the password in a Secret of the cluster does not work, because it was changed by SQL.
+    /// True while the password in one of the cluster's Secrets does not work, because SQL changed the role.
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
     /// True while the superuser can log in over the network although the spec does not ask for that.
     pub const SUPERUSER_OVER_NETWORK: &str = "SuperuserOverNetwork";
     /// True when there is a backup and the write-ahead log is archived.
     pub const BACKUP_HEALTHY: &str = "BackupHealthy";
-    /// True while WAL written since a repository's last backup is missing from its archive.
+    /// True while a repository's archive lacks some of the WAL that was written after its last backup.
     pub const ARCHIVE_GAP: &str = "ArchiveGap";
     /// True when the last restore drill has passed.
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
-    /// True when every certificate is valid for longer than its renewal window.
+    /// True unless a certificate is missing or expired, or the certificate from `spec.tls` cannot be used.
     pub const CERTIFICATES_VALID: &str = "CertificatesValid";
 }
 
@@ -46,14 +46,14 @@ pub mod reasons {
     pub const NO_MASTER: &str = "NoMaster";
     /// The first primary is being created.
     pub const INITIALISING: &str = "Initialising";
-    /// The first primary cannot be created before a user corrects something.
+    /// The first primary cannot be created until a user corrects a problem.
     pub const CANNOT_INITIALISE: &str = "CannotInitialise";
-    /// The record is missing although volumes exist. It is rebuilt once all members have reported what they
-    /// remember of it. If they cannot, an administrator must restore it (K15).
+    /// The record is unusable, or is missing although volumes exist. A missing record is rebuilt once every
+    /// member has reported what it remembers of the record. Otherwise an administrator must restore it (K15).
     pub const RECORD_LOST: &str = "RecordLost";
     /// A lost record was restored from the reports of all members (§2).
     pub const RECORD_REBUILT: &str = "RecordRebuilt";
-    /// `pgwrite` does not route to the primary of the current epoch yet.
+    /// The write Service (`pgwrite`) does not route to the primary of the current epoch yet.
     pub const ROUTE_PENDING: &str = "RoutePending";
     /// Everything is as the spec says.
     pub const SETTLED: &str = "Settled";
@@ -63,32 +63,32 @@ pub mod reasons {
     pub const SCALING: &str = "Scaling";
     /// A member is being cloned again on another node (K14).
     pub const REPLACING: &str = "Replacing";
-    /// PostgreSQL restarts for changed parameters.
+    /// PostgreSQL is being restarted to apply changed parameters.
     pub const RESTARTING: &str = "Restarting";
     /// A member keeps WAL that the leader's history lacks.
     pub const DIVERGED_WAL_KEPT: &str = "DivergedWalKept";
     /// No member keeps diverged WAL.
     pub const NOTHING_KEPT: &str = "NothingKept";
-    /// The role, its password or its expiry was changed by SQL, and the operator does not revert that.
+    /// Someone changed a role, its password or its expiry with SQL. The operator does not revert the change.
     pub const CHANGED_BY_SQL: &str = "ChangedBySql";
-    /// The cluster was created before the field `spec.postgres.superuserLogin` existed. It still lets the
-    /// superuser log in over the network, because clients may rely on that.
+    /// The cluster was created before the field `spec.postgres.superuserLogin` existed. The superuser can
+    /// still log in over the network, because existing clients may depend on such logins.
     pub const KEPT_FROM_BEFORE: &str = "KeptFromBefore";
     /// The members' agent is too old to support what the spec asks for.
     pub const AGENT_TOO_OLD: &str = "AgentTooOld";
-    /// The role or database in PostgreSQL matches its resource.
+    /// The role or database in PostgreSQL matches its PostgresRole or PostgresDatabase.
     pub const APPLIED: &str = "Applied";
     /// PostgreSQL refuses to create a role or database, or the name is already taken.
     pub const REFUSED_BY_POSTGRESQL: &str = "RefusedByPostgreSQL";
-    /// The leader has not created a role or database yet.
+    /// The leader has not yet created the requested role or database.
     pub const WAITING: &str = "Waiting";
-    /// The cluster does not accept roles and databases from the namespace of this resource.
+    /// The PostgresRole or PostgresDatabase is in a namespace that the cluster does not allow.
     pub const NAMESPACE_NOT_ALLOWED: &str = "NamespaceNotAllowed";
-    /// The operator has no right to read a namespace from which a cluster accepts roles and databases.
+    /// The operator lacks permission to read a namespace that is listed in `spec.databaseNamespaces`.
     pub const NAMESPACE_NOT_READABLE: &str = "NamespaceNotReadable";
-    /// A role or database names a cluster that does not exist.
+    /// A PostgresRole or PostgresDatabase refers to a cluster that does not exist.
     pub const CLUSTER_NOT_FOUND: &str = "ClusterNotFound";
-    /// The Secret with the password of a role does not exist or lacks the key.
+    /// The Secret that should hold a role's password does not exist, or lacks the password's key.
     pub const PASSWORD_MISSING: &str = "PasswordMissing";
     /// `update.strategy` is `manual`, so the user must start the roll-out of a new default image.
     pub const MANUAL: &str = "Manual";
@@ -96,7 +96,7 @@ pub mod reasons {
     pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
     /// A newer minor version of PostgreSQL has fixes that a member lacks.
     pub const OLD_MINOR_VERSION: &str = "OldMinorVersion";
-    /// All members run the newest minor version that the operator knows.
+    /// All members run the newest minor version of PostgreSQL that is known to the operator.
     pub const NEWEST_MINOR_VERSION: &str = "NewestMinorVersion";
     /// `spec.instances` is 0.
     pub const STOPPED: &str = "Stopped";
@@ -106,13 +106,13 @@ pub mod reasons {
     pub const PAUSED: &str = "Paused";
     /// All members are healthy.
     pub const ALL_HEALTHY: &str = "AllHealthy";
-    /// Some members are not ready or do not stream.
+    /// Some members are not ready or are not streaming WAL.
     pub const MEMBERS_MISSING: &str = "MembersMissing";
     /// All members are ready, but one of them reports a problem that needs attention.
     pub const MEMBER_PROBLEM: &str = "MemberProblem";
-    /// Enough members stream.
+    /// Enough standbys are streaming WAL.
     pub const QUORUM: &str = "Quorum";
-    /// Too few members stream.
+    /// Too few standbys are streaming WAL.
     pub const NO_QUORUM: &str = "NoQuorum";
     /// The state of the members is not known.
     pub const UNKNOWN: &str = "Unknown";
@@ -124,11 +124,12 @@ pub mod reasons {
     pub const PARAMETERS_REFUSED: &str = "ParametersRefused";
     /// The API server refuses the pod template; the running members stay as they are (K22).
     pub const POD_TEMPLATE_REFUSED: &str = "PodTemplateRefused";
-    /// An object with the required name exists and has another owner.
+    /// An object that the operator needs to create already exists and has another owner.
     pub const NAME_TAKEN: &str = "NameTaken";
     /// The first updated member did not become healthy in time.
     pub const FIRST_MEMBER_UNHEALTHY: &str = "FirstMemberUnhealthy";
-    /// The operator removed a selector from `pgwrite` or `pgread`: only the leader may choose endpoints (K1).
+    /// The operator removed a selector from the Service `pgwrite` or `pgread`. These Services must have no
+    /// selector, because the leader writes their EndpointSlices (K1).
     pub const SELECTOR: &str = "SelectorTakenAway";
     /// Kubernetes refused an object.
     pub const OBJECT_REFUSED: &str = "ObjectRefused";
@@ -138,17 +139,17 @@ pub mod reasons {
     pub const BACKED_UP: &str = "BackedUp";
     /// The first backup is being made.
     pub const FIRST_BACKUP: &str = "FirstBackup";
-    /// The write-ahead log is not archived, or there is no backup.
+    /// Archiving the write-ahead log or making a backup fails.
     pub const BACKUP_FAILS: &str = "BackupFails";
     /// The last backup has pages with wrong checksums.
     pub const BACKUP_DAMAGED: &str = "BackupDamaged";
-    /// WAL written since a repository's last backup is missing from its archive.
+    /// A repository's archive lacks some of the WAL that was written after its last backup.
     pub const WAL_MISSING: &str = "WalMissing";
     /// The restore into a temporary cluster and all checks succeeded.
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
     /// The backups could not be restored, or a check failed.
     pub const RESTORE_DRILL_FAILED: &str = "RestoreDrillFailed";
-    /// There was no restore drill yet.
+    /// No restore drill has run yet.
     pub const NO_RESTORE_DRILL: &str = "NoRestoreDrill";
     /// The certificate authority is being replaced; certificates stay valid meanwhile.
     pub const ROTATING: &str = "Rotating";

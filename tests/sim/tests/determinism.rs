@@ -1,5 +1,6 @@
-//! In the simulator, a seed gives the same trace and the same events at the same times, whatever the process,
-//! the environment and the number of threads. Otherwise a failing seed could not be replayed.
+//! Tests that the simulator is deterministic: a seed always gives the same trace and the same events at the
+//! same times. Otherwise a failing seed could not be replayed. The tests vary the process, its environment
+//! and the number of threads.
 
 use std::fmt::Write;
 use std::process::Command;

@@ -1,9 +1,9 @@
 //! Measures the gap between acknowledged commits when the leader fails in a simulation with no other faults.
-//! Fails if the protocol itself causes a stall, such as a retry with a long pause or two members that wait
-//! for each other.
+//! The test fails if the protocol itself causes a stall. Examples are a retry with a long pause, or two
+//! members that wait for each other.
 //!
-//! `GAPS=2000 cargo test --release -p matriarch-sim --test gaps -- --nocapture` prints the distribution of
-//! more seeds.
+//! To run more seeds and print the percentiles of the gaps:
+//! `GAPS=2000 cargo test --release -p matriarch-sim --test gaps -- --nocapture`
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test fails by panicking and tells people")]
 
@@ -75,8 +75,8 @@ fn gap(seed: u64, fault: LeaderFault, restarts: u64) -> u64 {
         fault.make(&mut world, leader);
         longest = 0;
         let mut last = world.oracle.acknowledged_at;
-        // Wait for an acknowledgement at least 1 s after the fault. Earlier ones may be of commits that were
-        // already in flight, and so may come before the gap.
+        // Run for at least 5 s, and until a commit is acknowledged 1 s or more after the fault. An earlier
+        // acknowledgement may belong to a commit that was already in flight, so it does not prove recovery.
         while world.now < broken + 5 * SECOND || world.oracle.acknowledged_at < broken + SECOND {
             assert!(
                 world.now < broken + 120 * SECOND && world.step(),

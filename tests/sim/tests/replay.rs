@@ -1,4 +1,4 @@
-//! Tests that an agent's decision log replays, and that an incomplete one does not.
+//! Tests that replaying an agent's decision log gives the same decisions, and fails if the log is incomplete.
 
 use sim::replay::{replay, sample};
 

@@ -17,10 +17,13 @@ fn faults_break_no_invariant() {
     }
 }
 
-/// Seeds that once exposed a bug. The first is also kept as the scenario `former-leader-acknowledges-late`,
-/// because a change to the simulator changes what a seed does. In the second seed, a leader raises its epoch
-/// while its pod is force-deleted. In the third, a leader removes the WAL that a rewound member needs. In the
-/// fourth, a user restores an old record while the leader's node is gone.
+/// Seeds that once exposed a bug. What happened in each, in order:
+///
+/// 1. A former leader acknowledged a commit late. The scenario `former-leader-acknowledges-late` preserves
+///    this case, because a change to the simulator changes what a seed does.
+/// 2. A leader raised its epoch while its pod was force-deleted.
+/// 3. A leader removed the WAL that a rewound member needed.
+/// 4. A user restored an old record while the leader's node was gone.
 const FAILED_ONCE: [u64; 4] = [772_977, 1_797_942_928, 7412, 2463];
 
 #[test]

@@ -1,5 +1,5 @@
-//! Every program that can switch off rules of the protocol must contain the text `ha::rules::MARK`, because
-//! the image build searches for it to reject such programs. This test checks that the simulator contains it.
+//! Tests that the simulator's binary contains the string `ha::rules::MARK`. The image build searches binaries
+//! for this string, to reject any program that can switch off rules of the protocol.
 
 #[test]
 fn the_simulator_has_the_mark_of_switchable_rules() {

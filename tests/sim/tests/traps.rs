@@ -1,5 +1,5 @@
-//! Tests that the table of other projects' bugs ("traps") in `docs/protocol-tests.md` lists the same bugs
-//! that the simulator's scenario files cite.
+//! A "trap" is a known bug of another project, such as Patroni. A table in `docs/protocol-tests.md` lists the
+//! traps, and the simulator's scenario files cite them. This file tests that table and scenarios agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -35,7 +35,7 @@ fn files(cell: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Maps each scenario's file name to the traps that the comment at the top of the file cites.
+/// Maps each scenario's file name to the traps that are cited in the comment at the top of the file.
 fn scenarios() -> BTreeMap<String, BTreeSet<String>> {
     // Cargo runs tests in the package's directory.
     let folder = std::fs::read_dir(Path::new("scenarios")).expect("scenarios");

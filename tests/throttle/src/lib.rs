@@ -1,6 +1,7 @@
 //! Limits the I/O rate of a process, to simulate a slow disk on any machine.
 //!
-//! The process runs in short bursts. After each, it is stopped for as long as the slow disk would have taken.
+//! The process runs in short bursts. After each burst, SIGSTOP pauses the process for the time that a slow
+//! disk would have needed for the burst's I/O.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,9 +11,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-/// A burst lasts about this long, which is enough to read or write a few pages.
+/// The interval between checks for I/O. A burst ends at the first check that finds I/O, usually a few pages.
 const BURST: Duration = Duration::from_micros(50);
-/// A burst without I/O ends after this long, which leaves the process time to get a CPU.
+/// A burst without I/O ends after this time. The limit is long enough for the process to be scheduled.
 const MAX_BURST: Duration = Duration::from_millis(5);
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -65,9 +66,9 @@ impl Drop for Throttle {
     }
 }
 
-/// Pins this thread and the process to the same CPU. Returns the previous affinity of the process.
+/// Pins the calling thread and the process `pid` to the same CPU. Returns the previous affinity of `pid`.
 ///
-/// If they ran on different CPUs, the process would run at full speed whenever this thread is delayed.
+/// On a separate CPU, the process would run unthrottled whenever the calling thread is late to stop it.
 fn pin_to_same_cpu(pid: i32) -> Option<CpuSet> {
     let pid = Pid::from_raw(pid)?;
     let before = sched_getaffinity(Some(pid)).ok()?;
@@ -103,7 +104,8 @@ mod tests {
         let throttle = Throttle::process(i32::try_from(copy.id()).unwrap(), 100 << 20);
         assert!(copy.wait().unwrap().success());
         drop(throttle);
-        // `dd` reads and writes 400 MB in total, some of it before the throttle starts.
+        // `dd` reads 200 MB and writes 200 MB, which takes about 4 s at 100 MiB/s. The bound is lower,
+        // because some of that I/O happens before the throttle starts.
         assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
     }
 }

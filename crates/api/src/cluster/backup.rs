@@ -21,9 +21,9 @@ pub struct Backup {
     #[schemars(length(min = 1, max = 4))]
     pub repositories: Vec<Repository>,
 
-    /// When backups are made. The first backup starts without waiting for a schedule. When left out, there is
-    /// a full backup on Sundays and an incremental one on all other days, at a time between 00:00 and 04:00
-    /// UTC that is derived from the cluster's UID.
+    /// When backups are made. The first backup starts without waiting for a schedule. The default is a full
+    /// backup on Sundays and an incremental backup on all other days. The default time of day is derived from
+    /// the cluster's UID and lies between 00:00 and 04:00 UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
     pub schedules: Option<Vec<Schedule>>,
@@ -53,7 +53,7 @@ pub enum BackupSource {
     Standby,
 }
 
-/// A recurring backup. If runs were missed, one backup is made as soon as the cluster has a leader again.
+/// A recurring backup. If scheduled runs were missed, a single backup is made once the cluster has a leader.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Schedule {
@@ -75,7 +75,7 @@ pub struct Schedule {
     pub repository: Option<String>,
 }
 
-/// How much a backup copies. The less it copies, the more it depends on earlier backups.
+/// How much a backup copies. A backup that copies less depends on more of the earlier backups.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
 )]
@@ -105,12 +105,12 @@ impl Backup {
         self.written().find(|repository| name.is_none_or(|name| repository.name == name))
     }
 
-    /// The volume that the operator provides for this cluster.
+    /// The repository volume that the operator provides for this cluster, as opposed to another cluster's.
     pub fn own_volume(&self) -> Option<&Volume> {
         self.repositories.iter().filter_map(|it| it.volume.as_ref()).find(|volume| volume.cluster.is_none())
     }
 
-    /// Whether backups read the files of a standby.
+    /// Whether backups should read their files from a standby instead of from the leader.
     pub fn prefers_standby(&self) -> bool {
         self.from == Some(BackupSource::Standby)
     }
@@ -125,7 +125,7 @@ impl Backup {
         self.find_written(self.restore_drill.as_ref()?.repository.as_deref())
     }
 
-    /// The schedules of a cluster with this UID: those of the user, or the default ones.
+    /// The user's schedules, or the default ones. `cluster_uid` determines the default time of day.
     pub fn schedules(&self, cluster_uid: &str) -> Vec<Schedule> {
         self.schedules.clone().unwrap_or_else(|| {
             // Derive the time from the UID, to spread the load of clusters that share a store or nodes.
@@ -145,7 +145,7 @@ impl Backup {
     }
 }
 
-/// A location for the WAL archive and backups. Clusters can share it, because each has its own directory.
+/// A location for the WAL archive and backups. Clusters can share a repository: each has its own directory.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -171,14 +171,14 @@ pub struct Repository {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<Gcs>,
 
-    /// A volume in this Kubernetes cluster, for installations without an object store. If its disk is lost,
-    /// so are the backups.
+    /// A volume in this Kubernetes cluster, for installations without an object store. If the volume's disk
+    /// is lost, the backups are lost too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<Volume>,
 
-    /// Secret whose key `passphrase` encrypts all data before it leaves the members. When left out, the
-    /// operator generates the Secret `<cluster>-backup-key` once. Keep a copy outside this Kubernetes
-    /// cluster: no backup can be read without it.
+    /// Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. When
+    /// left out, the operator generates the Secret `<cluster>-backup-key` once. Keep a copy of the passphrase
+    /// outside this Kubernetes cluster, because every restore needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub encryption_secret: Option<String>,
@@ -193,8 +193,8 @@ pub struct Repository {
     pub retention: Option<Retention>,
 }
 
-/// A backup is kept as long as `full` or `days` covers it. The last usable full backup is always kept, and so
-/// is every backup that a kept one depends on.
+/// A backup is kept as long as `full` or `days` requires it. The last usable full backup is always kept. A
+/// backup is also kept while another kept backup depends on it.
 #[derive(KubeSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -202,18 +202,18 @@ pub struct Repository {
         .message("backup.repositories.retention: write full, days or both, such as retention: {full: 4, days: 30}")
 )]
 pub struct Retention {
-    /// Number of full backups to keep, together with all backups made since the oldest of them.
+    /// Number of full backups to keep. Every backup made after the oldest kept full backup is kept too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 10000))]
     pub full: Option<u32>,
-    /// Number of past days within which any point in time can be restored.
+    /// Keeps enough backups and WAL to restore any point in time within this many past days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 36500))]
     pub days: Option<u32>,
 }
 
 impl Repository {
-    /// The store of this repository. `None` for a kind of store that only a later version knows.
+    /// The store of this repository. `None` if the store is of a kind that only a later release supports.
     pub fn store(&self) -> Option<Store<'_>> {
         let (s3, azure, gcs) = (self.s3.as_ref(), self.azure.as_ref(), self.gcs.as_ref());
         s3.map(Store::S3)
@@ -222,8 +222,8 @@ impl Repository {
             .or(self.volume.as_ref().map(Store::Volume))
     }
 
-    /// Given a repository of the cluster `owner`, returns the read-only entry with which another cluster in
-    /// the same namespace restores from it.
+    /// Returns a read-only version of this repository entry, which belongs to the cluster `owner`. Another
+    /// cluster in the same namespace uses the result to restore the backups of `owner`.
     #[must_use]
     pub fn for_reader(&self, owner: &str) -> Self {
         let of_owner = Volume { size: None, storage_class: None, cluster: Some(owner.to_owned()) };

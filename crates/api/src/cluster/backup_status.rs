@@ -10,7 +10,8 @@ use crate::backups::{FailedBackup, RunningBackup, StoredBackup};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// This cluster's directory in its repositories. A restore names it in `bootstrap.restore.clusterUid`.
+    /// Name of this cluster's directory in each repository. To restore from that directory, write this value
+    /// in `bootstrap.restore.clusterUid`.
     #[schemars(length(max = 63))]
     pub cluster_uid: String,
     /// The repositories that the cluster writes to.
@@ -39,7 +40,7 @@ pub struct RepositoryStatus {
     /// The last backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<LastBackup>,
-    /// Why archiving or backups fail, and what to do.
+    /// Why archiving or backups are failing, and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
@@ -49,11 +50,11 @@ pub struct RepositoryStatus {
     /// The latest time that can be restored. It advances every five minutes, but only if clients write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Time>,
-    /// The last archived segment of the write-ahead log, updated with `restorableUntil`.
+    /// The last archived segment of the write-ahead log. Updated at the same time as `restorableUntil`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 24))]
     pub last_segment: Option<String>,
-    /// The repository's newest 200 backups, oldest first. Missing until the leader has read the repository.
+    /// The repository's newest 200 backups, oldest first. Absent until the leader has read the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]
     pub backups: Option<Vec<StoredBackup>>,
@@ -67,7 +68,7 @@ pub struct RepositoryStatus {
 }
 
 impl RepositoryStatus {
-    /// The maximum number of backups that are reported.
+    /// The maximum number of entries that the leader reports in `backups`.
     pub const MOST: usize = 200;
     /// The maximum length of `failed` that the schema allows.
     pub const MOST_FAILED: usize = 32;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Size, names, size::cel_at_least};
 
-/// CEL for a host name with an optional port.
+/// A CEL rule that accepts a host name with an optional port.
 const IS_HOST: &str = r"self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')";
 
 /// The store that a repository is in.
@@ -17,12 +17,12 @@ pub enum Store<'a> {
     Azure(&'a Azure),
     /// Google Cloud Storage.
     Gcs(&'a Gcs),
-    /// A volume that a dedicated pod serves.
+    /// A volume that is served by a dedicated pod.
     Volume(&'a Volume),
 }
 
 impl<'a> Store<'a> {
-    /// The fields that all object stores have.
+    /// The fields that all object stores share. `None` for a volume.
     pub fn access(self) -> Option<&'a StoreAccess> {
         match self {
             Self::S3(S3 { access, .. })
@@ -32,7 +32,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// The Secret with which members of this cluster log in to the store.
+    /// The name of the Secret that the members of `cluster` use to log in to the store.
     pub fn credentials_secret(self, cluster: &str) -> String {
         match self {
             Self::S3(S3 { access, .. })
@@ -42,7 +42,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Host, bucket and directory. Two repositories with the same location hold the same files.
+    /// The store's host, bucket and directory. Repositories with the same location hold the same files.
     pub fn location(self) -> String {
         let prefix = self.access().and_then(|access| access.prefix.as_deref()).unwrap_or_default();
         match self {
@@ -66,13 +66,13 @@ pub struct StoreAccess {
     #[schemars(length(min = 1, max = 512), regex(pattern = r"^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$"))]
     pub prefix: Option<String>,
 
-    /// Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
-    /// `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
+    /// Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
+    /// needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
     #[schemars(length(min = 1, max = 253))]
     pub credentials_secret: String,
 
-    /// Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
-    /// When left out, public authorities are trusted.
+    /// Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
+    /// left out, public authorities are trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub ca_secret: Option<String>,
@@ -101,8 +101,8 @@ pub struct S3 {
     #[serde(flatten)]
     pub access: StoreAccess,
 
-    /// Puts the bucket name into the path of each request instead of the host name. Most stores other than
-    /// AWS need this.
+    /// Puts the bucket name into the path of each request, not into the host name. Most stores other than AWS
+    /// need this option.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub path_style: bool,
 }
@@ -130,7 +130,7 @@ pub struct Azure {
     #[serde(flatten)]
     pub access: StoreAccess,
 
-    /// Puts the account name into the path of each request instead of the host name. Emulators need this.
+    /// Puts the account name into the path of each request, not into the host name. Needed for emulators.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub path_style: bool,
 }
@@ -163,7 +163,7 @@ pub struct Gcs {
         .message("backup.repositories.volume: write either size, such as volume: {size: 50Gi}, or cluster")
 )]
 pub struct Volume {
-    /// Size of the volume. Can grow where the storage class allows it.
+    /// Size of the volume. Can be increased if the storage class allows volume expansion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_at_least("256Mi"))
         .message("backup.repositories.volume.size: write a size of 256Mi or more, such as 50Gi"))]
@@ -174,14 +174,15 @@ pub struct Volume {
     #[schemars(length(min = 1, max = 253))]
     pub storage_class: Option<String>,
 
-    /// Reads the volume of another PostgresCluster in this namespace. Excludes `size` and needs `readOnly`.
+    /// Name of another PostgresCluster in this namespace, whose backup volume is read. Requires `readOnly`
+    /// and cannot be combined with `size`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
     pub cluster: Option<String>,
 }
 
 impl Volume {
-    /// The name of the Service and the Secret by which members of `own_cluster` reach the volume.
+    /// The name that the volume's Service and Secret share. Members of `own_cluster` use both to reach it.
     pub fn server(&self, own_cluster: &str) -> String {
         names::repository(self.cluster.as_deref().unwrap_or(own_cluster))
     }
@@ -199,7 +200,7 @@ fn default_gcs_endpoint() -> String {
     "storage.googleapis.com".to_owned()
 }
 
-/// Keys in the Secrets that a repository names.
+/// Keys in the Secrets that a repository refers to.
 pub mod keys {
     /// In `credentialsSecret`: the access key.
     pub const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";

@@ -14,8 +14,8 @@ pub struct Bootstrap {
     #[serde(default)]
     pub init: Init,
 
-    /// Restores the data of another cluster from its backups. If set, `init` only names the role and the
-    /// database for the Secret `<cluster>-app`.
+    /// Restores the data of another cluster from its backups. If `restore` is set, `init` only provides the
+    /// role name and the database name for the Secret `<cluster>-app`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
 }
@@ -30,14 +30,14 @@ pub struct Bootstrap {
         .message("bootstrap.init.builtinLocale: needs localeProvider: builtin")
 )]
 pub struct Init {
-    /// Name of the application's database. It may be `postgres`, which most tools use by default.
+    /// Name of the application's database. May be `postgres`, the database that most tools use by default.
     #[serde(default = "default_name")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     #[x_kube(validation = Rule::new("!(self in ['template0', 'template1'])")
         .message("bootstrap.init.database: template0 and template1 belong to PostgreSQL; write for example app"))]
     pub database: String,
 
-    /// Role that owns the database; its password is in the Secret `<cluster>-app`.
+    /// Role that owns the database. The role's password is in the Secret `<cluster>-app`.
     #[serde(default = "default_name")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     #[x_kube(validation = Rule::new("self != 'postgres' && self != 'public' && self != 'none' && !self.startsWith('pg_') && !self.startsWith('matriarch')")
@@ -59,8 +59,8 @@ pub struct Init {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale_provider: Option<LocaleProvider>,
 
-    /// Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Required with
-    /// version 15; later versions default to `locale`.
+    /// Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. PostgreSQL 15
+    /// requires this field for `icu`. With later versions, it defaults to the value of `locale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = r"^[A-Za-z0-9_@=;-]+$"))]
     pub icu_locale: Option<String>,
@@ -75,9 +75,9 @@ pub struct Init {
     #[serde(default = "default_checksums")]
     pub data_checksums: bool,
 
-    /// Size of WAL segments: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new
-    /// primary has copied the last segment and its standbys have fetched it. Larger segments prolong that
-    /// wait; smaller ones mean more files.
+    /// Size of WAL segments: a power of two from 1Mi to 32Mi. During a failover, the new primary copies the
+    /// last segment to its new timeline, and the standbys fetch that segment. Clients wait meanwhile, so
+    /// larger segments prolong a failover. Smaller segments mean more files.
     #[serde(default = "default_wal_segment")]
     #[x_kube(validation = Rule::new("self in ['1Mi', '2Mi', '4Mi', '8Mi', '16Mi', '32Mi']")
         .message("bootstrap.init.walSegmentSize: a power of two from 1Mi to 32Mi; write for example 16Mi"))]

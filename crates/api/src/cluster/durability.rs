@@ -15,8 +15,9 @@ use crate::{
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// `quorum`: a failover loses no acknowledged write. `async`: the new primary may be up to `maxLag`
-    /// behind the old primary's last known WAL position, and writes beyond that position may be lost, too.
+    /// With `quorum`, a failover loses no acknowledged write. With `async`, the new primary may be up to
+    /// `maxLag` behind the old primary's last known WAL position. Writes after that position may also be
+    /// lost.
     #[serde(default)]
     pub mode: DurabilityMode,
 
@@ -50,7 +51,7 @@ fn default_acks() -> i32 {
     1
 }
 
-/// One WAL segment of PostgreSQL's default size.
+/// PostgreSQL's default size of one WAL segment.
 fn default_max_lag() -> Size {
     Size::from_mebibytes(16)
 }
@@ -70,7 +71,7 @@ pub enum DurabilityMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum WhenShort {
-    /// The primary continues with the remaining standbys. A missing one cannot be elected until it is back.
+    /// The primary continues without the missing standbys, which cannot be elected until they are back.
     #[default]
     Continue,
     /// Writes wait until enough standbys are back.
@@ -94,28 +95,30 @@ pub struct Failover {
         .message("failover.detection: write a duration from 500ms to 60s, such as 2s"))]
     pub detection: Duration,
 
-    /// How long a leader may keep serving without hearing from any other member.
+    /// How long a leader may keep serving while it hears from neither enough standbys nor the API server.
     #[serde(default = "default_fence")]
     #[x_kube(validation = Rule::new(cel_between("1s", "60s"))
         .message("failover.fence: write a duration from 1s to 60s, such as 3s"))]
     pub fence: Duration,
 
-    /// With `durability.whenShort: continue`, how long writes wait for missing standbys.
+    /// How long writes wait for missing standbys before the primary continues without them. Applies with
+    /// `durability.whenShort: continue`.
     #[serde(default = "default_shrink_after")]
     #[x_kube(validation = Rule::new(cel_between("1s", "10m"))
         .message("failover.shrinkAfter: write a duration from 1s to 10m, such as 5s"))]
     pub shrink_after: Duration,
 
-    /// How long a member's pod may be unschedulable before the operator gives up its volume and clones the
-    /// member on another node. When left out, the operator waits forever. A member whose Node is gone or
-    /// tainted `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up
-    /// while its data may be needed.
+    /// How long a member's pod may be unschedulable before the operator abandons the member's volume and
+    /// clones the member on another node. When left out, the operator waits forever. The operator does not
+    /// wait if the member's Node is gone or has the taint `node.kubernetes.io/out-of-service`. A volume is
+    /// never abandoned while its data may be needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_between("1m", "720h"))
         .message("failover.replaceAfter: write a duration from 1m to 720h, such as 30m; leave it out for never"))]
     pub replace_after: Option<Duration>,
 
-    /// Preference among equally good standbys, by pod name. The highest number wins; unlisted pods have 0.
+    /// Priorities by pod name, for choosing among standbys that are equally fit to become leader. The highest
+    /// number wins; unlisted pods have priority 0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "priorities")]
     pub priorities: BTreeMap<String, i32>,

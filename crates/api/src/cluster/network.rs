@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberNetworkPolicy {
-    /// Whether to create the policy: only members and the operator reach port 8009 (and 8010, if standbys
-    /// make backups), no pod reaches port 8007, and all other ports stay open. It is not created while
-    /// another NetworkPolicy selects members.
+    /// Whether to create the policy. It admits only members and the operator to the agents' port 8009. If
+    /// standbys make backups, the same holds for pgBackRest's port 8010. The liveness port 8007 is closed to
+    /// all pods, and all other ports stay open. The policy is not created while another NetworkPolicy selects
+    /// the members.
     #[serde(default = "yes")]
     pub enabled: bool,
 }

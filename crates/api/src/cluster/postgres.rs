@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Scalar, parameters};
 
-/// A CEL approximation of the agent's check of `pg_hba.conf` lines ([`parameters::hba`]). It refuses:
+/// A CEL rule for `pg_hba.conf` lines that approximates the agent's check, [`parameters::hba`]. It refuses:
 ///
 /// - control characters other than tab, which could inject another line
 /// - a trailing backslash, which joins the next line
@@ -29,16 +29,17 @@ pub struct Postgres {
     #[schemars(length(max = 32), inner(length(min = 1, max = 128), regex(pattern = r"^[A-Za-z0-9_.$/-]+$")))]
     pub shared_preload_libraries: Vec<String>,
 
-    /// Lines of `pg_hba.conf`. They come after the operator's own lines and before the default, which accepts
-    /// password logins over TLS from anywhere. The first matching line applies. References to other files
-    /// (`@file`) are refused. So are `local` lines, because the Unix socket is reserved for the agent. An
-    /// option can take its value from a Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
+    /// Lines of `pg_hba.conf`. They come after the operator's own lines and before the default line, which
+    /// accepts password logins over TLS from anywhere. The first matching line applies. References to other
+    /// files (`@file`) are refused. `local` lines are also refused, because the Unix socket is reserved for
+    /// the agent. An option can take its value from the Secret `hbaSecret`, as in
+    /// `ldapbindpasswd=$(bind-password)`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 512)))]
     #[x_kube(validation = Rule::new(HBA).message("postgres.hba: each item is one line that begins with host, hostssl, hostnossl, hostgssenc or hostnogssenc, ends without a backslash and reads no @file, such as hostssl all all 10.0.0.0/8 scram-sha-256"))]
     pub hba: Vec<String>,
 
-    /// The Secret with the values for `$(key)` in options of `hba`.
+    /// The Secret whose values replace the `$(key)` placeholders in the options of `hba` lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<HbaSecret>,
 
@@ -57,14 +58,14 @@ pub struct HbaSecret {
 }
 
 /// Where the superuser `postgres` may log in from: `local` (only a member's own pod) or `network` (anywhere).
-/// When left out, new clusters use `local`. Clusters that are older than this field keep `network` and report
-/// that in the condition `SuperuserOverNetwork`.
+/// When left out, new clusters use `local`. Clusters that were created before this field existed keep
+/// `network` and have the condition `SuperuserOverNetwork`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SuperuserLogin {
     /// From a member's own pod without a password: `kubectl exec pg-0 -c postgres -- psql -U postgres`.
     Local,
-    /// From anywhere else too, with the password in the Secret `<cluster>-superuser`.
+    /// Like `local`, and also from anywhere else with the password in the Secret `<cluster>-superuser`.
     #[default]
     Network,
 }

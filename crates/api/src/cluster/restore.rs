@@ -8,19 +8,20 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// The PostgresCluster in this namespace whose backups are restored. Its spec provides the repositories.
+    /// The PostgresCluster in this namespace whose backups are restored. The repositories are taken from that
+    /// cluster's spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
     pub cluster: Option<String>,
 
-    /// Name of the repository. With `cluster`, it names one of that cluster's repositories, by default the
-    /// first. Without `cluster`, it must be listed in `spec.backup.repositories` with its `encryptionSecret`.
+    /// Name of the repository. If `cluster` is set, this is one of that cluster's repositories, by default
+    /// the first. Otherwise `spec.backup.repositories` must list the repository with its `encryptionSecret`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// The `status.backup.clusterUid` of the cluster to restore, which is also the name of its directory in
-    /// the repository. Optional if the repository holds only one cluster.
+    /// The `status.backup.clusterUid` of the cluster to restore. This UID is also the name of that cluster's
+    /// directory in the repository. Optional if the repository holds only one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[A-Za-z0-9-]+$"))]
     pub cluster_uid: Option<String>,
@@ -35,8 +36,8 @@ pub struct Restore {
     pub target: Option<RestoreTarget>,
 
     /// Queries that must succeed before clients can connect, such as `select count(*) > 0 from orders`. Each
-    /// runs in the application's database as the database owner, in a read-only transaction, and must return
-    /// one row whose first column is true.
+    /// query must return one row whose first column is true. The queries run in the application's database,
+    /// as the database owner, in a read-only transaction.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub checks: Vec<String>,
@@ -54,7 +55,7 @@ pub struct Restore {
         .message("bootstrap.restore.target: time, lsn, xid, name and immediate exclude each other; keep one")
 )]
 pub struct RestoreTarget {
-    /// The last moment whose commits are kept, with its time zone: `2026-12-24T15:30:00Z`.
+    /// Keeps the commits up to this time. Must include a time zone, as in `2026-12-24T15:30:00Z`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<MicroTime>,
 
@@ -74,16 +75,16 @@ pub struct RestoreTarget {
     #[schemars(length(min = 1, max = 63))]
     pub name: Option<String>,
 
-    /// Stops as soon as the backup is consistent.
+    /// Stops recovery as soon as the restored data is consistent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub immediate: bool,
 
-    /// Stops just before the target, without the transaction at `time`, `lsn` or `xid` itself.
+    /// Stops recovery just before the target, so that the transaction at `time`, `lsn` or `xid` is not kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
 
-    /// The timeline to follow. Defaults to the one on which the source cluster continued. Choose an earlier
-    /// one to recover transactions that a failover or a restore abandoned.
+    /// The timeline to follow. Defaults to the timeline on which the source cluster continued. Choose an
+    /// earlier timeline to recover transactions that were left behind by a failover or a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub timeline: Option<u32>,

@@ -1,4 +1,4 @@
-//! Restore drills, which test the backups, and their status.
+//! The spec and status of restore drills, which test backups by restoring them into a temporary cluster.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Duration;
 
-/// Restores the newest data into a temporary cluster and checks it there, without touching this cluster.
+/// Restores the newest backed-up data into a temporary cluster and checks it. This cluster is not affected.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrill {
@@ -14,13 +14,13 @@ pub struct RestoreDrill {
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
 
-    /// Name of the repository. By default the first one that the cluster writes to.
+    /// Name of the repository. Defaults to the first repository that the cluster writes to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
     /// Queries that must return true in the restored database, such as `select count(*) > 0 from orders`.
-    /// They run like `bootstrap.restore.checks`.
+    /// They are run in the same way as the queries in `bootstrap.restore.checks`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub sql: Vec<String>,

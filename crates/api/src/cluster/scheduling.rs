@@ -53,12 +53,12 @@ pub struct Scheduling {
     pub priority_class_name: Option<String>,
 }
 
-/// User and group of a member's processes. All other settings that the Pod Security Standard `restricted`
-/// requires are always applied.
+/// User and group of a member's processes. The operator always sets everything else that is required by the
+/// Pod Security Standard `restricted`.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SecurityContext {
-    /// UID of the processes. Any number but 0 works, even without an entry in the image's `/etc/passwd`.
+    /// UID of the processes. May be any number except 0, and needs no entry in the image's `/etc/passwd`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_294_i64))]
     pub run_as_user: Option<i64>,
@@ -74,8 +74,8 @@ pub struct SecurityContext {
     pub fs_group: Option<i64>,
 }
 
-/// The UID of `postgres` on Red Hat systems. Debian leaves it unused, so `ps` on a node does not show a
-/// member's processes under the name of an unrelated user.
+/// The UID of `postgres` on Red Hat systems. Debian does not assign this UID. So on either kind of node, `ps`
+/// does not show a member's processes under the name of an unrelated user.
 pub const DEFAULT_USER: i64 = 26;
 
 impl Default for SecurityContext {

@@ -24,7 +24,7 @@ pub struct Services {
     #[serde(default)]
     pub read: ReadService,
 
-    /// The `ipFamilyPolicy` of both Services. By default each gets one address, not an IPv4 and an IPv6 one.
+    /// The `ipFamilyPolicy` of both Services. By default, each Service is single-stack and gets one address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
 }
@@ -44,11 +44,11 @@ impl Services {
 /// How many IP families a Service has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum IpFamilyPolicy {
-    /// The first family of the Kubernetes cluster.
+    /// Only the primary IP family of the Kubernetes cluster.
     SingleStack,
-    /// Both families, if the Kubernetes cluster has both.
+    /// IPv4 and IPv6, if the Kubernetes cluster supports both.
     PreferDualStack,
-    /// Both families.
+    /// IPv4 and IPv6.
     RequireDualStack,
 }
 
@@ -78,7 +78,7 @@ pub struct WriteService {
     #[serde(default, rename = "type")]
     pub type_: ServiceType,
 
-    /// Annotations of the Service, such as those of load balancers.
+    /// Annotations of the Service, for example to configure a load balancer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::string_map")]
     pub annotations: BTreeMap<String, String>,
@@ -108,7 +108,7 @@ pub struct ReadService {
     #[serde(default, rename = "type")]
     pub type_: ServiceType,
 
-    /// Annotations of the Service, such as those of load balancers.
+    /// Annotations of the Service, for example to configure a load balancer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::string_map")]
     pub annotations: BTreeMap<String, String>,
@@ -126,7 +126,7 @@ impl Default for ReadService {
     }
 }
 
-/// One WAL segment of PostgreSQL's default size.
+/// PostgreSQL's default size of one WAL segment.
 fn default_max_lag() -> Size {
     Size::from_mebibytes(16)
 }

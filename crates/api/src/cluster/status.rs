@@ -1,8 +1,8 @@
 //! The status of a `PostgresCluster`.
 //!
 //! The leader's agent owns `master`, `epoch`, `timeline`, `members`, `databases`, `backup` and
-//! `lastFailover`. The member that restored the cluster owns `restored`, and the operator owns everything
-//! else. Each writer applies only its own fields (K19).
+//! `lastFailover`. The field `restored` belongs to the member that restored the cluster from a backup. The
+//! operator owns all other fields. Each writer updates only its own fields (K19).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
@@ -24,17 +24,17 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<Phase>,
 
-    /// The pod that accepts writes. Written by the leading agent.
+    /// The pod that accepts writes. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub master: Option<String>,
 
-    /// The leader's term. Written by the leading agent.
+    /// The leader's term. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub epoch: Option<i64>,
 
-    /// The timeline of PostgreSQL. Written by the leading agent.
+    /// The timeline of PostgreSQL. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub timeline: Option<i64>,
@@ -52,7 +52,7 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 512))]
     pub selector: Option<String>,
 
-    /// The members as of the last change of a role or of the membership. Written by the leading agent.
+    /// The members, as they were when a role or the membership last changed. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
@@ -63,17 +63,18 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 16))]
     pub electorates: Vec<ElectorateStatus>,
 
-    /// The result for each PostgresRole and PostgresDatabase. Written by the leading agent.
+    /// The result of applying each PostgresRole and PostgresDatabase. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["uid".into()]))]
     pub databases: Vec<Applied>,
 
-    /// The state of the WAL archive and of the backups. Written by the leading agent.
+    /// The state of the WAL archive and of the backups. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
 
-    /// Where the restore that created this cluster ended. Written once, by the member that ran it.
+    /// Where recovery ended, if the cluster was restored from a backup. Written once, by the member that ran
+    /// the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
 
@@ -81,11 +82,11 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrillStatus>,
 
-    /// The last change of leader. Written by the leading agent.
+    /// The last change of leader. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<LastFailover>,
 
-    /// The last promotion that a user forced, and the data that was lost by it. Never cleared.
+    /// The last promotion that a user forced, and how much data was lost as a result. Never cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_data_loss: Option<LastDataLoss>,
 
@@ -94,8 +95,8 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 20))]
     pub system_identifier: Option<String>,
 
-    /// The defaults that the operator chose for fields that were left out. Informational only: the operator
-    /// does not rely on it, because members can write the status (K24).
+    /// The defaults that the operator chose for omitted fields of the spec. For information only: members can
+    /// write to the status, so the operator does not rely on this field (K24).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<Pinned>,
 
@@ -116,7 +117,7 @@ pub struct Pinned {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub image: Option<String>,
-    /// Image of the agent. It is updated only when the members' pods are replaced for another reason (K12).
+    /// Image of the agent. A newer image is used only once the pods are replaced for some other reason (K12).
     #[schemars(length(max = 512))]
     pub agent_image: String,
 }
@@ -134,7 +135,7 @@ pub enum Phase {
     FailingOver,
     /// A planned change of leader is in progress.
     SwitchingOver,
-    /// Members are being replaced or restarted for a change.
+    /// Members are being replaced or restarted to apply a change.
     Updating,
     /// There is no leader, and no election can succeed.
     NoMaster,
@@ -172,7 +173,7 @@ pub struct MemberStatus {
     /// Whether the member receives WAL from the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub streaming: Option<bool>,
-    /// The member has promised to acknowledge no WAL of an epoch below this one.
+    /// The member has promised not to acknowledge WAL from any epoch lower than this number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_below: Option<i64>,
     /// Version of PostgreSQL.
@@ -189,8 +190,8 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub parameters_refused: Option<String>,
-    /// Digest of the certificates and trusted authorities that the member uses. During a rotation of the
-    /// authority, the operator waits until each member's digest matches the published certificates.
+    /// Digest of the certificates and trusted CAs that the member uses. While the operator rotates the CA, it
+    /// waits until every member reports the digest of the current certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub certificates: Option<String>,
@@ -198,14 +199,15 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
-    /// Whether a long replay, rewind or clone has advanced in the last minute. If so, a roll-out waits.
+    /// Whether a long WAL replay, rewind or clone made progress in the last minute. If so, roll-outs wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// Each Secret whose password does not work, with the cause and the remedy. Only the leader reports it.
+    /// Lists each Secret whose password does not work, with cause and remedy. Reported only by the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub passwords_differ: Option<String>,
-    /// Diverged WAL that the member has set aside on its volume. It stays until its directory is deleted.
+    /// Directories on the member's volume with diverged WAL, which is WAL that the leader's history lacks. An
+    /// entry stays until its directory is deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub diverged_wal: Vec<KeptWal>,
@@ -239,7 +241,7 @@ pub struct ElectorateStatus {
     pub members: Vec<String>,
     /// How many of them must have a commit on disk.
     pub acks: i32,
-    /// The leader in whose term the set was made.
+    /// The member that was leader when this set was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub leader: Option<String>,
@@ -256,14 +258,14 @@ pub struct LastDataLoss {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub former: Option<String>,
-    /// The epoch that was forced.
+    /// The epoch that the forced promotion started.
     pub epoch: i64,
     /// The timeline at the end of the WAL that was kept.
     pub timeline: i64,
     /// The end of the WAL that was kept, such as `16/B374D848`.
     #[schemars(length(max = 17))]
     pub lsn: String,
-    /// How many bytes of WAL other members were known to have beyond `lsn`. At least this much was lost.
+    /// Bytes of WAL beyond `lsn` that other members were known to have. At least this much was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_bytes: Option<i64>,
 }
@@ -275,7 +277,7 @@ pub struct Restored {
     /// The position in the write-ahead log, such as `16/B374D848`.
     #[schemars(length(max = 17))]
     pub lsn: String,
-    /// When the last transaction committed. Missing if there was none after the backup.
+    /// When the last restored transaction committed. Absent if no commit after the backup was replayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_commit: Option<Time>,
 }
@@ -299,8 +301,8 @@ pub struct LastFailover {
     /// Time from the first sign of a failure until the new primary accepted writes, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<i64>,
-    /// Bytes of acknowledged WAL that were lost. In mode `quorum` none are lost. In mode `async` and after a
-    /// forced promotion, this is the amount that is known to be lost.
+    /// Bytes of acknowledged WAL that were lost. In mode `quorum`, this is 0 unless the promotion was forced.
+    /// In mode `async` and after a forced promotion, only the known loss is counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_bytes: Option<i64>,
 }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
-    /// Secret with `tls.crt`, `tls.key` and `ca.crt`. Renewals take effect within a minute, without restart.
+    /// Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate takes effect within a minute,
+    /// without a restart.
     pub secret: SecretReference,
 
     /// Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, which is usual for
@@ -24,7 +25,7 @@ pub struct SecretReference {
     pub name: String,
 }
 
-/// Names of extra entries in the Secret `<cluster>-server-tls` while it has the certificate from `spec.tls`.
+/// Extra keys in the Secret `<cluster>-server-tls`, present while it holds the certificate from `spec.tls`.
 pub mod keys {
     /// The root certificates with which standbys verify their leader.
     pub const ROOTS: &str = "roots.crt";

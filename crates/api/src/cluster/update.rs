@@ -1,20 +1,20 @@
-//! `spec.update`: whether and when the operator rolls out a newer default image.
+//! `spec.update`: whether and when the operator rolls out a newer default PostgreSQL image.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// When members are updated to a newer default image of the operator.
+/// When members are updated after the operator's default PostgreSQL image has changed.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Update {
-    /// `automatic`: a new default image of the operator is rolled out, standbys first. `manual`: only when
-    /// the annotation `matriarch.dev/restarted-at` changes.
+    /// With `automatic`, the operator rolls out a new default image by itself, standbys first. With `manual`,
+    /// the roll-out starts only when the user changes the annotation `matriarch.dev/restarted-at`.
     #[serde(default)]
     pub strategy: UpdateStrategy,
 
-    /// When such a roll-out may begin, such as `Sun 02:00-04:00 UTC` or `Mon-Fri 22:00-01:30 Europe/Berlin`;
-    /// any time if empty. Days default to every day, the time zone to UTC. Changes of the spec do not wait
-    /// for a window.
+    /// When the roll-out of a new default image may begin, such as `Sun 02:00-04:00 UTC` or
+    /// `Mon-Fri 22:00-01:30 Europe/Berlin`. An empty list allows any time. A window without days applies
+    /// every day, and the time zone defaults to UTC. Changes of the spec do not wait for a window.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), inner(length(min = 1, max = 128)))]
     #[x_kube(validation = Rule::new("self.all(window, window.matches('[0-9]:[0-9][0-9].*[0-9]:[0-9][0-9]'))")
