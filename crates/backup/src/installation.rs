@@ -1,7 +1,7 @@
 //! Locates pgBackRest and sets up the environment in which it runs.
 //!
-//! pgBackRest comes with its own dynamic loader and libraries, so that it runs in any PostgreSQL image. Its
-//! directory also holds the public CA certificates, which such images lack.
+//! pgBackRest comes with its own dynamic loader and libraries, so that it runs in any PostgreSQL image.
+//! pgBackRest's directory also holds the public CA certificates, because PostgreSQL images lack them.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,9 @@ use crate::remote::RemoteIdentity;
 const PROGRAM: &str = "pgbackrest";
 const PUBLIC_AUTHORITIES: &str = "ca-certificates.crt";
 
-/// The complete environment of pgBackRest. The container's variables are not passed on: `LD_PRELOAD` and
-/// similar ones are meant for the image's libraries, and the image's OpenSSL configuration may need modules
-/// that pgBackRest lacks.
+/// The complete environment of pgBackRest. The container's variables are not passed on, because `LD_PRELOAD`
+/// and similar variables are meant for the image's libraries. `OPENSSL_CONF` disables the image's OpenSSL
+/// configuration, which may need modules that pgBackRest lacks.
 pub(crate) const ENVIRONMENT: [(&str, &str); 4] =
     [("HOME", "/nonexistent"), ("LC_ALL", "C"), ("OPENSSL_CONF", "/dev/null"), ("TZ", "UTC")];
 
@@ -31,11 +31,11 @@ impl Installation {
         directory.join(PROGRAM).is_file().then(|| Self(directory.to_owned()))
     }
 
-    /// Runs a pgBackRest server that lets clients read this machine's files if their certificate has the
-    /// common name `client`. Writes its TLS key to `directory`. Dropping the future kills the server.
+    /// Runs a pgBackRest server, through which clients can read this machine's files. A client's certificate
+    /// must have the common name `client`. Dropping the future kills the server.
     ///
     /// # Errors
-    /// The files cannot be written, or the program does not start.
+    /// The TLS key and certificates cannot be written to `directory`, or pgBackRest does not start.
     pub async fn serve(
         &self,
         directory: &Path,

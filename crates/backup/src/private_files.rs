@@ -24,7 +24,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Atomically writes a file that only its owner can ever read (mode 0600). Returns its path.
+/// Atomically writes a file that is readable only by its owner (mode 0600) from the start. Returns its path.
 pub(crate) fn write_private(directory: &Path, name: &str, text: &str) -> Result<PathBuf, Error> {
     let path = directory.join(name);
     let write = || {

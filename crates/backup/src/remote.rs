@@ -1,4 +1,5 @@
-//! Mutual TLS between two pgBackRest processes: to a standby, or to the pod that serves a repository volume.
+//! Configures mutual TLS to a pgBackRest server, which runs on a standby or in the pod that serves a
+//! repository volume.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,7 +7,7 @@ use std::path::Path;
 use crate::error::Error;
 use crate::private_files::{Secret, write_private};
 
-/// The certificate that both ends present, its key, and the authority that both trust. All are PEM.
+/// The TLS credentials that client and server share: a certificate, its key and the trusted CA. All are PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteIdentity {
     pub certificate: String,
@@ -38,8 +39,8 @@ impl RemoteIdentity {
         files.into_iter().map(install).collect()
     }
 
-    /// Writes the PEM files, and returns the options of a server that admits only clients whose certificate
-    /// has the common name `client`.
+    /// Writes the PEM files, and returns the options for a pgBackRest server. The server admits a client only
+    /// if the client's certificate has the common name `client`.
     pub(crate) fn server_options(
         &self,
         directory: &Path,
@@ -57,8 +58,8 @@ impl RemoteIdentity {
 }
 
 impl Remote {
-    /// Writes the PEM files, and returns a client's options. `option` is the prefix of their names:
-    /// `repo1-host` or `pg2-host`.
+    /// Writes the PEM files, and returns the options with which a client connects to this server. Each
+    /// option's name starts with `option`, which is `repo1-host` or `pg2-host`.
     pub(crate) fn client_options(&self, directory: &Path, option: &str) -> Result<Options, Error> {
         let mut options = self.identity.install(directory, option)?;
         options.extend([

@@ -1,7 +1,7 @@
 //! Runs pgBackRest on a repository, with one function for each command.
 //!
-//! The program runs without a shell and with a cleared environment. All secrets are in the configuration
-//! file, and pgBackRest does not pass them to its child processes. Dropping a future kills the program.
+//! pgBackRest runs without a shell and with a cleared environment. All secrets are in the configuration file,
+//! and pgBackRest does not pass them to its child processes. Dropping a command's future kills pgBackRest.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -21,10 +21,10 @@ use crate::private_files::write_private;
 
 /// The timeout for queries and small files. It leaves time for pgBackRest's own timeouts and retries.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(180);
-/// The timeout for commands that process a whole database. It only catches a hang.
+/// The timeout for commands that process a whole database. Its only purpose is to end a command that hangs.
 const LONG_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const INFO: &str = "info";
-/// How many of the last lines of standard error are searched for the error.
+/// Only this many lines at the end of pgBackRest's stderr are searched for the error message.
 const KEPT_LINES: usize = 200;
 /// The exit code for a file that is already archived with different content.
 const EXIT_DUPLICATE: i32 = 45;
@@ -37,8 +37,8 @@ fn data_option(data: &Path) -> OsString {
     ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
-/// How much a backup copies. The order of the variants matters: a backup also counts as every kind listed
-/// after its own. For example, a full backup also counts as a differential one.
+/// How much a backup copies. The variants must stay in order from most to least complete, because a backup
+/// also counts as every later variant. For example, a full backup also counts as a differential backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum BackupKind {
     /// All files.
@@ -60,8 +60,8 @@ pub struct PgBackRest {
 }
 
 impl PgBackRest {
-    /// Writes the configuration to `directory`, which is created if it is missing. The files contain secrets,
-    /// so the directory must not be backed up and must not outlive the secrets.
+    /// Writes the configuration files to `directory`, and creates the directory if needed. The files contain
+    /// secrets, so the directory must not be backed up and must not be kept longer than the secrets.
     ///
     /// # Errors
     /// A value cannot be written to the configuration, or the file system is full or read-only.
@@ -97,7 +97,7 @@ impl PgBackRest {
         answer.into_info().map_err(|said| Error::Failed { command: INFO, code: None, said })
     }
 
-    /// The progress in percent of the backup that runs on this machine, or `None` before it copies anything.
+    /// The progress, in percent, of the backup that is running on this machine. `None` until copying starts.
     pub async fn progress(&self) -> Result<Option<u8>, Error> {
         Ok(self.run_info(&["--detail-level=progress".into()]).await?.percent())
     }
@@ -111,7 +111,7 @@ impl PgBackRest {
     /// Archives a file of `pg_wal`. Succeeds if the archive already has the file with the same content.
     ///
     /// # Errors
-    /// [`Error::Differs`] if the archive has a different file of this name. That file is never overwritten.
+    /// [`Error::Differs`] if the archive has this file with different content. The archive keeps its version.
     pub async fn push(&self, file: &Path) -> Result<(), Error> {
         match self.run_command("archive-push", &[file.into()], SHORT_TIMEOUT).await {
             Err(Error::Failed { code: Some(EXIT_DUPLICATE), .. }) => {
@@ -122,41 +122,41 @@ impl PgBackRest {
         }
     }
 
-    /// Backs up the running server, whose WAL must be archived meanwhile. The annotations are stored with the
-    /// backup. After a failure, the next attempt reuses the files that were already copied.
+    /// Backs up the running server. The server's WAL must be archived during the backup. `annotations` are
+    /// stored with the backup. After a failure, the next attempt reuses the files that were already copied.
     pub async fn back_up(&self, kind: BackupKind, annotations: &[(&str, &str)]) -> Result<(), Error> {
         let kind = match kind {
             BackupKind::Full => "--type=full",
             BackupKind::Differential => "--type=diff",
             BackupKind::Incremental => "--type=incr",
         };
-        // Without `no-expire-auto`, a backup fails when an old one cannot be removed.
+        // Without `--no-expire-auto`, pgBackRest fails the new backup if it cannot remove an expired backup.
         let mut arguments = vec![kind.into(), "--no-expire-auto".into()];
         arguments
             .extend(annotations.iter().map(|(name, value)| format!("--annotation={name}={value}").into()));
         self.run_command("backup", &arguments, LONG_TIMEOUT).await.map(drop)
     }
 
-    /// Removes a full backup, the backups that depend on it, and the WAL from before the oldest remaining
-    /// full backup. `remaining` is the number of full backups that remain.
+    /// Removes the full backup `full` and the backups that depend on it. Also removes the WAL that is older
+    /// than the oldest remaining full backup. `remaining` is the number of full backups left afterwards.
     ///
     /// # Errors
-    /// The store refuses the removal, or this is the last full backup.
+    /// The store refuses the removal, or `full` is the only full backup.
     pub async fn expire(&self, full: &str, remaining: usize) -> Result<(), Error> {
-        // Override the huge retention in the configuration file, which would keep all WAL.
+        // The configuration file sets a retention so large that all WAL would be kept. Override it here.
         let arguments = [format!("--set={full}"), format!("--repo1-retention-archive={remaining}")];
         self.run_command("expire", &arguments.map(OsString::from), LONG_TIMEOUT).await.map(drop)
     }
 
-    /// Copies a backup into the empty directory `to`. A server that starts there recovers with
-    /// [`Self::restore_command`] along `timeline`.
+    /// Copies a backup into the empty directory `to`. PostgreSQL can then recover there along `timeline`,
+    /// using [`Self::restore_command`].
     ///
     /// # Errors
-    /// [`Error::OtherHistory`], before anything is copied, if the backup is not in that timeline's history.
-    /// Another error if there is no such backup, or the directory is not empty.
+    /// [`Error::OtherHistory`] if the backup is not in the history of `timeline`; nothing is copied then.
+    /// A different error if the backup does not exist, or the directory is not empty.
     pub async fn restore(&self, backup: &str, timeline: u32, to: &Path) -> Result<(), Error> {
-        // Checksum errors in pages do not stop the restore: the agent verifies the pages after the replay,
-        // and the user may want the damaged data anyway (B8).
+        // Restore even a backup with page checksum errors, because the user may want the damaged data. The
+        // agent verifies the pages itself after WAL replay (B8).
         let options = [
             data_option(to),
             format!("--set={backup}").into(),
@@ -171,7 +171,7 @@ impl PgBackRest {
         }
     }
 
-    /// Copies an archived file into `pg_wal` of a restored directory. Returns false if it was not archived.
+    /// Copies a file from the archive into `data/pg_wal`. Returns false if the archive lacks the file.
     ///
     /// # Errors
     /// The store cannot be reached, or the file is damaged.
@@ -199,8 +199,8 @@ impl PgBackRest {
         )
     }
 
-    /// A `restore_command` that exits with 126 when the repository fails, so that PostgreSQL aborts the
-    /// recovery. With the ordinary command, PostgreSQL treats any failure as the end of the archive.
+    /// Like [`Self::restore_command`], but exits with 126 if the repository cannot be read. PostgreSQL aborts
+    /// the recovery on exit codes above 125. It would mistake a lower code for the end of the archive.
     pub fn strict_restore_command(&self) -> String {
         format!(
             "({}); code=$?; [ $code -le {EXIT_NOT_FOUND} ] || code=126; exit $code",
@@ -208,8 +208,8 @@ impl PgBackRest {
         )
     }
 
-    /// Lists the entries directly below the repository's path. If that path is the parent of the clusters'
-    /// paths, there is one entry for each cluster.
+    /// Lists the entries directly below the repository's configured path. Each cluster has its own directory,
+    /// so configuring the parent of those directories yields one entry per cluster.
     pub async fn list(&self) -> Result<Vec<String>, Error> {
         let command = "repo-ls";
         let answer = self.run_command(command, &["--output=json".into()], SHORT_TIMEOUT).await?;
@@ -241,7 +241,7 @@ impl PgBackRest {
             };
             let listen = async {
                 let Some(err) = err else { return Ok::<_, std::io::Error>(()) };
-                // Read bytes, not UTF-8: with a wrong key, pgBackRest's errors contain garbage.
+                // Read bytes, not UTF-8: with a wrong passphrase, pgBackRest's error text contains garbage.
                 let mut lines = BufReader::new(err).split(b'\n');
                 while let Some(line) = lines.next_segment().await? {
                     if said.len() == KEPT_LINES {

@@ -1,5 +1,5 @@
-//! Finds expired backups. A backup stays while either of two retention rules keeps it. pgBackRest cannot do
-//! this, because it supports only one rule at a time.
+//! Finds expired backups. There are two retention rules, by count and by age, and a backup stays while either
+//! rule keeps it. pgBackRest's own retention is not used, because it supports only one rule at a time.
 
 use crate::info::{BackupInfo, Info};
 use crate::repository::BackupKind;
@@ -12,13 +12,13 @@ const DAY: i64 = 24 * 3600;
 pub struct RetentionPolicy {
     /// Keep this many full backups, and the backups that depend on them.
     pub full: u32,
-    /// Keep the backups needed to restore to any moment within this many days.
+    /// Keep the backups that a restore to any moment of the last `days` days needs.
     pub days: u32,
 }
 
 impl RetentionPolicy {
-    /// The names of the full backups that no rule keeps, oldest first. A damaged backup expires like any
-    /// other, but never counts toward a rule. `now` is in seconds since 1970.
+    /// Returns the names of the full backups that neither rule keeps, oldest first. `now` is Unix time in
+    /// seconds. A backup with page checksum errors can expire, but does not help to satisfy a rule.
     pub fn expired<'a>(&self, info: &'a Info, now: i64) -> Vec<&'a str> {
         let begin = now.saturating_sub(DAY.saturating_mul(self.days.into()));
         let (mut kept, mut reaches_back) = (0, false);
@@ -50,7 +50,7 @@ mod tests {
 
     const NOW: i64 = 100 * DAY;
 
-    /// Builds full backups from (age in days, damaged). An incremental backup follows each.
+    /// Builds one full backup for each pair (age in days, damaged), followed by an incremental backup.
     fn repository(full: &[(i64, bool)]) -> Info {
         let backup = |kind: BackupKind, age: i64, damaged: bool| BackupInfo {
             label: format!("{age}{kind:?}"),

@@ -1,6 +1,7 @@
 //! Archives, backs up and restores a real PostgreSQL, with a real S3 server over TLS on loopback.
 //!
-//! `cargo xtask test postgres` provides PostgreSQL, pgBackRest and the S3 server. Tests skip without them.
+//! `cargo xtask test postgres` provides PostgreSQL, pgBackRest and the S3 server. Without these programs, the
+//! tests are skipped.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers may panic, too")]
 
@@ -15,7 +16,7 @@ use backup::{BackupKind, Error, Installation, PgBackRest, RepositoryConfig, S3, 
 use rustix::process::{Pid, Signal, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The S3 secret key and the passphrase, which must never be visible to other processes.
+/// The S3 secret key and the encryption passphrase. Neither may ever be visible to other processes.
 const SECRETS: [&str; 2] = ["geheimer-schluessel", "geheime-losung"];
 
 struct BackupFixture {
@@ -53,7 +54,7 @@ impl BackupFixture {
         let authority = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap().pem();
         std::fs::write(path("s3.crt"), &authority).unwrap();
         std::fs::write(path("s3.key"), key.serialize_pem()).unwrap();
-        // This server treats each directory as a bucket.
+        // The S3 server treats each directory in `s3` as a bucket, so this creates the bucket `backups`.
         std::fs::create_dir_all(path("s3/backups")).unwrap();
         let port = loopback::port().unwrap();
         let store = Command::new(store)
@@ -118,7 +119,7 @@ impl BackupFixture {
         PgBackRest::configure(&self.pgbackrest, &directory, repository, &server).unwrap()
     }
 
-    /// Starts PostgreSQL on the data directory named `database`, and has it archive with pgBackRest.
+    /// Starts PostgreSQL on the data directory named `database`, with WAL archiving through pgBackRest.
     fn serve_archiving(&self, database: &str) -> PostgresServer {
         let program = std::env::var("MATRIARCH_PGBACKREST").unwrap();
         let configuration = self.path(&format!("{database}.pgbackrest/pgbackrest.conf"));
@@ -169,13 +170,13 @@ struct PostgresServer(Child);
 
 impl PostgresServer {
     fn stop(mut self) {
-        // Some images lack the `kill` program.
+        // Send the signal directly, because some images lack the `kill` program.
         kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
         self.0.wait().unwrap();
     }
 }
 
-/// Until `end` is set, searches all command lines and pgBackRest's environment for secrets.
+/// Searches all command lines and pgBackRest's environment for `SECRETS`, repeatedly until `end` is set.
 fn watch_processes(end: &AtomicBool) -> Vec<String> {
     let mut found = Vec::new();
     while !end.load(Ordering::Relaxed) {
@@ -184,7 +185,7 @@ fn watch_processes(end: &AtomicBool) -> Vec<String> {
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
             let environment = std::fs::read(process.path().join("environ")).unwrap_or_default();
             let environment = String::from_utf8_lossy(&environment).into_owned();
-            // Search the environment of pgBackRest processes only: the S3 server gets its key in a variable.
+            // Search only pgBackRest's environment, because the S3 server's environment does contain the key.
             let shown = if line.contains("pgbackrest") { line.clone() + &environment } else { line };
             if SECRETS.iter().any(|secret| shown.contains(secret)) {
                 found.push(shown);
@@ -255,7 +256,7 @@ async fn what_was_archived_and_backed_up_is_restored() {
     check_damage_is_noticed(&fixture, &info.backup[0].label).await;
 }
 
-/// A backup with a changed byte in the store is never restored as if it were intact.
+/// Corrupts one byte of the backup `full` in the S3 store, and checks that the restore reports the damage.
 async fn check_damage_is_noticed(fixture: &BackupFixture, full: &str) {
     let bundle = fixture.path("s3/backups/here/uid/backup/postgres").join(full).join("bundle/1");
     let mut bytes = std::fs::read(&bundle).unwrap();
@@ -339,7 +340,7 @@ async fn each_mistake_names_the_field_to_correct() {
         (RepositoryConfig { passphrase: Secret::new("other"), ..right.clone() }, "encryptionSecret"),
     ] {
         let repository = fixture.configure("one", &wrong);
-        // Both must give the advice: a leader begins with `stanza-create`, and a restore with `info`.
+        // Both commands must give the advice: a leader runs `stanza-create` first, and a restore runs `info`.
         for error in [repository.create_stanza().await.unwrap_err(), repository.info().await.unwrap_err()] {
             let message = error.to_string();
             assert!(message.contains(advice) && !message.contains("Headers"), "{advice}: {message}");

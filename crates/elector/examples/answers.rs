@@ -1,5 +1,5 @@
-//! Measures the elector sidecar's latency at a fixed request rate. Latency counts from the time at which a
-//! request was due, so it includes the delay that earlier, slow requests cause (`docs/elector.md`).
+//! Measures the elector sidecar's latency at a fixed request rate (`docs/elector.md`). Latency is measured
+//! from a request's scheduled start, so it includes any time spent waiting behind slow requests.
 //!
 //! `cargo run --release -p matriarch-elector --example answers -- --url http://127.0.0.1:4040 \
 //! --rate 1000 --seconds 20`
@@ -19,7 +19,7 @@ use ask::{SidecarConnection, percentiles};
 /// Measures how fast a sidecar answers.
 #[derive(Debug, Parser)]
 struct LatencyOptions {
-    /// The sidecar, by address and port.
+    /// The sidecar's URL, with an IP address and a port.
     #[arg(long, default_value = "http://127.0.0.1:4040")]
     url: String,
     /// The path to request.
@@ -37,7 +37,7 @@ struct LatencyOptions {
     /// Open a new connection for each request, like a client without a pool.
     #[arg(long)]
     connect: bool,
-    /// The sidecar's process id, to also report its memory and processor time.
+    /// The sidecar's process ID. If given, the sidecar's memory use and CPU time are reported, too.
     #[arg(long)]
     pid: Option<u32>,
 }
@@ -45,9 +45,9 @@ struct LatencyOptions {
 /// The measurements of one connection, or of all of them together.
 #[derive(Default)]
 struct Latencies {
-    /// Latencies from the time at which each request was due.
+    /// Latencies measured from each request's scheduled start.
     due: Vec<Duration>,
-    /// Latencies from the time at which each request was sent.
+    /// Latencies measured from the moment each request was actually sent.
     sent: Vec<Duration>,
     errors: Vec<String>,
 }
@@ -94,7 +94,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Sends each request when it is due. `next` is the number of the next request, shared by all threads.
+/// Sends requests at their scheduled times. All threads take their request numbers from the counter `next`.
 fn send_requests(
     options: &LatencyOptions,
     address: SocketAddr,

@@ -96,7 +96,7 @@ fn main() -> Result<()> {
     let mut times = Vec::new();
     for round in 0..options.times {
         let leader = wait_for_stable_leader(&sidecars)?;
-        // Start each failover at a different point of the renewal interval.
+        // The leader renews its Lease every third of the TTL. Vary the point in that interval with `round`.
         let part = u64::from(options.ttl) * 1000 / 3 * u64::from(round % 10) / 10;
         std::thread::sleep(Duration::from_millis(part));
         let took = fail_over(&options, &mut sidecars, leader)?;
@@ -108,7 +108,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Waits until exactly one sidecar leads and each knows all candidates. Returns the leader's index.
+/// Waits until exactly one sidecar leads and all sidecars list three candidates. Returns the leader's index.
 fn wait_for_stable_leader(sidecars: &[MeasuredSidecar]) -> Result<usize> {
     let start = Instant::now();
     loop {
@@ -128,7 +128,7 @@ fn wait_for_stable_leader(sidecars: &[MeasuredSidecar]) -> Result<usize> {
     }
 }
 
-/// Measures the time from the step-down or kill until another sidecar reports that it leads.
+/// Kills the leader or asks it to step down. Returns the time until another sidecar reports that it leads.
 fn fail_over(options: &FailoverOptions, sidecars: &mut [MeasuredSidecar], leader: usize) -> Result<Duration> {
     let epoch =
         status(sidecars[leader].address, "/status")?["epoch"].as_u64().context("the leader's epoch")?;
@@ -144,14 +144,15 @@ fn fail_over(options: &FailoverOptions, sidecars: &mut [MeasuredSidecar], leader
                     // The receiver is gone if the measurement has already ended.
                     let _ = sender.send(Instant::now());
                 }
-                // Stop once a leader is named. The winner reports no name until its write is confirmed.
+                // Stop only when the sidecar names a leader. The winner may report the new epoch earlier: it
+                // reports no name until the API server has confirmed its write to the Lease.
                 if known > epoch && seen["name"] != "" {
                     return;
                 }
             }
         });
     }
-    // Give both threads time to start their long poll.
+    // Give the two threads time to send their `/wait` requests.
     std::thread::sleep(POLL_INTERVAL * 5);
     let old = &mut sidecars[leader];
     let start = Instant::now();

@@ -29,7 +29,8 @@ pub enum StepDownError {
     Left,
 }
 
-/// A running candidate. Prefer [`Elector::leave`] to dropping it: only `leave` waits for the Lease's release.
+/// A running candidate. Prefer [`Elector::leave`] to dropping it, because only `leave` waits until the Lease
+/// is released.
 #[derive(Debug)]
 pub struct Elector {
     handle: ElectorHandle,
@@ -107,17 +108,18 @@ impl Elector {
         self.handle.lead().await
     }
 
-    /// Ends this candidate's term in favor of `to`, by default the candidate with the highest priority. Waits
-    /// until every [`Lead`] of the term is dropped and the request to release the Lease has ended.
+    /// Ends this candidate's term and hands the Lease to the candidate named `to`. The default successor is
+    /// the candidate with the highest priority. Returns after every [`Lead`] of the term has been dropped and
+    /// the request to release the Lease has finished.
     ///
     /// # Errors
-    /// If this candidate does not lead, or there is no candidate of that name.
+    /// If this candidate does not lead, or no candidate is named `to`.
     pub async fn step_down(&self, to: Option<&str>) -> Result<(), StepDownError> {
         self.handle.step_down(to).await
     }
 
-    /// Leaves the election. A leader first ends its term, waits until every [`Lead`] is dropped or the term's
-    /// deadline has passed, and releases the Lease.
+    /// Leaves the election. A leader first ends its term. It releases the Lease as soon as every [`Lead`] has
+    /// been dropped or the term's deadline has passed.
     pub async fn leave(self) {
         let _ = self.stop.send(());
         if let Err(error) = self.task.await {
@@ -146,10 +148,10 @@ impl ElectorHandle {
         }
     }
 
-    /// As [`Elector::step_down`].
+    /// See [`Elector::step_down`].
     ///
     /// # Errors
-    /// As for [`Elector::step_down`].
+    /// The same as for [`Elector::step_down`].
     pub async fn step_down(&self, to: Option<&str>) -> Result<(), StepDownError> {
         let (answer, answered) = oneshot::channel();
         let command = ElectionCommand::StepDown { to: to.map(ToOwned::to_owned), answer };

@@ -10,8 +10,8 @@ use kubernetes::{
 };
 use tokio::sync::watch;
 
-/// Counts as one running task of the term until it is dropped. The Lease is released only when no task is
-/// left or the term's deadline has passed.
+/// Represents one task that works as the leader, and is counted until it is dropped. The Lease is released
+/// only when the count is 0 or the term's deadline has passed.
 #[derive(Debug)]
 struct ActiveWork(Arc<watch::Sender<usize>>);
 
@@ -28,7 +28,8 @@ impl Drop for ActiveWork {
     }
 }
 
-/// A term that this process has won. Drop it as soon as the work ends, or the Lease's release is delayed.
+/// A guard for a term that this process has won. Drop it as soon as the leader's work ends, because holding
+/// it delays the release of the Lease.
 #[derive(Debug)]
 pub struct Lead {
     view: watch::Receiver<ElectionView>,
@@ -45,8 +46,8 @@ impl Lead {
         Self { view, epoch, _work: ActiveWork::begin(active_work) }
     }
 
-    /// The fencing token, which is higher than that of every earlier term. Send it with every write to
-    /// another system, so that the system can refuse late writes of a former leader.
+    /// The term's epoch, which is higher than that of every earlier term. Send it as a fencing token with
+    /// every write to another system, so that the system can refuse late writes from a former leader.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -60,8 +61,8 @@ impl Lead {
         }
     }
 
-    /// The deadline by which all work of the term must have ended. Unlike [`Lead::until`], this still returns
-    /// the deadline after the process was asked to end its work.
+    /// The deadline by which all work of the term must have ended. During a step-down or shutdown,
+    /// [`Lead::until`] already returns `None`, but this function still returns the deadline.
     pub fn must_end_by(&self) -> Option<Instant> {
         match self.view.borrow().leadership {
             Leadership::Leading { until, epoch } | Leadership::Ending { until, epoch }
@@ -88,7 +89,7 @@ impl Lead {
         }
     }
 
-    /// Waits until the deadline changes or the term ends.
+    /// Waits until [`Lead::must_end_by`] changes, because the Lease was renewed or the term is over.
     pub async fn changed(&mut self) {
         let before = self.must_end_by();
         while self.must_end_by() == before {

@@ -1,10 +1,12 @@
-//! Leader election over a Lease, for any program: Rust programs use this library, and all others run
+//! Leader election over a Lease, for any program. Rust programs use this library. Other programs run
 //! `matriarch-elector` as a sidecar.
 //!
 //! The state machine of the election is in [`ha::election`]. This library returns a guard, [`Lead`], which
-//! shows whether this process still leads and until when. The Lease is released only after all guards of the
-//! term are dropped, and no process counts as the leader after its deadline. The sidecar replaces the older
-//! `leader-elector` sidecar, whose known defects each have a test in `tests/sidecar/defects.rs`.
+//! shows whether this process still leads and until when. A process never counts as the leader after that
+//! deadline. Before the deadline, the Lease is released only after all guards have been dropped.
+//!
+//! The sidecar replaces Kubernetes' old `leader-elector` sidecar. `tests/sidecar/defects.rs` has one test for
+//! each known defect of the old sidecar.
 //!
 //! ```no_run
 //! use std::time::Duration;

@@ -16,22 +16,22 @@ pub struct Settings {
     pub namespace: String,
     /// The candidate's name, as shown to other candidates and to applications.
     pub name: String,
-    /// The pod's UID, which tells this candidate from a later pod of the same name.
+    /// The pod's UID, which distinguishes this candidate from a later pod of the same name.
     pub uid: Option<String>,
-    /// How long a leader may be silent before another candidate takes over, from 1 s to 1 h. Candidates of
-    /// one election may have different values.
+    /// How long a leader may go without renewing the Lease before another candidate takes over, from 1 s to
+    /// 1 h. The candidates of one election may use different TTLs.
     pub ttl: Duration,
-    /// The candidate with the highest priority acquires a free Lease first. One with priority 0 never leads.
+    /// The candidate with the highest priority acquires a free Lease first. Priority 0 means never to lead.
     pub priority: u32,
-    /// Skips the wait of one TTL before acquiring a Lease that was never held. Set this only if you create
-    /// the Lease once beforehand, and if two processes acting at the same time do no harm.
+    /// Acquires a Lease that was never held at once, instead of waiting for one TTL. Set this only if the
+    /// Lease is created once, before the candidates start, and if two simultaneous leaders would do no harm.
     pub fresh_is_free: bool,
 }
 
 /// Why settings are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSettings {
-    /// The name of the Lease is not a valid name of an object.
+    /// The name of the Lease is not a valid Kubernetes object name.
     #[error(
         "the election's name {0:?} is no name of a Lease: at most 253 lower-case letters, digits, '-' and '.', with a letter or digit at both ends"
     )]
@@ -64,7 +64,7 @@ impl Settings {
         }
     }
 
-    /// Validates the settings and returns the times that follow from the TTL.
+    /// Validates the settings, and returns the intervals and timeouts that are derived from the TTL.
     ///
     /// # Errors
     /// If a setting is invalid.

@@ -1,8 +1,9 @@
-//! The sidecar: leader election for applications that ask over HTTP who leads, or run only on the leader.
+//! The leader election sidecar. It tells an application over HTTP who leads, or runs the application only
+//! while the pod leads.
 //!
 //! [`options`] defines the command line and [`http`] the HTTP interface. [`pod_label`], [`service_pointer`],
-//! [`hooks`] and [`guarded_command`] act on behalf of the application while the pod leads. Each of them holds
-//! a [`crate::Lead`] until it has finished, which delays the release of the Lease.
+//! [`hooks`] and [`guarded_command`] act on behalf of the application while the pod leads. Each of these four
+//! holds a [`crate::Lead`] while it works, so that the Lease is not released in the meantime.
 
 pub mod api_clients;
 mod copy_self;
@@ -28,7 +29,7 @@ pub fn main() -> ExitCode {
     if telemetry::init().is_err() {
         eprintln!("a log subscriber is already installed");
     }
-    // One thread is enough, because the sidecar mostly waits, and it saves memory.
+    // The sidecar mostly waits, so one thread is enough. A single thread also saves memory.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -45,7 +46,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs the internal mode that the first argument names. Returns `None` if it names none.
+/// Runs one of the program's internal helper modes, if the first argument selects one. Otherwise `None`.
 fn run_other_mode() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     let mode = arguments.next()?;

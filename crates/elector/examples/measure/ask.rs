@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-/// Long polls must ask for a shorter timeout than this.
+/// The `timeout` parameter of a `/wait` request must be shorter than this timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A keep-alive connection.

@@ -12,7 +12,7 @@ pub struct StoredLease {
 pub enum LeaseRequest {
     Read,
     Create(Content),
-    /// A PUT with this `resourceVersion`. Without a version, it overwrites any Lease.
+    /// A PUT with a `resourceVersion` as its precondition. With `None`, the write is unconditional.
     Write(Option<u64>, Content),
 }
 
@@ -23,7 +23,7 @@ pub enum LeaseResponse {
     /// The Lease was written and has this version.
     Written(u64),
     Conflict,
-    /// No answer, or an error that leaves open whether the request took effect.
+    /// There was no answer, or an error that does not tell whether the request took effect.
     Unknown,
 }
 
@@ -57,7 +57,7 @@ impl LeaseApiServer {
         LeaseResponse::Written(self.revision)
     }
 
-    /// Stores a Lease directly: this checks no version and does not count in `writes`.
+    /// Stores a Lease directly, without checking its version and without incrementing `writes`.
     pub fn put(&mut self, content: Content) {
         self.revision += 1;
         self.lease = Some(StoredLease { version: self.revision, content });

@@ -14,7 +14,7 @@ pub enum CandidateStep {
     Wait(ha::Instant),
 }
 
-/// A [`Candidate`] with the code that drives it. Each public field turns on a deliberate bug (a mutation).
+/// A [`Candidate`] with the code that drives it. Each public field enables a deliberate bug (a mutation).
 #[derive(Debug)]
 pub struct SimulatedCandidate {
     candidate: Candidate,
@@ -48,8 +48,8 @@ impl SimulatedCandidate {
         let clock = self.clock(now);
         match self.candidate.next(clock) {
             Next::Ask(request) => CandidateStep::Send(self.convert_request(request)),
-            // The wall clock may be set back during the wait, so wake up after one TTL at the latest, as a
-            // real driver would.
+            // Wait at most one TTL, as the real election loop would. Otherwise a wall clock that was set back
+            // would make the wait too long.
             Next::Wait(until) => {
                 CandidateStep::Wait(now.boot.after(until.since(clock).min(self.candidate.times().ttl())))
             }
@@ -99,7 +99,7 @@ impl SimulatedCandidate {
         self.candidate.epoch()
     }
 
-    /// Ends the term and returns the request that releases the Lease; `None` if the candidate does not lead.
+    /// Ends the term and returns the request that releases the Lease. `None` if the candidate does not lead.
     pub fn step_down(&mut self, now: LocalTime) -> Option<LeaseRequest> {
         let clock = self.clock(now);
         let request = self.candidate.step_down(None, clock).ok()?;

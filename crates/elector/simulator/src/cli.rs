@@ -1,5 +1,5 @@
-//! The command line of the simulator: runs many seeds, traces one, or checks that mutations are detected. A
-//! mutation switches off one rule of the election, which must make some seed violate an invariant.
+//! The command line of the elector's simulator. It runs many seeds, traces one seed, or tests the mutations.
+//! A mutation switches off one rule of the election, and is detected if some seed then violates an invariant.
 
 use anyhow::{Context, ensure};
 use clap::Parser;
@@ -18,7 +18,7 @@ struct Arguments {
     /// How many seeds to run.
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// Prints every event of this one seed.
+    /// Runs only this seed, and prints every event.
     #[arg(long)]
     seed: Option<u64>,
     /// With --seed: the mutation to apply.
@@ -27,10 +27,10 @@ struct Arguments {
     /// With --seed: injects no faults other than lost answers and late watch events (E4).
     #[arg(long)]
     gentle: bool,
-    /// Switches each rule off in turn and prints the invariant that detects it.
+    /// Switches off each rule of the election in turn, and prints which invariant is then violated.
     #[arg(long)]
     mutations: bool,
-    /// Measures the time until the next leader, once for each seed.
+    /// Measures, for each seed, how long a new leader takes to emerge after a step-down and after a crash.
     #[arg(long)]
     fail_over: bool,
 }

@@ -1,4 +1,5 @@
-//! Simulates a machine's boot-time clock and wall clock. Both may run fast or slow; only wall time can jump.
+//! Simulates a machine's boot-time clock and wall clock. Both may run fast or slow, and the wall clock may
+//! also jump. "True time" is the simulation's own time, which has no error.
 
 use ha::Instant;
 
@@ -14,11 +15,11 @@ pub struct LocalTime {
 /// Both clocks of one machine. All times are in nanoseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
-    /// The true time of the last change of rate.
+    /// The true time at which the rate was last changed.
     real: u64,
     /// The reading of the boot-time clock at the true time `real`.
     boot: u64,
-    /// The rate of both clocks. At 1000 they are exact.
+    /// The rate of both clocks, in thousandths of the true rate.
     permille: u64,
     wall_offset: u64,
 }
@@ -32,19 +33,19 @@ impl Clock {
     /// The local time at the true time `real`.
     pub fn at(&self, real: u64) -> LocalTime {
         let boot = self.boot + (real - self.real) * self.permille / 1000;
-        // Wall time is the true time plus an offset, plus the drift of the boot-time clock since `self.real`.
+        // The wall clock drifts as much as the boot-time clock has drifted since the last change of rate.
         let drift = boot.wrapping_sub(self.boot).wrapping_sub(real - self.real);
         let wall = real.wrapping_add(self.wall_offset).wrapping_add(drift);
         LocalTime { boot: Instant(boot), wall }
     }
 
-    /// The true time at which the boot-time clock shows `boot`, rounded up, but no earlier than `real`.
+    /// The true time (rounded up) at which the boot-time clock shows `boot`. Never returns less than `real`.
     pub fn when(&self, boot: Instant, real: u64) -> u64 {
         let left = boot.0.saturating_sub(self.boot);
         (self.real + (left * 1000).div_ceil(self.permille)).max(real)
     }
 
-    /// Changes the rate of both clocks from the true time `real` on.
+    /// Changes the rate of both clocks, starting at the true time `real`.
     pub fn set_rate(&mut self, permille: u64, real: u64) {
         let now = self.at(real);
         (self.real, self.boot, self.permille) = (real, now.boot.0, permille);

@@ -3,19 +3,20 @@
 //!
 //! Each seed determines one simulated run (a "world"), in which these invariants are checked:
 //!
-//! - **E1** Two candidates are never allowed to act at the same time, as long as boot-time clocks run within
-//!   10 % of the true rate. Wall clocks may jump by any amount.
+//! - **E1** At most one candidate may act as leader at any time. This assumes that boot-time clocks run
+//!   within 10 % of the true rate. Wall clocks may jump by any amount.
 //! - **E2** Each term has a higher epoch than every earlier term, even after the Lease was deleted.
 //! - **E3** Some time after the faults have ended, there is a stable leader.
-//! - **E4** While every request arrives and only answers get lost, no term ends.
+//! - **E4** No term ends as long as every request reaches the API server, even if some answers get lost.
 //! - **E5** Without faults, the Lease is written once for each renewal and rarely read.
 //!
-//! E1 has a limit: if the Lease is deleted and no candidate remembers the holder's TTL, each candidate waits
-//! only for its own TTL, which may be shorter. So the Lease is never deleted in worlds where the TTLs differ.
+//! E1 has one exception. If the Lease is deleted and no candidate remembers the holder's TTL, each candidate
+//! waits only for its own TTL. That TTL may be shorter than the holder's, so two candidates could lead at
+//! once. The simulator therefore never deletes the Lease in worlds where the TTLs differ.
 //!
-//! The model must be as harsh as reality: requests arrive long after their sender has given up, answers to
-//! successful writes get lost, watches lag, and frozen processes continue where they stopped.
-//! `matriarch-elector-sim --mutations` turns on deliberate bugs, to show that the simulator finds them.
+//! The faults are as harsh as real ones. Requests arrive long after their sender has timed out, answers to
+//! successful writes get lost, watches lag, and frozen processes resume where they stopped.
+//! `matriarch-elector-sim --mutations` enables deliberate bugs, to show that the simulator finds them.
 
 pub mod api_server;
 pub mod candidate;

@@ -1,4 +1,4 @@
-//! Mutations are deliberate bugs that each break one rule of the election. The simulator must detect all.
+//! Mutations: deliberate bugs that each break one rule of the election. The simulator must detect every one.
 
 use ha::{Rule, Rules};
 
@@ -10,10 +10,10 @@ pub struct ElectionMutation {
     pub name: &'static str,
     /// The rules that the candidates follow.
     pub rules: Rules,
-    /// The simulation must inject this kind of faults to detect the mutation.
+    /// The kind of world whose faults expose this mutation.
     pub kind: WorldKind,
-    /// A leader keeps acting for the Lease's whole TTL after a renewal, without a margin for clocks that run
-    /// at different rates.
+    /// After a renewal, a leader keeps acting for the Lease's whole TTL. This leaves no safety margin for
+    /// clocks that run at different rates.
     pub no_margin: bool,
     /// Deadlines use the wall clock.
     pub wall_clock: bool,

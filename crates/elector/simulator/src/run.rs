@@ -1,4 +1,4 @@
-//! Simulates a leader election with the random faults of one seed, and checks that it settles afterwards.
+//! Simulates a leader election with one seed's random faults, and checks that it ends with a stable leader.
 
 use sim::dice::SECOND;
 
@@ -15,10 +15,10 @@ pub struct ElectionOutcome {
     pub trace: Vec<String>,
 }
 
-/// The last phase of a run, in which the leader must not change (E3).
+/// The duration of the last phase of a run, in which the leader must not change (E3).
 const REST: u64 = 30 * SECOND;
-/// The most writes allowed during `REST` (E5): a few more than a leader needs to renew its Lease with the
-/// shortest TTL (5 s) and a clock that runs fast.
+/// The maximum number of writes to the Lease during `REST`. A leader with the shortest TTL (5 s) and a fast
+/// clock renews the Lease about 20 times in that phase (E5).
 const MAX_WRITES_AT_REST: u64 = 30;
 
 pub fn run_seed(

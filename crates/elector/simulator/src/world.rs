@@ -21,7 +21,7 @@ mod network;
 pub enum WorldKind {
     /// There are faults of all kinds, and clocks run up to 10% fast or slow.
     Chaos,
-    /// Every request arrives, but sometimes an answer gets lost, and watches lag (E4).
+    /// Every request reaches the API server, but some answers get lost, and watches lag (E4).
     Gentle,
     /// There are no faults (E5).
     Calm,
@@ -31,7 +31,7 @@ pub enum WorldKind {
 pub const FAULTS: u64 = 120 * SECOND;
 /// The duration of the phase after the faults. At its end there must be a stable leader (E3).
 pub const RECOVERY: u64 = 75 * SECOND;
-/// The wall time at the start, without any clock's error.
+/// The time that an accurate wall clock shows at the start of the simulation.
 const WALL: u64 = 1_700_000_000 * SECOND;
 
 /// Identifies a request, so that a late answer is not mistaken for the answer to a newer request.
@@ -42,7 +42,7 @@ struct RequestId {
     number: u64,
 }
 
-/// `node` and unnamed `usize` fields are indexes into `LeaseWorld::nodes`.
+/// The `node` fields and the unnamed `usize` fields are indexes into `LeaseWorld::nodes`.
 #[derive(Debug)]
 enum LeaseEvent {
     Wake {
@@ -66,13 +66,13 @@ enum LeaseEvent {
     EndOfFaults,
 }
 
-/// One process on one machine.
+/// A simulated machine and the candidate process that runs on it.
 struct CandidateHost {
     /// `None` while the process is not running.
     candidate: Option<SimulatedCandidate>,
     clock: Clock,
     times: Times,
-    /// Counts the starts of the process. Events of an earlier start are ignored.
+    /// Counts the starts of the process. Events addressed to an earlier life of the process are ignored.
     life: u64,
     /// Counts scheduled wake-ups. Only the newest one takes effect.
     wake: u64,
@@ -82,14 +82,14 @@ struct CandidateHost {
     cut_off: bool,
     /// Events that arrived while the process was paused.
     deferred: Vec<LeaseEvent>,
-    /// When the last scheduled watch event is due. Later events must not overtake it.
+    /// The delivery time of the last scheduled watch event. Later watch events must not arrive before it.
     watched: u64,
-    /// The epoch in which the candidate led at the last check of the invariants.
+    /// The candidate's epoch at the last check of the invariants. `None` if it did not lead then.
     term: Option<u64>,
 }
 
 pub struct LeaseWorld {
-    /// The simulated time since the start, without any clock's error.
+    /// The simulated time since the start, in nanoseconds. Unlike the candidates' clocks, it is exact.
     pub now: u64,
     /// The number of events so far.
     pub events: u64,
@@ -182,7 +182,7 @@ impl LeaseWorld {
         world
     }
 
-    /// Picks a random clock rate (1000 is exact; extremes are favored) and a wall clock offset.
+    /// Picks a random clock rate (1000 is exact) and a wall clock offset. `Chaos` favors the extreme rates.
     fn draw_clock_error(&mut self) -> (u64, u64) {
         match self.kind {
             WorldKind::Chaos => {
@@ -216,7 +216,7 @@ impl LeaseWorld {
         let Some(event) = self.pending.remove(&serial) else { return true };
         self.now = at;
         self.events += 1;
-        // A term may have expired since the last event.
+        // Check before the event, too, because a term may have expired since the previous event.
         self.check_invariants();
         self.handle(event);
         self.check_invariants();
@@ -297,7 +297,7 @@ impl LeaseWorld {
         node.watched = self.now;
         let same = self.mutation.is_some_and(|mutation| mutation.same_identity);
         let me = if same { "same".to_owned() } else { format!("n{index}.{}", node.life) };
-        // Priorities differ, and a few candidates never lead.
+        // Priorities are random. A few candidates get priority 0, which means that they never lead.
         let priority = if only_watches && index > 2 { 0 } else { u32::try_from(priority).unwrap_or(1) };
         let rules = self.mutation.map(|mutation| mutation.rules).unwrap_or_default();
         let candidate =
@@ -337,7 +337,7 @@ impl LeaseWorld {
         }
     }
 
-    /// Does nothing unless the candidate leads, is not paused and has no request in flight.
+    /// Makes the candidate step down, but only if it leads, is not paused and has no request in flight.
     pub fn step_down(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         if node.call.is_some() || node.paused {

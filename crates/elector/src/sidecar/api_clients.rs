@@ -1,5 +1,5 @@
-//! Builds the sidecar's clients for the API server. They do not retry, because retries could outlast a
-//! deadline. After a 401 they read their credentials again (`tests/sidecar/credentials.rs`).
+//! Builds the sidecar's clients for the API server. The clients do not retry, because retries could outlast a
+//! deadline. After an HTTP 401, they reload their credentials (`tests/sidecar/credentials.rs`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use kubernetes::client::{Clients, Origin, RequestObserver};
 
 use super::options::Options;
 
-/// Builds the clients for these options, with `bound` as the read timeout of calls.
+/// Builds the clients. `bound` is the read timeout for all requests except watches.
 ///
 /// # Errors
 /// If there are no credentials. The error says what was missing.

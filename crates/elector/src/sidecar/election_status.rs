@@ -1,7 +1,7 @@
 //! The status of the election, as the sidecar reports it.
 //!
-//! All fields come from one snapshot, so leader and epoch always belong together. The status never names a
-//! leader whose term is over, and names no leader at all if the snapshot is older than the TTL.
+//! All fields come from one snapshot (an `ElectionView`), so the leader and the epoch always match. The
+//! status never names a leader whose term is over. If the snapshot is older than the TTL, no leader is named.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub struct CandidateStatus {
     pub name: String,
     /// The candidate's priority.
     pub priority: u32,
-    /// The candidate's identity.
+    /// The candidate's identity, which is unique to one start of its process.
     pub identity: String,
 }
 
@@ -44,17 +44,17 @@ pub struct ElectionStatus {
     pub candidates: Vec<CandidateStatus>,
     /// Whether this status is older than the TTL, so that no leader is named.
     pub stale: bool,
-    /// The last error, unless a request has succeeded since.
+    /// The most recent error of a request to the API server. `None` if a later request has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// The status that the candidate `me` reports at `now`. It is stale if `view` is older than both `ttl` and
-/// the TTL in the Lease.
+/// The status that the candidate `me` reports at `now`. The status is stale if the age of `view` exceeds both
+/// this candidate's `ttl` and the TTL in the Lease.
 pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> ElectionStatus {
     let is_leader = view.leadership.leads_at(now);
     let age = view.age(now);
-    // The leader's own view is never stale: it stops leading before the view is one TTL old.
+    // A leader's view is never stale, because a leader stops leading before its view is one TTL old.
     let ttl = view.ttl.unwrap_or_default().max(ttl);
     let stale = !is_leader && age.is_none_or(|age| age > ttl);
     let own = match view.leadership {
@@ -63,8 +63,9 @@ pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> 
     };
     let leader = match (&own, &view.holder) {
         (Some(_), _) => Some(me),
-        // The Lease names this candidate although this process does not lead: an ended term, an earlier
-        // process or another pod wrote it. Report no leader, or the application would see its name and lead.
+        // The Lease holds this candidate's name, but this process does not lead. The name is from an ended
+        // term, an earlier process, or another pod of the same name. Report no leader, because the
+        // application would act as leader if it saw its own name.
         (None, Some((_, name))) if name == me => None,
         _ if stale => None,
         _ => view.leader(now),
@@ -91,7 +92,7 @@ pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> 
     }
 }
 
-/// Describes an error in one sentence, with what to do if that is known.
+/// Describes a failed request in one sentence, and includes advice if there is any.
 pub fn describe_problem(problem: &Problem) -> String {
     let Problem { class, verb, message } = problem;
     match class {

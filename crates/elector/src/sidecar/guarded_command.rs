@@ -1,5 +1,5 @@
-//! Runs the user's commands (`--run`, `--exec-on-lead`, `--exec-on-follow`) under a watchdog process, which
-//! ends them and all their children before the leader's deadline.
+//! Runs the user's commands (`--run`, `--exec-on-lead`, `--exec-on-follow`) under a watchdog process. The
+//! watchdog ends a command and all its children by a deadline, such as the end of the leader's term.
 
 use std::{io, process::Stdio, time::Duration};
 
@@ -34,7 +34,7 @@ pub struct GuardedCommand {
 }
 
 impl GuardedCommand {
-    /// Starts a command. It gets SIGTERM `grace` before `until`, and is killed at `until`.
+    /// Starts a command. The command gets SIGTERM at `until` minus `grace`, and SIGKILL at `until`.
     ///
     /// # Errors
     /// If the watchdog cannot be started.
@@ -65,17 +65,18 @@ impl GuardedCommand {
         let _ = self.input.write_all(message.to_string().as_bytes()).await;
     }
 
-    /// Waits until the command and all its children have ended. Returns its exit code, or 128 + its signal.
+    /// Waits until the command and all its children have ended. Returns the command's exit code, or 128 plus
+    /// the signal number if a signal killed it.
     ///
     /// # Errors
-    /// If the watchdog cannot be observed.
+    /// If waiting for the watchdog process fails.
     pub async fn wait(&mut self) -> io::Result<u8> {
         let status = self.watchdog.wait().await?;
         Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
     }
 }
 
-/// How long before the deadline a command must have ended.
+/// A safety margin: a command must have ended this long before the leader's deadline.
 pub fn deadline_margin(ttl: Duration) -> Duration {
     (ttl / 50).clamp(Duration::from_millis(20), Duration::from_millis(200))
 }
@@ -90,7 +91,7 @@ pub fn earlier(at: Instant, by: Duration) -> Instant {
 pub struct CommandTimes {
     /// The election's TTL.
     pub ttl: Duration,
-    /// Time from SIGTERM to SIGKILL when the term ends as planned.
+    /// The time from SIGTERM to SIGKILL when the leader steps down or shuts down.
     pub grace: Duration,
 }
 
@@ -98,7 +99,7 @@ pub struct CommandTimes {
 /// it was stopped because the term ended.
 ///
 /// # Errors
-/// If the command cannot be started or observed.
+/// If starting the command or waiting for it fails.
 pub async fn run_while(
     lead: &mut Lead,
     words: &[String],
@@ -107,7 +108,7 @@ pub async fn run_while(
 ) -> io::Result<Option<u8>> {
     let margin = deadline_margin(times.ttl);
     let Some(until) = lead.until() else { return Ok(None) };
-    // If the Lease is not renewed, SIGTERM comes this long before the command is killed.
+    // The time from SIGTERM to SIGKILL when the term runs out because the Lease was not renewed.
     let deadline_grace = (times.ttl / 5).min(times.grace);
     let mut running = GuardedCommand::start(words, context, earlier(until, margin), deadline_grace).await?;
     let mut ended = false;
@@ -128,8 +129,8 @@ pub async fn run_while(
     }
 }
 
-/// Runs the command of `--run` whenever this pod leads. Returns its exit code once it ends by itself; the
-/// sidecar then ends with the same code.
+/// Runs the command of `--run` whenever this pod leads. If the command exits by itself, returns its exit
+/// code, which becomes the sidecar's exit code.
 ///
 /// # Errors
 /// If the command cannot be started.

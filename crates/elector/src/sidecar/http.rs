@@ -1,9 +1,8 @@
-//! The sidecar's HTTP interface: the full status at `/status`, changes at `/wait` and `/events`, and the
-//! leader's name at any path without its own route.
+//! The sidecar's HTTP interface. `/status` returns the full status of the election, and `/wait` and `/events`
+//! report changes. Any unknown path returns the leader's name.
 //!
-//! Every response comes from one local snapshot, without a request to the API server, and never names a
-//! leader whose term is over. If the snapshot is older than the election's TTL, the response has HTTP status
-//! 503.
+//! Responses come from a local snapshot of the election, without a request to the API server. They never name
+//! a leader whose term is over. If the snapshot is older than the election's TTL, the HTTP status is 503.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -32,7 +31,7 @@ use crate::elector::{ElectorHandle, StepDownError};
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// The limit of open connections, including idle ones and those that wait at `/wait` and `/events`.
+/// The maximum number of open connections. Idle connections and clients of `/wait` and `/events` count, too.
 const MAX_CONNECTIONS: usize = 512;
 
 /// Reports the status of the election.
@@ -76,7 +75,7 @@ impl StatusReporter {
             if now.leader_state() != before.leader_state() {
                 return now;
             }
-            // A term can expire while the view stays the same, so also wake up when the term ends.
+            // A term can expire without any change to `view`, so also wake up when the term expires.
             let over = now.expires_in.map_or(self.0.ttl, Duration::from_millis) + Duration::from_millis(1);
             tokio::select! {
                 changed = view.changed() => if changed.is_err() { tokio::time::sleep(over).await },
@@ -118,7 +117,7 @@ fn headers(status: &ElectionStatus) -> HeaderMap {
         ("x-expires-in-ms", number(status.expires_in)),
     ];
     for (name, value) in values {
-        // `from_str` would refuse a name with non-ASCII characters.
+        // Use `from_bytes`, because `from_str` would refuse a candidate's name with non-ASCII characters.
         if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }
@@ -131,7 +130,7 @@ fn status_code(status: &ElectionStatus) -> StatusCode {
     if status.stale { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK }
 }
 
-/// Answers `{"name": …}` at any path without its own route, like Kubernetes' old `leader-elector` sidecar.
+/// Answers `{"name": …}` at any unknown path, like Kubernetes' old `leader-elector` sidecar.
 async fn leader_name(State(reporter): State<StatusReporter>, method: Method) -> Response {
     if method != Method::GET && method != Method::HEAD {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
@@ -182,8 +181,8 @@ struct WaitQuery {
     timeout: Option<u64>,
 }
 
-/// Answers when the leader changes or the timeout passes. Answers at once if the request names an epoch other
-/// than the current one.
+/// Answers when the leader changes or the timeout passes. Answers at once if the request has an `epoch`
+/// parameter that differs from the current epoch.
 async fn wait(State(reporter): State<StatusReporter>, Query(query): Query<WaitQuery>) -> Response {
     let before = reporter.status();
     if query.epoch.is_some() && query.epoch != before.epoch {
@@ -196,7 +195,7 @@ async fn wait(State(reporter): State<StatusReporter>, Query(query): Query<WaitQu
     }
 }
 
-/// Sends one event at once and another at each change.
+/// Streams the status as server-sent events: one at once, and one whenever the leader or the epoch changes.
 async fn events(State(reporter): State<StatusReporter>) -> impl IntoResponse {
     Sse::new(leader_events(reporter)).keep_alive(KeepAlive::default())
 }
@@ -207,7 +206,7 @@ fn leader_events(reporter: StatusReporter) -> impl Stream<Item = Result<Event, I
             None => reporter.status(),
             Some(before) => reporter.wait_for_change(before).await,
         };
-        // Strings and numbers always serialize.
+        // Serialization cannot fail, because the status holds only plain data.
         let data = serde_json::to_string(&status).unwrap_or_default();
         Some((Ok(Event::default().event("leader").data(data)), (reporter, Some(status))))
     })

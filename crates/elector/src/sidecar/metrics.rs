@@ -1,4 +1,4 @@
-//! The sidecar's metrics, `matriarch_elector_…`.
+//! The sidecar's Prometheus metrics, whose names start with `matriarch_elector_`.
 
 use std::sync::{
     Arc,

@@ -1,8 +1,10 @@
-//! The sidecar's command line, which accepts all options of the older `leader-elector` sidecar.
+//! The sidecar's command line, which accepts all options of Kubernetes' old `leader-elector` sidecar.
 //!
-//! Manifests for the older sidecar must work with only the image changed
-//! (`tests::old_manifests_are_understood`). Therefore underscores count as hyphens, one leading hyphen counts
-//! as two, switches accept `=true`, and the options of its logging library are ignored.
+//! A manifest for the old sidecar must keep working when only its image is changed
+//! (`tests::old_manifests_are_understood`). Therefore:
+//! - `-some_option` means the same as `--some-option`.
+//! - Boolean flags accept `=true`.
+//! - The old sidecar's logging options are accepted and ignored.
 
 use std::{
     ffi::OsString,
@@ -24,10 +26,11 @@ pub struct Options {
     /// The name of this candidate in the election. By default the name of the pod.
     #[arg(long, env = "MATRIARCH_ELECTOR_ID")]
     pub id: Option<String>,
-    /// The Lease's namespace; the pod's own when left out.
+    /// The Lease's namespace. Defaults to the pod's namespace.
     #[arg(long, env = "MATRIARCH_ELECTOR_NAMESPACE")]
     pub election_namespace: Option<String>,
-    /// How long a leader may be silent before another takes over, such as 10s or 1m30s; from 1s to 1h.
+    /// How long a leader may go without renewing the Lease before another candidate takes over. From 1s to
+    /// 1h, for example 10s or 1m30s.
     #[arg(long, env = "MATRIARCH_ELECTOR_TTL", default_value = "10s", value_parser = parse_duration)]
     pub ttl: Duration,
     /// The address that the HTTP interface listens on. An empty value turns it off.
@@ -53,22 +56,23 @@ pub struct Options {
     /// Labels this pod KEY=LEADER while it leads, otherwise KEY=FOLLOWER. Needs `POD_NAME` and `POD_UID`.
     #[arg(long, env = "MATRIARCH_ELECTOR_LABEL_PODS", value_name = "KEY=LEADER,FOLLOWER")]
     pub label_pods: Option<PodLabel>,
-    /// Points the Service of this name at the leader. The Service must have no selector. Needs `POD_NAME`,
+    /// The name of a Service to route to the leader. The Service must have no selector. Needs `POD_NAME`,
     /// `POD_UID`, `POD_IP` and `NODE_NAME`.
     #[arg(long, env = "MATRIARCH_ELECTOR_SERVICE")]
     pub service: Option<String>,
-    /// A command to run when this pod becomes the leader. It is stopped, with all its children, when the term
-    /// ends. No shell is used: write words separated by spaces, or a JSON list of strings.
+    /// A command to run when this pod becomes the leader. The command and its children are stopped when the
+    /// term ends. No shell is used: separate the arguments with spaces, or give a JSON list of strings.
     #[arg(long, env = "MATRIARCH_ELECTOR_EXEC_ON_LEAD", value_name = "COMMAND")]
     pub exec_on_lead: Option<CommandWords>,
     /// A command to run when this pod becomes a follower, including at startup.
     #[arg(long, env = "MATRIARCH_ELECTOR_EXEC_ON_FOLLOW", value_name = "COMMAND")]
     pub exec_on_follow: Option<CommandWords>,
-    /// How long the command of --run may take to exit after SIGTERM. Cut short if the term expires first.
+    /// How long the command of --run may take to exit after SIGTERM. The command is killed earlier if the
+    /// leader's term expires.
     #[arg(long, env = "MATRIARCH_ELECTOR_RUN_GRACE", default_value = "5s", value_parser = parse_duration)]
     pub run_grace: Duration,
-    /// A command that runs only while this pod leads. All remaining arguments belong to it. Can also be set
-    /// in `MATRIARCH_ELECTOR_RUN`, in the format of --exec-on-lead.
+    /// A command that runs only while this pod leads. All remaining arguments are passed to the command. You
+    /// can also set the command in `MATRIARCH_ELECTOR_RUN`, in the same format as for --exec-on-lead.
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "COMMAND", trailing_var_arg = true)]
     pub run: Vec<String>,
     /// The pod's name.
@@ -87,7 +91,7 @@ pub struct Options {
     ignored: IgnoredLogOptions,
 }
 
-/// The logging options of `leader-elector`. They are accepted and ignored, so that manifests need no change.
+/// The old `leader-elector` sidecar's logging options. They are accepted and ignored, so its manifests work.
 #[derive(Debug, Clone, clap::Args)]
 struct IgnoredLogOptions {
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -131,7 +135,7 @@ impl Options {
     }
 }
 
-/// Replaces `_` by `-` in option names, and one leading hyphen by two. Leaves the command of `--run` as is.
+/// Rewrites `-some_option` as `--some-option`. Leaves the arguments after `--run` unchanged.
 pub fn normalise_options(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut after_run = false;
     let mut normalized = Vec::new();
@@ -193,7 +197,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(total).map_err(|_| wrong())
 }
 
-/// The address to listen on, such as `0.0.0.0:4040`, `:4040` or `localhost:4040`. `None` for an empty text.
+/// The address to listen on, such as `0.0.0.0:4040`, `:4040` or `localhost:4040`. `None` for an empty string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListenAddress(pub Option<SocketAddr>);
 

@@ -5,11 +5,11 @@ use ha::election::Content;
 use super::{LeaseEvent, LeaseWorld, WorldKind};
 
 impl LeaseWorld {
-    /// Injects one random fault, but only if this simulation is of the kind `Chaos`.
+    /// Injects one random fault. Does nothing unless the world's kind is `Chaos`.
     pub(super) fn inject_fault(&mut self) {
         let index = self.dice.index(self.nodes.len());
         let leader = self.leaders().first().copied().unwrap_or(index);
-        // Choose the leader in half of the cases, because its faults matter most.
+        // Target the leader half of the time, because faults on the leader matter most.
         let index = if self.dice.permille(500) { leader } else { index };
         let time = if self.dice.permille(500) {
             self.dice.millis(100, 3000)

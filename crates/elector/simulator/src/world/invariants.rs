@@ -1,12 +1,13 @@
-//! Checks three invariants of the election around every simulated event: at most one candidate may act as
-//! leader (E1), each term has a higher epoch than all earlier ones (E2), and no term ends in a world that
-//! loses no requests (E4).
+//! Checks three invariants of the election before and after every simulated event:
+//! - At most one candidate may act as leader (E1).
+//! - Each term has a higher epoch than all earlier terms (E2).
+//! - No term ends as long as every request reaches the API server (E4).
 
 use super::{CandidateHost, LeaseWorld, WorldKind};
 use crate::candidate::SimulatedCandidate;
 
 impl LeaseWorld {
-    /// The candidates that may act now, according to their own clocks.
+    /// The candidates that may act as leader now, according to their own clocks.
     pub fn leaders(&self) -> Vec<usize> {
         let leads = |node: &CandidateHost| {
             node.candidate.as_ref().is_some_and(|candidate| candidate.leads(node.clock.at(self.now)))

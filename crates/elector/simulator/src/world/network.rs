@@ -11,7 +11,7 @@ impl LeaseWorld {
         self.serial += 1;
         let number = self.serial;
         let gentle = matches!(self.kind, WorldKind::Gentle | WorldKind::Calm);
-        // Most requests are fast and some are slow. A few arrive after their sender has given up, or never.
+        // Most requests are fast and some are slow. A few arrive after the sender's timeout, or are lost.
         let (delay, lost) = if gentle || !self.faults {
             (self.dice.millis(1, 5), false)
         } else {
@@ -46,7 +46,7 @@ impl LeaseWorld {
             self.dice.millis(1, 5)
         };
         if self.api_down || (noisy && self.kind != WorldKind::Gentle && self.dice.permille(30)) {
-            // Fail like 429, 500 or 503, without writing anything.
+            // Simulate an HTTP error such as 429, 500 or 503. The request has no effect.
             if !cut {
                 self.push(self.now + delay, LeaseEvent::Response(id, LeaseResponse::Unknown));
             }
@@ -59,8 +59,8 @@ impl LeaseWorld {
             self.trace_event(|| format!("n{index}'s write lands: {lease:?}"));
             self.notify_watches();
         }
-        // With `WorldKind::Gentle`, lost answers are over 12 s apart, longer than the TTL of 10 s. More
-        // losses would amount to an outage, which may end a leader's term.
+        // `WorldKind::Gentle` loses at most one answer in 12 s, which is longer than the TTL of 10 s. More
+        // frequent losses would amount to an outage, which may legitimately end a leader's term.
         let lost = match self.kind {
             WorldKind::Gentle => {
                 noisy && self.now > self.last_lost_answer + 12 * SECOND && self.dice.permille(60)
@@ -119,7 +119,8 @@ impl LeaseWorld {
             return;
         }
         let now = node.clock.at(self.now);
-        // Deliver the event even while a request is in flight. A real candidate awaits the response first.
+        // Deliver the event even while a request is in flight. This is harsher than the real election loop,
+        // which handles watch events only after the response.
         if let Some(candidate) = node.candidate.as_mut() {
             candidate.observe_lease(stored, now);
         }
