@@ -12,13 +12,13 @@ use crate::wait_reasons::Awaited;
 pub enum Refusal {
     /// The recorded leader is serving, so a switchover can change the leader without loss.
     LeaderServes,
-    /// The member is not electable or is terminating, or its data is half-rewound or not part of the cluster.
+    /// The member is not electable, is terminating, or has data that is half-rewound or not the cluster's.
     Unfit,
     /// Another reachable member has a longer log.
     AnotherHoldsMore { member: MemberId, position: Position },
 }
 
-/// Why a member acts or waits. Reasons appear in log fields, conditions, Events and `explain`.
+/// Why a member acts or waits. Reasons appear in log fields, conditions, Events and `/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "reason")]
 #[non_exhaustive]
@@ -29,7 +29,7 @@ pub enum Reason {
     },
     /// The record does not exist, so no member may become the leader.
     RecordMissing,
-    /// The record was edited by hand or restored from a backup, or it belongs to other data.
+    /// The record was edited by hand, was restored from a backup, or belongs to a different database cluster.
     RecordTampered {
         why: String,
     },
@@ -59,7 +59,7 @@ pub enum Reason {
         /// The number of seal reports received.
         reports: usize,
     },
-    /// Another sealed member is ahead, or equal and preferred.
+    /// Another sealed member has a longer log, or has an equally long log and is preferred.
     AnotherIsBetter {
         member: MemberId,
         position: Position,
@@ -74,11 +74,11 @@ pub enum Reason {
         flushed: usize,
         acks: u32,
     },
-    /// The leader stops itself, because neither its peers nor a read of the record confirmed it in time (§5).
+    /// The leader stops, because neither peers nor the record confirmed in time that it still leads (§5).
     AuthorityLost {
         millis: u64,
     },
-    /// The record names another leader, or another life of this one.
+    /// The record names another leader, or another life of the same member.
     Superseded {
         epoch: Epoch,
     },
@@ -108,7 +108,7 @@ pub enum Reason {
         to: Epoch,
     },
     /// Electorates have piled up in the record, because several changes of leader or members did not
-    /// complete. An election has to satisfy all of them.
+    /// complete. An election has to satisfy every one of these electorates.
     ManyElectorates {
         count: usize,
     },
@@ -130,23 +130,23 @@ pub enum Reason {
     Promoting {
         epoch: Epoch,
     },
-    /// PostgreSQL does not run and is started as a standby, whatever it was before.
+    /// PostgreSQL is stopped. The agent starts it as a standby, even if it was a primary before.
     StartingAsStandby,
-    /// The cluster is paused (`spec.paused`), so the operator's request that this member leave is ignored.
-    /// Elections go on.
+    /// The cluster is paused (`spec.paused`), so this member ignores the operator's request to leave.
+    /// Elections still take place.
     Paused,
-    /// A human forces this member to lead. The member first waits in case a lossless election succeeds.
+    /// A human has requested a forced promotion. This member first waits in case a safe election succeeds.
     ForceWaits {
         /// The epoch that the request names.
         epoch: Epoch,
     },
-    /// A human forces this member to lead, and it refuses.
+    /// This member refuses a forced promotion that a human has requested.
     ForceRefused {
         /// The epoch that the request names.
         epoch: Epoch,
         refusal: Refusal,
     },
-    /// This member wins because a human forced it. WAL beyond its position is lost.
+    /// This member wins by a forced promotion. WAL beyond `position` is lost.
     Forcing {
         epoch: Epoch,
         position: Position,
@@ -167,7 +167,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Whether both are the same reason, ignoring their details. The agent logs only changed reasons.
+    /// Whether two reasons are the same apart from their details. The agent logs only changed reasons.
     pub fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Waiting { what }, Self::Waiting { what: other }) => what == other,
@@ -191,12 +191,12 @@ pub struct Decision {
     pub because: Vec<Reason>,
     /// When to decide again if no event comes first.
     pub wake_at: Option<Instant>,
-    /// For the next announcement: the epoch whose leader this member suspects.
+    /// For the next announcement (the status message to peers): the epoch whose leader this member suspects.
     pub suspects: Option<Epoch>,
     /// For the next announcement: this leader's PostgreSQL is down, so its peers may elect without waiting
     /// for a timeout.
     pub released: bool,
-    /// For the next announcement: peers may use this member as the source of a rewind. This is true only
-    /// after its control file shows the new timeline (I12).
+    /// For the next announcement: peers may use this member as the source of a rewind. The announcement says
+    /// so only once this member's control file shows the new timeline (I12).
     pub rewind_source: bool,
 }

@@ -1,11 +1,11 @@
-//! The decision log, which stores what an agent knew and decided as one JSON object per line. `cargo xtask
-//! sim --replay FILE` runs `decide` on it again.
+//! The decision log, which stores what an agent knew and decided as one JSON object per line.
+//! `cargo xtask sim --replay FILE` runs `decide` again on the logged inputs.
 //!
 //! `decide` depends only on the agent's `Memory`, its `View` of the cluster, and the time. The memory starts
-//! empty, except that in asynchronous mode the previous agent may pass on when its leader lease began.
-//! Outside `decide`, the memory changes only when the agent wins a swap or writes a record. So the log needs
-//! the agent's start, every won swap, every written record, and every view with its time. A log with a
-//! missing line cannot be replayed. The log holds no secrets, because a view has none.
+//! empty, with one exception: in asynchronous mode, it may inherit the start time of the leader's lease from
+//! the previous agent. Outside `decide`, the memory changes only when the agent wins a swap or writes a
+//! record. So the log needs the agent's start, every won swap, every written record, and every view with its
+//! time. A log with a missing line cannot be replayed. The log holds no secrets, because a view has none.
 
 #[cfg(any(test, feature = "switchable-rules"))]
 mod replay;

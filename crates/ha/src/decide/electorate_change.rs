@@ -1,10 +1,12 @@
 //! Changes the electorate, the set of standbys whose flush a commit waits for (§6).
 //!
-//! An election must satisfy every electorate in the record, but a commit needs only the one that
-//! `synchronous_standby_names` ("the names") currently lists. So a change has three steps. First the new
-//! electorate is added to the record. Then the names are set. Last, the old electorates are removed from the
-//! record. The last step waits until the names are certainly in effect, and a quorum of the new electorate
-//! has flushed all WAL from before they took effect. Only streaming members are added (I8, I9).
+//! An election must satisfy every electorate in the record. A commit needs only the electorate that
+//! `synchronous_standby_names` ("the names") currently lists. So a change has three steps (I8, I9):
+//!
+//! 1. Add the new electorate to the record. A standby may join it only while it streams.
+//! 2. Set the names to the new electorate.
+//! 3. Remove the old electorates from the record. This step waits until the names are certainly in effect. A
+//!    quorum of the new electorate must also have flushed all WAL written up to that moment.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,10 +27,10 @@ use super::asynchronous;
 use super::context::{DecisionContext, names_for};
 
 const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
-/// How many bytes a standby may lag when it joins. Heavy load writes this much in a few seconds.
+/// How many bytes a standby may lag when it joins the electorate. A busy primary writes this much in seconds.
 const MAX_LAG_TO_JOIN: u64 = 16 << 20;
 
-/// Remembers the health of each standby's stream, and a WAL position from after the names took effect.
+/// Remembers the health of each standby's stream, and a WAL position read after the names took effect.
 pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let now = ctx.now;
     for (incarnation, sender) in &primary.walsenders {
@@ -65,8 +67,8 @@ pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary)
     }
 }
 
-/// The members of the newest electorate that have flushed up to `at`. A volume counts once, even if the
-/// electorate names it twice because it moved from one member to another (I10).
+/// The members of the newest electorate that have flushed up to `at`. If a volume has moved from one member
+/// to another, the electorate may list the volume twice, but it counts only once (I10).
 pub(super) fn members_flushed_to(
     ctx: &DecisionContext<'_>,
     primary: &Primary,
@@ -89,8 +91,8 @@ pub(super) fn members_flushed_to(
 }
 
 /// Whether the older electorates can be removed. The standby names must list the newest electorate, and a
-/// quorum of it must have flushed all WAL written before these names took effect. If the gate has not opened
-/// yet, flushing this epoch's first WAL record is enough (I8).
+/// quorum of its members must have flushed all WAL written before the names took effect. If the gate has not
+/// opened yet, the quorum only needs to have flushed this epoch's first WAL record (I8).
 fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> bool {
     let Some(newest) = ctx.record().current_electorate() else { return false };
     let names = names_for(newest);
@@ -131,9 +133,9 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // The change from electorate A to B is unfinished: B's names are not in effect yet. If the leader
-            // began a change back to A now, it would see A's old names and conclude that the change back was
-            // complete. It would remove B from the record just as B's names take effect.
+            // A change from electorate A to B is unfinished: B's names are not in effect yet. Suppose that
+            // the leader began to change back to A now. It would still see A's names and consider that change
+            // complete. It would then remove B from the record just as B's names take effect.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }
@@ -226,7 +228,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     let others = settings.electable.iter().filter(|name| **name != me.name).count();
     let floor = (settings.acks as usize).min(others);
     if settings.when_short == WhenShort::Block && members.len() < floor {
-        // Under `block`, commits must wait for the configured number of standbys, so keep the missing ones.
+        // Under `whenShort: block`, commits must wait for `acks` standbys, so keep the missing members.
         members.extend(newest.members.iter().cloned());
         return Electorate::new(me, members, settings.acks.max(newest.acks));
     }

@@ -1,11 +1,14 @@
-//! Decides when a running leader must stop itself, which is called fencing (§5, I14, I15). A leader may run
-//! only while it has *authority*: enough standbys or a read of the record have recently confirmed that it
-//! leads, or, in asynchronous mode, it holds a lease.
+//! Decides when a running leader must stop itself, which is called fencing (§5, I14, I15).
 //!
-//! In quorum mode no commit depends on fencing, because a deposed leader cannot get enough acknowledgements
-//! for a commit. Fencing limits how long clients can read from such a leader. A leader that loses only the
-//! API server keeps running. If its newest electorate is empty, it keeps running even if it also loses its
-//! peers, because no other member can be elected.
+//! A leader may run only while it has *authority*. In quorum mode, authority comes from a recent confirmation
+//! that it still leads, either by enough standbys or by a read of the record. In asynchronous mode, authority
+//! comes from a time-limited lease.
+//!
+//! In quorum mode, fencing only limits how long clients can read from a deposed leader. Commits are safe
+//! without it, because a deposed leader cannot get enough acknowledgements.
+//!
+//! A leader that is cut off only from the API server keeps running. If its newest electorate is empty, the
+//! leader does not even need to reach its peers, because no other member can be elected.
 
 use crate::action::{ServerAction, StopMode};
 use crate::decision::Reason;
@@ -22,7 +25,7 @@ use super::standby::RESTART_INTERVAL;
 
 /// Applies fencing to a former or current leader whose PostgreSQL does not answer, for example because of a
 /// catalog lock, a hung postmaster or crash recovery. The server may still serve open sessions, so it needs
-/// the same authority as a responsive one. Returns whether the server is being stopped.
+/// the same authority as a responsive server. Returns whether the server is being stopped.
 pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     if !ctx.holds(Rule::FenceUnheard) || !is_unresponsive_primary(ctx) {
         return false;
@@ -35,8 +38,10 @@ pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Whether PostgreSQL does not answer and was a primary when it last answered. If it never answered this
-/// agent, it counts as a primary after the `fence` timeout, provided the promise says that this life has led.
+/// Whether PostgreSQL does not answer and was a primary when it last answered.
+///
+/// A newly started agent may never have had an answer. If the promise says that this life has led, the agent
+/// waits for the `fence` timeout and then assumes that the server is a primary.
 fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     let unknown = matches!(ctx.view.postgres, Postgres::Unknown { .. });
     if !unknown && ctx.view.postgres != Postgres::Starting {
@@ -54,8 +59,8 @@ fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     ctx.now >= due
 }
 
-/// Orders a stop, with a pause between attempts: a server whose files cannot be read stays `Unknown` even
-/// after a stop, so the order would otherwise repeat at every decision.
+/// Orders a stop, with a pause between attempts. A server whose files cannot be read stays `Unknown` even
+/// after a stop. Without the pause, every decision would order the stop again.
 fn stop_unresponsive_server(ctx: &mut DecisionContext<'_>) {
     if let Postgres::Unknown { why } = &ctx.view.postgres {
         ctx.because(Reason::PostgresUnknown { why: why.clone() });
@@ -117,8 +122,8 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
     false
 }
 
-/// The latest instant at which enough standbys for a commit had heard from this leader and had not sealed
-/// against its epoch. No election can have been won by then, because the other standbys are too few.
+/// The latest instant at which a commit quorum of standbys had heard from this leader without being sealed
+/// against its epoch. No election was won before that instant: the remaining standbys are too few to win.
 fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> Option<Instant> {
     let newest = ctx.record().current_electorate()?;
     let (members, acks): (BTreeSet<Incarnation>, u32) = match primary.map(|primary| &primary.names) {

@@ -1,14 +1,18 @@
 //! A promotion that a human forces with `allowDataLoss` when no election can be won (§1, "not covered").
 //!
-//! The request names a member and the epoch that the human saw. It is granted at most once, because every
-//! promotion raises the epoch. A leader that is still serving raises the epoch, too, to void the request. The
-//! named member first gives a normal, safe election time to succeed, and refuses while another member has a
-//! longer log. When it wins, it writes into the record what was lost.
+//! The request names a member and the epoch that the human saw, and is void in any other epoch. Every
+//! promotion raises the epoch, so a request is granted at most once. A leader that is still serving voids the
+//! request by raising the epoch itself.
 //!
-//! After the promotion, the new leader's copy is the only valid one. Until enough standbys have flushed the
-//! first WAL of the new epoch, every election needs that leader's seal, so that a further failover cannot
-//! lose the commits in its copy as well. Other members' WAL beyond the new leader's log has diverged, as
-//! after any promotion. See the tests `forced_*` and the simulator's deliberate bugs (mutations) `force-*`.
+//! The named member first waits, in case a normal, safe election succeeds. It refuses the request while
+//! another member has a longer log. When the named member wins, it notes the data loss in the record.
+//!
+//! After the promotion, only the new leader's copy is valid. Any WAL that other members hold beyond the end
+//! of that copy has diverged, as after every promotion. A second failover must not lose the new leader's
+//! commits as well. So every election needs the new leader's seal until enough standbys have flushed the
+//! first WAL of the new epoch.
+//!
+//! See the tests `forced_*` and the simulator's mutations `force-*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -93,7 +97,7 @@ fn refusal(ctx: &DecisionContext<'_>, standby: &Standby) -> Option<Refusal> {
         .map(|(member, position)| Refusal::AnotherHoldsMore { member, position })
 }
 
-/// Whether a safe election has had enough time since both the request and this member's seal.
+/// Whether `SAFE_ELECTION_TIME` has passed since this member accepted the request, and also since it sealed.
 pub(super) fn others_had_time(ctx: &mut DecisionContext<'_>) -> bool {
     let sealed = ctx.memory.sealed_since.map(|(_, at)| at);
     let Some(since) = ctx.memory.forced_since.map(|(_, at)| at).max(sealed) else { return false };
@@ -136,8 +140,8 @@ fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>,
     leader.into_iter().chain(recorded).chain(others).max().map(|furthest| furthest.0.saturating_sub(kept.0))
 }
 
-/// Voids a request for a forced promotion by raising the epoch, because this leader is still serving.
-/// Otherwise the request could be granted later, when it would lose more commits.
+/// If a forced promotion is requested, voids the request by raising the epoch, because this leader is still
+/// serving. Otherwise the request could be granted later, when the promotion would lose more commits.
 pub(super) fn end_requested_epoch(ctx: &mut DecisionContext<'_>) {
     let epoch = ctx.epoch();
     if ctx.view.settings.forced.as_ref().is_none_or(|forced| forced.epoch != epoch) || !ctx.may_swap() {

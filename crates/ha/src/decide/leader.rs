@@ -1,8 +1,11 @@
 //! The duties of a running leader, in the order in which they become due (§4 steps 8 and 9, §6).
 //!
-//! The leader admits no client until enough standbys of the newest electorate have flushed the first WAL
-//! record since its start as primary, `synchronous_standby_names` is in effect, and the next transaction id
-//! has been read (I13). In a steady state it writes nothing to the API server (L2).
+//! The leader admits no client until all of the following hold (I13):
+//! - Enough standbys of the newest electorate have flushed the first WAL record of this start as primary.
+//! - `synchronous_standby_names` is in effect.
+//! - The agent has read the next transaction id.
+//!
+//! In a steady state in quorum mode, the leader writes nothing to the API server (L2).
 
 use std::collections::BTreeSet;
 
@@ -53,8 +56,8 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
 }
 
 /// Orders a replication slot and a database role for every peer that was heard recently, so that a peer with
-/// an empty volume can clone at once. A slot for a silent member would only retain WAL. While the gate is
-/// closed, members outside the electorate are postponed for a short time, so that it opens sooner.
+/// an empty volume can clone at once. A silent peer gets no slot, because its slot would only retain WAL.
+/// While the gate is closed, peers outside the electorate wait briefly, so that the gate opens sooner.
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
@@ -76,8 +79,9 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Sets `synchronous_standby_names` from the record's newest electorate, so the record always changes before
 /// the setting does (I9).
 ///
-/// The record must come from the API server (only then has it a `version`). The record kept in the promise
-/// may name an electorate that has since been removed, and an election could miss commits acknowledged by it.
+/// The record must come from the API server; only then does the snapshot have a `version`. The copy of the
+/// record in the promise may name an electorate that has since been removed. An election could miss the
+/// commits that a removed electorate acknowledges.
 fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.snapshot.version.is_none() && ctx.holds(Rule::NamesOfReadRecord) {
         return;
@@ -92,9 +96,9 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Allows other members to rewind to this leader once its epoch is committed, which means that the record has
 /// a `fence_xid` (I12).
 ///
-/// Under `whenShort: block` the electorate keeps members that must rewind before they can flush anything, so
-/// the epoch may never be committed without them. Rewinds are therefore also allowed after `shrink_after`.
-/// This risks their copies, but no acknowledged commit, and the cluster would otherwise be stuck forever.
+/// Under `whenShort: block`, committing the epoch may need a flush from a member that has to rewind first.
+/// The cluster would then be stuck forever, so rewinds are also allowed after `shrink_after`. An early rewind
+/// puts that member's copy at risk, but no acknowledged commit.
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
@@ -106,7 +110,7 @@ fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
         ctx.snapshot.version.is_some() && primary.timeline == ctx.record().timeline && (committed || stuck);
 }
 
-/// Opens the gate and points the write route at this pod, or reports which precondition is missing.
+/// Opens the gate and points the write Service at this pod, or reports which precondition is missing.
 fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let Some(newest) = ctx.record().current_electorate() else { return };
     let epoch = ctx.epoch();
@@ -146,8 +150,8 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.view.route == (Route::Here { epoch }) {
         ctx.memory.published = Some(epoch);
     } else if !(ctx.view.terminating && ctx.memory.published == Some(epoch)) {
-        // A terminating pod still leads for a moment (K3), but does not publish a removed route again: each
-        // change of the EndpointSlice would delay the one that points it at the new leader (K4).
+        // A terminating pod still leads for a moment. If its route was removed (K3), do not restore it.
+        // Every extra change of the EndpointSlice would delay the switch to the new leader (K4).
         ctx.order(RouteAction::Publish { epoch });
     }
 }
@@ -162,8 +166,8 @@ fn lacks_acknowledgers(ctx: &DecisionContext<'_>) -> bool {
     settings.when_short == WhenShort::Block && settings.mode == DurabilityMode::Quorum && acks < floor
 }
 
-/// Raises the epoch to the highest seal, because a member cannot follow an epoch below its seal. The leader
-/// keeps running (§4 "a seal that came to nothing").
+/// Raises the epoch to the highest seal of any member, because a member cannot follow an epoch below its
+/// seal. The leader keeps running (§4 "a seal without a successful election").
 fn raise_epoch_over_seals(ctx: &mut DecisionContext<'_>) {
     let sealed = ctx
         .fresh_peers()

@@ -1,9 +1,9 @@
 //! The decisions of the member that the record names as the leader (§4 "every start as primary").
 //!
-//! The member starts as a primary only if it has the fence token of a swap that it has just won, and its
-//! control file shows the recorded timeline. It raises the epoch on its own only if no older process of its
-//! volume can still lead. In every other case it starts as a standby and needs an election and a new
-//! timeline.
+//! The member starts as a primary only with the fence token of a swap that it has just won. Its control file
+//! must also show the recorded timeline. The member may get a token without an election, by raising the
+//! epoch, but only if no older process on its volume can still lead. In every other case the member starts as
+//! a standby and needs an election and a new timeline.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,10 +62,11 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
-/// The token is void if the member sealed itself against that epoch while it waited for the swap's response,
-/// because the seal may count in the next election (I2). It is also void if the member has already led in
-/// that epoch, because the member told its peers to elect a successor when its PostgreSQL went down. So the
-/// token from a lease renewal is always void: only a member that already leads renews.
+/// The token is void in two cases:
+/// - The member sealed itself against that epoch while it waited for the swap's response. The next election
+///   may count that seal (I2).
+/// - The member has already led in that epoch. When its PostgreSQL went down, it told its peers to elect a
+///   successor. This case covers every token from a lease renewal, because only a running leader renews.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
@@ -75,9 +76,9 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
         && ctx.memory.won.as_ref().is_some_and(|token| token.epoch() == ctx.epoch())
 }
 
-/// Whether the fence token may still arrive: a watch can show this member as the leader before its swap is
-/// answered. The member must then wait. Sealing itself would void the token and force another election. If it
-/// told its peers to elect a successor, the late token could make it lead beside that successor.
+/// Whether the fence token may still arrive. A watch can show this member as the leader before the response
+/// to its swap arrives, and the member must then wait. If it sealed itself, it would void the token and force
+/// another election. If it told its peers to elect a successor, the late token could result in two leaders.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()
@@ -94,7 +95,7 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         && view.promise.bootstrap != Bootstrap::Empty;
     if holds_token(ctx) && completed && !view.terminating {
         if asynchronous::lease_is_over(ctx) {
-            // The swap was answered so late that the lease it won has already expired. Swap again.
+            // The swap's response came so late that the lease from that swap has expired. Swap again.
             raise_epoch(ctx);
         } else {
             start_primary(ctx);
@@ -142,8 +143,8 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         ctx.wait_for(Awaited::EndOfPod);
         return;
     }
-    // A server that cannot start as a primary would use up an epoch for each attempt. After a failed start it
-    // therefore starts as a standby, which needs no new epoch.
+    // Every start as a primary needs a new epoch, so a server that keeps failing would use up one epoch per
+    // attempt. After a failed start, the server therefore starts as a standby, which needs no new epoch.
     if !completed || !ctx.excludes_older_lives() || ctx.memory.start_failed {
         if view.promise.rewinding {
             ctx.wait_for(Awaited::HumanForHalfRewound);
@@ -205,8 +206,8 @@ fn start_primary(ctx: &mut DecisionContext<'_>) {
     ctx.order(ServerAction::StartPrimary { fence, names });
 }
 
-/// Records that this leader has stopped cleanly without a successor, so that a later life with this volume
-/// may lead on any node.
+/// Records that this leader has stopped cleanly without a successor. A later life with this volume may then
+/// lead on any node.
 fn record_clean_stop(ctx: &mut DecisionContext<'_>, since: crate::types::Instant) {
     let said = ctx.record().leader.as_ref().is_none_or(|leader| leader.stopped);
     let alone = ctx.record().current_electorate().is_none_or(|newest| newest.members.is_empty());
@@ -238,7 +239,7 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
         ctx.wait_for(Awaited::AnsweredSwap);
         return;
     }
-    // Wait only while the promotion is running and making progress. After a failed one, hold a new election.
+    // Wait only while the promotion is running and making progress. If it has failed, hold a new election.
     if let Some((epoch, at)) = ctx.memory.acting
         && epoch == record.epoch
         && view.promoting
@@ -248,8 +249,8 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
         ctx.wake_at(moved_at.after(PROMOTION_TIMEOUT));
         ctx.wait_for(Awaited::Promotion);
         if standby.gate == Gate::Closed && view.route != (Route::Here { epoch }) {
-            // Point the write Service here early, because the nodes' proxies take longer to update than the
-            // rest of the promotion takes. The closed gate rejects clients that arrive too soon.
+            // Point the write Service at this pod early, because kube-proxy needs longer to apply the change
+            // than the promotion needs to finish. The closed gate rejects clients that arrive too soon.
             ctx.order(RouteAction::Publish { epoch });
         }
         return;

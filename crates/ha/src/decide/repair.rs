@@ -19,8 +19,8 @@ use super::context::DecisionContext;
 use super::divergence::{Relation, agreement, relation};
 use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 
-/// The interval between the rewinds of different members until the new leader has committed its epoch
-/// (§4 step 9). It gives each member time to hear that another has begun to rewind.
+/// The interval between the rewinds of different members, while the new leader has not committed its epoch
+/// (§4 step 9). The interval gives each member time to hear that another member has begun to rewind.
 const REWIND_STAGGER: Duration = Duration::from_secs(2);
 /// How long a standby must seem to have diverged before it counts as diverged.
 const DIVERGENCE_DELAY: Duration = Duration::from_secs(3);
@@ -57,8 +57,8 @@ pub(super) fn clone_anew(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Counts a start as a repair attempt if the directory is rewound but not yet consistent and its leader is
-/// serving. Several failed starts mean that this leader cannot make the directory consistent.
+/// Counts a start of PostgreSQL as a repair attempt if the directory was rewound, is not yet consistent, and
+/// has a serving leader. Several failed starts mean that this leader cannot make the directory consistent.
 pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {
     if ctx.view.promise.catching_up.is_some() && serving_leader(ctx).is_some() {
         ctx.memory.repair_attempts += 1;
@@ -79,14 +79,14 @@ pub(super) fn stop_if_never_consistent(ctx: &mut DecisionContext<'_>) -> bool {
 }
 
 /// Whether this copy was rewound to a leader that was replaced before the copy became consistent. The copy
-/// may hold WAL that the new leader lacks, and there is no way to check, so it must never stream from the new
-/// leader. It is treated like an unfinished rewind (P12).
+/// may hold WAL that the new leader lacks, and there is no way to check. So the copy must never stream from
+/// the new leader, and is cloned anew as after an unfinished rewind (P12).
 fn is_orphan(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.promise.catching_up.is_some_and(|timeline| timeline < ctx.record().timeline)
 }
 
-/// Replaces this copy if the leader has removed the WAL that the copy needs next, which PostgreSQL would
-/// request forever. Returns true if the caller must not go on to follow the leader.
+/// Replaces this copy if the leader has removed the WAL that the copy needs next. PostgreSQL would request
+/// that WAL forever. Returns true if the caller must not follow the leader.
 pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     if standby.streaming {
         (ctx.memory.repair_attempts, ctx.memory.cannot_follow_since) = (0, None);
@@ -100,7 +100,7 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
         replace_copy(ctx, false);
         return true;
     }
-    // The WAL files may hold more than was replayed. Seal first, which also measures where they end.
+    // The WAL files may hold more than was replayed. Order `Seal` first, because it finds where they end.
     ctx.because(Reason::WaitingForEndOfLog);
     if standby.upstream.is_some() {
         ctx.order(ServerAction::Seal { below: ctx.epoch() });
@@ -109,8 +109,8 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
 }
 
 /// Whether this standby has replayed WAL that the leader lacks. PostgreSQL would then request the next WAL
-/// forever, and would report now and then that it is streaming. Timeline and position are not read
-/// atomically, so only a lasting difference counts.
+/// forever, and would report now and then that it is streaming. The agent does not read the timeline and the
+/// position atomically, so a divergence counts only after it has lasted for `DIVERGENCE_DELAY`.
 pub(super) fn has_diverged_for_long(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     let replayed = standby.replayed.map(|lsn| Position { timeline: standby.timeline, lsn });
     if replayed.is_none_or(|replayed| relation(ctx.record(), replayed) != Relation::Diverged) {
@@ -132,7 +132,7 @@ fn leader_wal_begins(ctx: &DecisionContext<'_>) -> Option<Lsn> {
 /// Rewinds or replaces this copy, which holds WAL that the leader lacks.
 pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
     ctx.because(Reason::Diverged { mine });
-    // A rewound directory replays from before the fork, so the leader must still have the WAL from there on.
+    // A rewound directory replays from before the point where the logs forked. The leader must have that WAL.
     let parted = agreement(ctx.record(), mine);
     if let Some((needs, begins)) = parted.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins)
     {
@@ -155,10 +155,10 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 
 /// Stops PostgreSQL, so that a clone can replace this copy.
 ///
-/// The copy is intact, and an election may depend on it. So this member first waits until the leader removes
-/// it from the electorate because it does not stream. With `whenShort: block` the leader cannot do that while
-/// too few other standbys stream. The wait then times out and the clone begins anyway, but the driver keeps
-/// the old copy until the new one is complete.
+/// The copy is intact, and an election may depend on it. So this member first waits to be removed from the
+/// electorate; the leader removes any member that does not stream. With `whenShort: block`, the leader keeps
+/// the member if too few other standbys stream. The wait then times out and the clone begins anyway, but the
+/// driver keeps the old copy until the new copy is complete.
 fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
     let since = *ctx.memory.cannot_follow_since.get_or_insert(ctx.now);
@@ -172,11 +172,11 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     }
 }
 
-/// Whether this member may rewind before the epoch is committed.
+/// Whether this member may rewind before the epoch is committed (before the record has a `fence_xid`).
 ///
 /// Members rewind one at a time, so that only one copy is lost if the leader dies meanwhile. The members that
-/// are needed to commit the epoch go first, and other electable members later. The leader announces
-/// `rewind_source` to all members at once, so each waits for its own time slot, in the order of their names.
+/// are needed to commit the epoch go first, and other electable members later. The leader allows rewinds for
+/// all members at once (`rewind_source`), so each member waits for its own time slot, in order of name.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let before = settings.electable.iter().filter(|name| **name < ctx.me().name).count();
@@ -190,8 +190,8 @@ fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
         && ctx.fresh_peers().all(|said| said.condition != Condition::Cloning)
 }
 
-/// Returns the leader if rewinding to it is allowed: its control file shows the recorded timeline, and either
-/// its epoch is committed or `may_rewind_before_commit` allows it (I12).
+/// Returns the leader if this member may rewind to it. The leader's control file must show the recorded
+/// timeline. Also, the epoch must be committed, unless `may_rewind_before_commit` makes an exception (I12).
 fn rewind_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     let upstream = serving_leader(ctx)?;
     if !ctx.holds(Rule::RewindAfterCommit) {
@@ -213,7 +213,7 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
         Some(from) => {
             ctx.because(Reason::Rewinding { leader: from.member.clone() });
             if ctx.memory.paced(ServerActionKind::Rewind, ctx.now, RETRY_INTERVAL) {
-                // The next start checks the log again. A failed rewind stays marked in the promise.
+                // The next start checks the log again. If the rewind fails, `promise.rewinding` stays set.
                 ctx.memory.repair = None;
                 ctx.memory.repair_attempts += 1;
                 ctx.order(ServerAction::Rewind { from });
@@ -227,9 +227,9 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 
 /// Returns the leader if this directory may be replaced with a clone of it.
 ///
-/// Usually another standby must be streaming from the leader (S6). After a timeout, it is enough that the
-/// leader has committed its epoch, or needs this member in order to do so. In both cases the leader's log
-/// holds every transaction that was ever acknowledged. Elections stay safe during the clone, because this
+/// Usually another standby must be streaming from the leader (S6). After a timeout, the leader alone is
+/// enough if it has committed its epoch, or needs this member to commit the epoch. Either way, the leader's
+/// log holds every transaction that was ever acknowledged. Elections stay safe during the clone, because this
 /// member reports no position until its new copy is consistent.
 fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {

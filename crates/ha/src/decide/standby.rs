@@ -18,8 +18,7 @@ use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 use super::{campaign, repair};
 
 pub(super) const RESTART_INTERVAL: Duration = Duration::from_secs(1);
-/// How long members outside the electorate hold back their own work, so that a new leader opens its gate
-/// sooner.
+/// How long members outside the electorate postpone their work, so that a new leader opens its gate sooner.
 const GATE_HEAD_START: Duration = Duration::from_secs(1);
 /// How long a terminating standby waits at most for the leader to remove it from the electorate.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,7 +83,7 @@ fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
     }
 }
 
-/// Fills an empty volume from the leader. Once the cluster had data, initdb never runs again (K15).
+/// Fills an empty volume from the leader. Once the cluster has had data, initdb never runs again (K15).
 fn clone_leader(ctx: &mut DecisionContext<'_>) {
     if ctx.view.promise.rewinding {
         // A repair has already removed the old directory, but its new copy is not in place yet.
@@ -110,7 +109,7 @@ fn clone_leader(ctx: &mut DecisionContext<'_>) {
 fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     ctx.memory.acting = None;
     if ctx.view.promise.bootstrap == Bootstrap::Unrecorded {
-        // Another member's initdb result got into the record first. Ours never served a client: wipe it.
+        // Another member became the first leader. This initdb result never served a client, so wipe it.
         ctx.because(Reason::NeverRecorded);
         ctx.order_paced(RETRY_INTERVAL, ServerAction::WipeUnrecorded);
         return;
@@ -132,8 +131,10 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
 }
 
 /// Whether this member delays starting PostgreSQL, to leave shared disks and CPUs to a new leader. Only
-/// members outside the electorate wait, and only briefly. An electorate that requires fewer `acks` than
-/// configured lacks standbys, so then the wait ends once the leader has recorded `fence_xid` (§4 step 8).
+/// members outside the electorate wait, and only briefly.
+///
+/// If the electorate requires fewer `acks` than configured, the leader is short of standbys. The wait then
+/// ends early, as soon as the leader has written `fence_xid` into the record (§4 step 8).
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -198,8 +199,8 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
             }
             return;
         }
-        // Sealing ends the old stream. This member then acknowledges nothing of the old epoch, and its log
-        // stops growing, so the agent can find where it ends.
+        // `Seal` ends the stream from the previous leader. This member then acknowledges nothing of the old
+        // epoch. Its log also stops growing, so the agent can find the end of the log.
         ctx.because(Reason::Superseded { epoch: record.epoch });
         ctx.order(ServerAction::Seal { below: record.epoch });
         return;
@@ -219,7 +220,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     match relation(record, end) {
         Relation::InLine => follow_upstream(ctx, upstream),
         Relation::Ahead => ctx.wait_for(Awaited::RecordOfTimeline),
-        // A rewind stops the server. Finish the replay first, or it must be redone before the rewind.
+        // A rewind stops the server. Let the replay finish first, or it must be redone before the rewind.
         Relation::Diverged if standby.has_backlog() => ctx.wait_for(Awaited::Recovery),
         Relation::Diverged => repair::repair_diverged(ctx, end),
     }

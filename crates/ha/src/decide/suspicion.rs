@@ -2,8 +2,8 @@
 //! (§4 steps 1 and 2).
 //!
 //! A suspicion is not binding: the member announces it and withdraws it at the leader's next sign of life. A
-//! member seals itself only when those that suspect the leader or are sealed are enough, in every electorate,
-//! to win an election. So a single isolated member does not disturb a healthy cluster (test
+//! member seals itself only when enough members to win an election either suspect the leader or are sealed.
+//! So if an election needs several seals, a single isolated member cannot disturb a healthy cluster (test
 //! `a_lonely_suspicion_seals_nothing`).
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use crate::view::Postgres;
 use super::context::DecisionContext;
 
 /// How long a live leader may take for a switchover or a promotion. A promotion that replays a lot of WAL may
-/// take longer, as long as it never stalls for this long.
+/// take longer, provided that it never stalls for this duration.
 pub(super) const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns why this member suspects the recorded leader, if it does. Also notes the leader's signs of life.
@@ -67,8 +67,8 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
 }
 
 /// Whether the leader has named a successor and is about to stop. A standby then suspects the leader as soon
-/// as its stream ends, instead of waiting another tenth of a second for all of the leader's processes to
-/// exit. If the stream broke for another reason, the switchover is under way anyway.
+/// as the replication stream ends. Waiting for all of the leader's processes to exit would add 100 ms. A
+/// stream that broke for another reason does no harm, because the switchover is under way anyway.
 fn switches_over_to_successor(record: &Record) -> bool {
     record.handover.as_ref().is_some_and(|handover| handover.to.is_some())
 }

@@ -1,9 +1,11 @@
 //! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
 //! The leader names its successor in the record, stops cleanly, seals itself, and reports the end of its
-//! shutdown checkpoint. Every commit of the leader lies before that position, so the election needs no seals
-//! from the standbys in the leader's electorates, and a single standby with the complete log wins at once.
-//! Naming the successor in advance lets it prepare while the leader stops, and go before the other standbys.
+//! shutdown checkpoint. All of its commits lie before that position, so the leader's seal is enough for the
+//! electorates of its terms. Any standby with the complete log can therefore win at once.
+//!
+//! The successor is named in advance, so that it can prepare while the leader stops. The other standbys let
+//! the successor try first.
 //!
 //! A leader does not stop for a requested switchover until a successor is available. If its pod is
 //! terminating, the leader stops even without a successor.
@@ -24,14 +26,14 @@ use super::context::DecisionContext;
 /// resumes, unless its pod is terminating.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
-/// How far behind the successor may be when the shutdown begins. The shutdown sends it the rest.
+/// How many bytes the successor may lag when the shutdown begins. It receives the rest during the shutdown.
 const MAX_SUCCESSOR_LAG: u64 = 16 << 20;
 
-/// Chooses the member that the user prefers among those that could take over at once. In quorum mode the
+/// Among the members that could take over at once, chooses the one that the user prefers. In quorum mode the
 /// successor must be in the electorate.
 ///
-/// A member with much WAL left to replay would keep clients waiting, so no switchover to it begins unless the
-/// leader's pod is terminating.
+/// A member with a lot of WAL left to replay would keep clients waiting. A switchover to that member begins
+/// only if the leader's pod is terminating.
 fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<MemberName> {
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;

@@ -246,7 +246,7 @@ fn every_start_without_a_proof_is_as_a_standby_or_after_a_swap() {
     // The promotion is unfinished: the control file still shows the old timeline.
     let decision = first_decision(&view(0, recorded.clone(), crashed_primary(1)));
     assert_eq!(decision.actions, [START_STANDBY]);
-    // After a finished promotion, the member first swaps the record, then starts with the fence token.
+    // After a finished promotion, the member first swaps the record, then uses the fence token to start.
     let mut memory = Memory::default();
     let view = view(0, recorded, crashed_primary(2));
     assert_eq!(decide(&mut memory, &view, NOW).actions, []);

@@ -15,8 +15,7 @@ pub(super) fn is_needed(ctx: &DecisionContext<'_>) -> bool {
     ctx.record().current_electorate().is_some_and(|newest| newest.members.contains(ctx.me()))
 }
 
-/// Returns the leader if it has recently announced that it leads, with the same life and epoch as in the
-/// record.
+/// Returns the leader if it has recently announced that it leads, and its life and epoch match the record.
 pub(super) fn serving_leader(ctx: &DecisionContext<'_>) -> Option<Upstream> {
     let leader = ctx.record().leader.as_ref()?;
     let peer = ctx.leader_peer().filter(|peer| ctx.now.since(peer.heard_at) <= RETRY_INTERVAL)?;
@@ -29,8 +28,8 @@ pub(super) fn serving_leader(ctx: &DecisionContext<'_>) -> Option<Upstream> {
     })
 }
 
-/// Whether this member may follow the record's leader. It may not if its promise has a seal against the
-/// record's epoch, or shows that the member has already taken part in a later epoch.
+/// Whether this member may follow the record's leader. The member must wait if it is sealed against the
+/// record's epoch, or if its promise shows that it has already taken part in a later epoch.
 pub(super) fn may_follow(ctx: &mut DecisionContext<'_>) -> bool {
     let promise = &ctx.view.promise;
     if promise.sealed_below > ctx.epoch() {

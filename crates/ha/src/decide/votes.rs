@@ -19,7 +19,7 @@ pub(super) struct Vote {
     pub(super) older_life: bool,
 }
 
-/// Whether an electorate names this member. In asynchronous mode (`has_lease`) every member is a voter.
+/// Whether any electorate names `member`. In asynchronous mode (`has_lease`) every member is a voter.
 pub(super) fn is_voter(ctx: &DecisionContext<'_>, member: &MemberId) -> bool {
     ctx.record().has_lease()
         || ctx

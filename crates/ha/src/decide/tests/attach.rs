@@ -1,4 +1,4 @@
-//! Tests when standbys attach to the winner of an epoch, and which standbys get slots first (§4 step 8).
+//! Tests of when standbys attach to a new leader, and of which standbys get slots first (§4 step 8).
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn p27_a_standby_attaches_only_when_the_winner_is_out_of_recovery() {
     assert!(matches!(attaches[..], [Action::Server(ServerAction::Follow { .. })]), "{attaches:?}");
 }
 
-/// The view of the promoted `pg-1`, which hears both peers and has no slots yet.
+/// The view of `pg-1` after its promotion. It hears both peers and has not created their slots yet.
 fn winner_without_slots(gate: Gate) -> View {
     let primary = Primary { timeline: Timeline(2), prepared: BTreeSet::new(), ..primary(&[2], &[], gate) };
     let mut leader = view(1, won(), Postgres::Primary(Box::new(primary)));

@@ -33,8 +33,7 @@ fn a_winner_that_hears_of_its_win_before_the_answer_waits_for_its_proof() {
     let unanswered = View { swapping: true, ..winner().0 };
     let early = decide_late(&unanswered);
     assert!(early.actions.is_empty() && !early.released, "{early:?}");
-    // The response to the winner's swap is lost, so only another election can prove that this member may
-    // lead.
+    // The response to the winner's swap is lost. Without a fence token, the member needs another election.
     let lost = decide_late(&View { swapping: false, ..unanswered });
     assert!(lost.released && lost.suspects == Some(Epoch(2)), "{lost:?}");
 }

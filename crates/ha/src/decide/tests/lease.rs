@@ -11,7 +11,7 @@ fn leads_record() -> Record {
     Record { lease_millis: Some(15_000), written: Some(Lsn(90)), electorates, ..record() }
 }
 
-/// `pg-0` leads by a lease, and its gate is open.
+/// The view of `pg-0` as the leader in asynchronous mode, with its gate open.
 fn leads() -> View {
     let postgres = Postgres::Primary(Box::new(Primary {
         names: Names::Alone,
@@ -109,8 +109,8 @@ fn a_renewal_counts_from_its_first_try() {
     assert!(decide(&mut memory, &view, last).actions.iter().any(stops));
 }
 
-/// The second at which `pg-0` stops, if it does. It renews at `NOW`, and both peers then confirm it every
-/// second unless `change` alters the view.
+/// How many seconds after `NOW` the leader `pg-0` stops itself, if it does. It renews its lease only at
+/// `NOW`. Both peers then confirm its leadership every second, unless `change` alters the view.
 fn stops_after(seconds: u64, change: impl Fn(u64, &mut View)) -> Option<u64> {
     let (mut memory, mut view) = renewed_leader();
     (1..seconds).find(|second| {
@@ -212,7 +212,7 @@ fn wal_beyond_the_fork_does_not_reduce_the_lag() {
     assert!(wins(at(2, 990), later));
 }
 
-/// `pg-0` has switched over, and its log ended at 1000.
+/// Makes `view` show that `pg-0` has stopped for a switchover, with its log ending at LSN 1000.
 fn switched_over(view: &mut View) {
     record_of(view).handover = Some(crate::record::Handover { to: None });
     let (sealed_below, position) = (Epoch(2), at(1, 1000));

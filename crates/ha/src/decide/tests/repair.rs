@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The state of the standby `pg-2`. The leader `pg-0` has led for a minute, and its WAL begins at 80.
+/// The state of the standby `pg-2`. The leader `pg-0` has led for a minute, and has no WAL before LSN 80.
 struct Lagging {
     view: View,
     memory: Memory,
@@ -98,7 +98,7 @@ fn s6_a_copy_is_started_again_when_its_leader_is_gone_before_the_clone() {
 
 #[test]
 fn a_directory_is_cloned_again_after_five_failed_rewinds() {
-    // Timeline 2 forked from timeline 1 at 90, but this standby's WAL continues on timeline 1 up to 95.
+    // Timeline 2 forked from timeline 1 at LSN 90, but this standby's WAL continues on timeline 1 up to 95.
     let mut record = Record { epoch: Epoch(2), timeline: Timeline(2), ..record() };
     record.fork_lsn = Some(Lsn(90));
     record.electorates = vec![electorate(0, &[1], 1)];

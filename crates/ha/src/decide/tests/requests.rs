@@ -12,7 +12,7 @@ fn asked(epoch: u64) -> View {
     view
 }
 
-/// The decision once `view` has lasted ten seconds. Before that, the leader announced WAL position 90 once.
+/// The decision after `view` has held for ten seconds. Earlier, the leader had announced WAL position 90.
 fn ten_seconds(view: &View) -> Decision {
     let mut memory = Memory::default();
     let mut before = view.clone();
@@ -32,7 +32,7 @@ fn forced_promotions_are_recorded_with_what_they_give_up() {
         (forced.purpose, forced.record.epoch, forced.record.timeline),
         (Purpose::Force, Epoch(2), Timeline(2))
     );
-    // From now on, only the forced member's copy counts.
+    // The old electorate is dropped, so later elections rely only on the copy of the promoted `pg-1`.
     assert_eq!(forced.record.electorates, [electorate(1, &[], 0)]);
     let loss = DataLoss {
         epoch: Epoch(2),
@@ -44,7 +44,7 @@ fn forced_promotions_are_recorded_with_what_they_give_up() {
     assert_eq!(forced.record.data_loss, Some(loss.clone()));
     let told = Reason::Forcing { epoch: Epoch(2), position: at(1, 50), known_bytes: Some(40) };
     assert!(decision.because.contains(&told), "{:?}", decision.because);
-    // The loss stays in the record whatever is written later.
+    // A later election keeps `data_loss` in the record.
     let view = candidate((*forced.record).clone(), at(2, 60), None);
     let view = View { promise: Promise { sealed_below: Epoch(3), ..view.promise.clone() }, ..view };
     let next = swap(&decide_late(&view)).expect("its own electorate").clone();
@@ -174,7 +174,7 @@ fn the_proof_of_a_renewal_starts_nothing() {
     let running = view(0, record(), postgres);
     let mut memory = Memory::default();
     let _ = decide(&mut memory, &running, NOW);
-    // PostgreSQL crashes, and only then is an earlier swap confirmed that renews the record in this epoch.
+    // PostgreSQL crashes. Only then does the response to an earlier lease renewal in this epoch arrive.
     let same = Swap { expect: Version("7".into()), record: Box::new(record()), purpose: Purpose::Renew };
     memory.won(same.won(Version("8".into())));
     let down = view(0, record(), crashed_primary(1));

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// `pg-1` was rewound to `pg-0` on timeline 1 and started as its standby. The record now names `pg-2`, on
-/// `timeline`.
+/// The view of `pg-1`, which was rewound to `pg-0` on timeline 1 and started as a standby of `pg-0`. The
+/// record now names `pg-2` as the leader, on `timeline`.
 fn rewound(timeline: u32, postgres: Postgres) -> View {
     let mut record = record();
     record.epoch = Epoch(2);
@@ -31,7 +31,7 @@ fn p12_an_orphan_is_stopped_when_it_had_its_time_and_never_follows() {
     assert_eq!(decision.actions, []);
     let due = decision.wake_at.expect("looks again");
     assert_eq!(decide(&mut memory, &view, due).actions, [STOP_IMMEDIATE]);
-    // If the server was started in the current term, it may take as long as it needs.
+    // If the server was started in the current term, it has unlimited time to become consistent.
     let mut same = view.clone();
     same.promise.last_epoch = Epoch(2);
     let mut memory = Memory::default();
@@ -43,7 +43,7 @@ fn p12_an_orphan_is_stopped_when_it_had_its_time_and_never_follows() {
 fn p12_an_orphan_is_rebuilt_and_not_started() {
     let decision = first_decision(&rewound(2, stopped()));
     assert!(matches!(decision.actions[..], [Action::Server(ServerAction::Reclone { .. })]), "{decision:?}");
-    // A later term on the same timeline has the same log.
+    // If the new term kept the timeline, the leader's log has not forked, so the copy can be started.
     let decision = first_decision(&rewound(1, stopped()));
     assert_eq!(decision.actions, [START_STANDBY]);
 }
@@ -56,7 +56,7 @@ fn a_half_rewound_copy_is_rebuilt_when_the_epoch_cannot_be_committed_without_it(
         let RecordView::Known { record, .. } = &mut view.record else { panic!("known") };
         record.fence_xid = None;
         record.electorates = vec![electorate(2, members, 1)];
-        // There is no third copy.
+        // Remove the standby `pg-0`, so that only the leader has a good copy.
         view.peers.remove(&id(0).name);
         let mut memory = Memory::default();
         let first = decide(&mut memory, &view, NOW);

@@ -6,7 +6,7 @@ fn silent() -> Postgres {
     Postgres::Unknown { why: "no answer within a second".into() }
 }
 
-/// `pg-0` has led until now, and its PostgreSQL has stopped answering.
+/// The memory and view of `pg-0`, which has led until now and whose PostgreSQL has stopped answering.
 fn fell_silent(record: Record) -> (Memory, View) {
     let leads = running_primary(&[(1, 100)], Gate::Open);
     let mut memory = Memory::default();
