@@ -7,7 +7,7 @@ use kube::CustomResourceExt as _;
 
 use crate::{PostgresBackup, PostgresCluster, PostgresDatabase, PostgresRole};
 
-/// Every definition of this project, ready to be installed.
+/// All CRDs of this project, ready to be installed.
 pub fn crds() -> Vec<CustomResourceDefinition> {
     let mut all =
         vec![PostgresCluster::crd(), PostgresRole::crd(), PostgresDatabase::crd(), PostgresBackup::crd()];
@@ -24,10 +24,11 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
     all
 }
 
-/// Declares the maximum length of `metadata.name`, which CEL rules on the root object read. Otherwise the API
-/// server assumes an unlimited length and refuses the rules as too costly. It honors the limit only if
-/// `apiVersion`, `kind` and `generateName` are declared too. The declared 253 is only Kubernetes' maximum;
-/// the rules require shorter names (K23).
+/// Declares a maximum length for `metadata.name`. CEL rules on the root object read that field, and without a
+/// limit the API server refuses them as too costly (K23).
+///
+/// The API server honors the limit only if `apiVersion`, `kind` and `generateName` are declared too. The
+/// value 253 is Kubernetes' own maximum. Our CEL rules require shorter names.
 fn declare_metadata_limits(root: &mut JSONSchemaProps) {
     let text =
         |max_length| JSONSchemaProps { type_: Some("string".to_owned()), max_length, ..Default::default() };
@@ -40,8 +41,8 @@ fn declare_metadata_limits(root: &mut JSONSchemaProps) {
     properties.insert("metadata".to_owned(), metadata);
 }
 
-/// Removes `nullable`, so that CEL's `has()` treats an explicit null as a missing field. Also removes formats
-/// that API servers do not know, which would cause warnings.
+/// Removes `nullable`, so that CEL's `has()` treats an explicit null as a missing field. Also removes the
+/// unsigned integer formats, because API servers do not know them and would warn.
 fn remove_nullable_and_unknown_formats(schema: &mut JSONSchemaProps) {
     schema.nullable = None;
     if let Some("uint8" | "uint16" | "uint32" | "uint64" | "uint") = schema.format.as_deref() {

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// Why a text is not a valid cron expression.
+/// Why a string is not a valid cron expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} {why}; write minute, hour, day of month, month and day of week in UTC, such as \"0 1 * * 0\" for Sundays at 01:00, or @daily"
@@ -53,7 +53,7 @@ impl Cron {
     }
 }
 
-/// Seconds since 1970. Implements croner's time trait in UTC, which never skips or repeats a time of day.
+/// Seconds since 1970. Implements `CronDateTime` in UTC, where no time of day is skipped or repeated.
 #[derive(Clone, Copy, Debug)]
 struct Second(i64);
 

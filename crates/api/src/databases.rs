@@ -1,7 +1,7 @@
-//! The schema of `PostgresRole` and `PostgresDatabase`, and the names that they may have in PostgreSQL.
+//! The schemas of `PostgresRole` and `PostgresDatabase`, and the rules for their names in PostgreSQL.
 //!
-//! The operator renders all roles and databases of a cluster into [`WantedObjects`]. The leading agent
-//! creates them and reports the result in [`Applied`].
+//! The operator lists all roles and databases of a cluster in [`WantedObjects`]. The leader's agent creates
+//! them in PostgreSQL and reports each result as an [`Applied`].
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
@@ -11,7 +11,7 @@ mod agent_interface;
 
 pub use agent_interface::{Applied, FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 
-/// A role in PostgreSQL. If it may log in, it gets a Secret `<name>-login`, which has the same keys as the
+/// A role in PostgreSQL. A role that may log in gets a Secret `<name>-login`, with the same keys as the
 /// Secret `<cluster>-app`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
@@ -54,11 +54,11 @@ pub struct PostgresRoleSpec {
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub name: Option<String>,
 
-    /// Whether the role may log in. Only such a role gets a Secret.
+    /// Whether the role may log in. If false, the role gets no Secret.
     #[serde(default = "yes")]
     pub login: bool,
 
-    /// The database in the URIs of the role's Secret. Defaults to the name of the role.
+    /// The database that the URIs in the role's Secret connect to. Defaults to the name of the role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub database: Option<String>,
@@ -128,7 +128,8 @@ pub struct PostgresDatabaseSpec {
     #[schemars(length(max = 64))]
     pub extensions: Vec<Extension>,
 
-    /// Privileges of other roles on the tables in the schema `public`, including the owner's future tables.
+    /// Privileges of roles other than the owner. They apply to the tables in the schema `public`, including
+    /// tables that the owner creates later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["role".into()]))]
@@ -142,10 +143,10 @@ pub struct PostgresDatabaseSpec {
 /// What happens to a role or database when its object is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
-    /// Keeps the role with its Secret, or the database with its contents.
+    /// Keeps the role and its Secret, or the database and its contents.
     #[default]
     Retain,
-    /// Drops the role or database. The object is not removed until that has succeeded.
+    /// Drops the role or database. The Kubernetes object remains until the drop has succeeded.
     Delete,
 }
 
@@ -156,8 +157,8 @@ pub struct Extension {
     /// Name of the extension, such as `pg_trgm`. The image must contain it.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
-    /// The schema for the extension's functions and types, which must exist. Defaults to `public`, or to
-    /// `extensions` for an extension that only a superuser can create.
+    /// An existing schema for the extension's functions and types. Defaults to `public`. If only a superuser
+    /// can create the extension, the default is `extensions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub schema: Option<String>,
@@ -191,8 +192,8 @@ pub struct ClusterReference {
     /// Name of the PostgresCluster.
     #[schemars(length(min = 1, max = 40))]
     pub name: String,
-    /// Namespace of the PostgresCluster. Defaults to the namespace of this object. A cluster in another
-    /// namespace must list this object's namespace in `spec.databaseNamespaces`.
+    /// Namespace of the PostgresCluster. Defaults to the namespace of this object. If the namespaces differ,
+    /// the cluster must list this object's namespace in `spec.databaseNamespaces`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
@@ -205,7 +206,7 @@ pub struct SecretKey {
     /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Key of the password.
+    /// The key under which the Secret stores the password.
     #[serde(default = "password")]
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
@@ -215,18 +216,19 @@ pub struct SecretKey {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectStatus {
-    /// The Secret that the role's applications connect with.
+    /// The Secret that applications use to connect as this role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub secret: Option<String>,
 
     /// Digest of the desired state that the conditions refer to. After a failover, the operator keeps the
-    /// conditions until the new leader reports, unless the desired state has changed.
+    /// conditions until the new leader has reported or the desired state changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub reported: Option<String>,
 
-    /// Conditions: `Ready`, and `PasswordsDiffer` if a role's password may differ from that in its Secret.
+    /// Conditions: `Ready` and `PasswordsDiffer`. `PasswordsDiffer` means that the role's password in
+    /// PostgreSQL may differ from the password in its Secret.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -251,7 +253,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The name for messages.
+    /// The word for this kind in messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Role => "role",
@@ -259,8 +261,8 @@ impl Kind {
         }
     }
 
-    /// Returns why this name is refused, or `None` if it is valid. The schema cannot do this check, because
-    /// the name may come from `metadata.name`.
+    /// Returns why `name` is refused, or `None` if it is valid. The schema of `spec.name` cannot replace this
+    /// check, because the name may come from `metadata.name` instead.
     pub fn refusal(self, name: &str) -> Option<String> {
         let reserved = match self {
             Self::Role => ["postgres", "public", "none"].as_slice(),
@@ -288,7 +290,8 @@ impl Kind {
     }
 }
 
-/// The predefined roles that `memberOf` may name. None gives access to the server's files or programs.
+/// PostgreSQL's predefined roles that are allowed in `spec.memberOf`. None of them gives access to the
+/// server's files or programs.
 const GROUPS: [&str; 11] = [
     "pg_checkpoint",
     "pg_create_subscription",
@@ -303,7 +306,7 @@ const GROUPS: [&str; 11] = [
     "pg_write_all_data",
 ];
 
-/// Returns why `memberOf` must not name this role, or `None` if it may.
+/// Returns why the role `name` is refused in `spec.memberOf`, or `None` if it is allowed.
 pub fn group_refusal(name: &str) -> Option<String> {
     if GROUPS.contains(&name) {
         return None;

@@ -5,11 +5,11 @@ use std::{fmt, str::FromStr};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-/// A span of time in whole milliseconds, written as `500ms`, `2s`, `5m` or a sum of such parts.
+/// A span of time in whole milliseconds, written as `500ms`, `2s`, `5m` or a combination like `1m30s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Duration(u64);
 
-/// Why a text is not a [`Duration`].
+/// Why a string is not a [`Duration`].
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{text:?} is not a duration; write for example 500ms, 2s or 1m30s")]
 pub struct DurationError {
@@ -41,7 +41,6 @@ impl Duration {
         self.0
     }
 
-    /// Converts this into the type of the standard library.
     pub const fn as_std(self) -> std::time::Duration {
         std::time::Duration::from_millis(self.0)
     }
@@ -108,7 +107,7 @@ impl JsonSchema for Duration {
         "Duration".into()
     }
 
-    /// The schema has no pattern, because the CEL rule of each field has a better message.
+    /// The schema has no `pattern`: each field's CEL rule checks the syntax, with a better error message.
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "type": "string",

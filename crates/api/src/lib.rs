@@ -1,8 +1,8 @@
 //! The custom resources, and all names and formats that the operator and the agents share.
 //!
 //! This crate defines the schema of the resources: limits, defaults, CEL rules and their messages. It also
-//! has all shared [`names`], and the [`MemberSettings`] with which the operator instructs members. It has no
-//! client for Kubernetes. `tests/crd.rs` checks that the committed YAML matches this code and stays small.
+//! defines the shared [`names`], and the [`MemberSettings`] that the operator sends to members. It contains
+//! no Kubernetes client. `tests/crd.rs` checks that the CRDs in `crds/` match this code and stay small.
 
 #![warn(missing_docs)]
 #![expect(

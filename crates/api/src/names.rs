@@ -1,31 +1,31 @@
 //! The names of objects, labels, annotations, ports and paths.
 //!
-//! The operator and the agent must agree on these names, so neither builds one itself. A cluster's name has
-//! at most [`MAX_CLUSTER_NAME`] characters, which keeps every derived name within Kubernetes' limit of 63.
+//! The operator and the agent must agree on these names, so both take them from this module. A cluster's name
+//! has at most [`MAX_CLUSTER_NAME`] characters, so every derived name fits Kubernetes' limit of 63.
 
 pub mod labels;
 pub mod paths;
 pub mod ports;
 
-/// The longest name of a PostgresCluster (K23).
+/// The maximum length of a PostgresCluster's name (K23).
 pub const MAX_CLUSTER_NAME: usize = 40;
-/// The pool (a group of members with one StatefulSet) that every cluster has.
+/// The name of the pool that every cluster has. A pool is a group of members that share a StatefulSet.
 pub const DEFAULT_POOL: &str = "default";
-/// The claim template of the data volume. Claims are named `pgdata-<pod>`.
+/// The name of the `volumeClaimTemplate` for the data volume. The claims are named `pgdata-<pod>`.
 pub const DATA_CLAIM: &str = "pgdata";
 /// The container that runs the supervisor, the agent and PostgreSQL.
 pub const CONTAINER: &str = "postgres";
 /// The init container that copies the agent into the pod.
 pub const INSTALL_CONTAINER: &str = "install-agent";
-/// The key in the settings ConfigMap that holds [`crate::MemberSettings`].
+/// The key of [`crate::MemberSettings`] in the ConfigMap `<cluster>-settings`.
 pub const SETTINGS_KEY: &str = "settings.json";
-/// The key in the Secret of [`databases_secret`] that holds [`crate::databases::WantedObjects`]. The
-/// ConfigMap with the settings has the digest of that text under the same key.
+/// The key of [`crate::databases::WantedObjects`] in the Secret `<cluster>-databases`. In the ConfigMap
+/// `<cluster>-settings`, the same key holds a digest of the Secret's value.
 pub const DATABASES_KEY: &str = "databases.json";
-/// The key in the settings ConfigMap that holds the [`crate::backups::BackupRequest`]s. It is absent if there
-/// are no requests.
+/// The key of the [`crate::backups::BackupRequest`]s in the ConfigMap `<cluster>-settings`. The key is absent
+/// if there are no requests.
 pub const BACKUPS_KEY: &str = "backups.json";
-/// The finalizer with which the operator deletes a cluster's objects in order (K15).
+/// The finalizer on a PostgresCluster. It lets the operator delete the cluster's objects in order (K15).
 pub const FINALIZER: &str = "matriarch.dev/ordered-deletion";
 
 /// The StatefulSet of the default pool.
@@ -33,7 +33,7 @@ pub fn stateful_set(cluster: &str) -> String {
     cluster.to_owned()
 }
 
-/// The pod with this ordinal of the default pool.
+/// The pod with this ordinal in the default pool.
 pub fn pod(cluster: &str, ordinal: u32) -> String {
     format!("{cluster}-{ordinal}")
 }
@@ -47,7 +47,7 @@ pub fn ordinal(cluster: &str, pod: &str) -> Option<u32> {
     digits.parse().ok()
 }
 
-/// The claim of this pod's data volume.
+/// The PersistentVolumeClaim of this pod's data volume.
 pub fn data_claim(pod: &str) -> String {
     format!("{DATA_CLAIM}-{pod}")
 }
@@ -77,7 +77,8 @@ pub fn settings(cluster: &str) -> String {
     format!("{cluster}-settings")
 }
 
-/// The ConfigMap in which the operator keeps the last good pod template (K12).
+/// The ConfigMap with the last pod template under which all members were ready (K12). It also stores the
+/// values that the operator chose for omitted fields of the spec (K24).
 pub fn last_good_template(cluster: &str) -> String {
     format!("{cluster}-template")
 }
@@ -98,33 +99,35 @@ pub fn databases_secret(cluster: &str) -> String {
     format!("{cluster}-databases")
 }
 
-/// The Secret with which applications log in as a PostgresRole. None of a cluster's own Secrets ends in
-/// `-login`, so a role and a cluster may have the same name.
+/// The Secret that applications use to log in as a PostgresRole. A role and a cluster may have the same name,
+/// because none of the cluster's own Secrets ends in `-login`.
 pub fn login_secret(role: &str) -> String {
     format!("{role}-login")
 }
 
-/// The Secret with the key that encrypts archive and backups, unless the user names one.
+/// The Secret with the encryption key for the WAL archive and the backups, unless the user supplies a key.
 pub fn backup_key_secret(cluster: &str) -> String {
     format!("{cluster}-backup-key")
 }
 
-/// The StatefulSet, the Service and the Secret of the cluster's volume repository, a backup server with its
-/// own volume.
+/// The name shared by the StatefulSet, Service and Secret of the cluster's volume repository. A volume
+/// repository is a pgBackRest server that stores backups on its own volume.
 pub fn repository(cluster: &str) -> String {
     format!("{cluster}-repository")
 }
 
-/// The PostgresBackup that the operator creates to show a backup that has none yet, such as a scheduled
-/// backup. `backup` is pgBackRest's label, such as `20261220-010000F_20261224-010000I`. Only the part after
-/// the last `_` is used, which is unique.
+/// The name for a PostgresBackup that the operator creates to represent an existing backup. This is needed
+/// when the backup has no PostgresBackup yet, for example after a scheduled backup.
+///
+/// `backup` is pgBackRest's label, such as `20261220-010000F_20261224-010000I`. The part after the last `_`
+/// is unique by itself, so the name uses only that part.
 pub fn shown_backup(cluster: &str, backup: &str) -> String {
     let own = backup.rsplit('_').next().unwrap_or(backup);
     format!("{cluster}-{}", own.to_ascii_lowercase())
 }
 
-/// The temporary PostgresCluster of a restore drill. A name that would be too long is truncated and made
-/// unique with a hash.
+/// The temporary PostgresCluster of a restore drill, which is a test restore of the cluster's backups. If the
+/// name would be too long, the cluster's name is truncated and a hash (FNV-1a) keeps the result unique.
 pub fn restore_drill(cluster: &str) -> String {
     const END: &str = "-drill";
     if cluster.len() + END.len() <= MAX_CLUSTER_NAME {
@@ -137,7 +140,7 @@ pub fn restore_drill(cluster: &str) -> String {
     format!("{begin}-{hash:08x}{END}")
 }
 
-/// The Secret with the certificate authority and its key; members cannot read it.
+/// The Secret with the CA certificate and its private key. Members cannot read this Secret.
 pub fn ca_secret(cluster: &str) -> String {
     format!("{cluster}-ca")
 }
@@ -147,7 +150,7 @@ pub fn server_secret(cluster: &str) -> String {
     format!("{cluster}-server-tls")
 }
 
-/// The Secret with the certificate by which agents prove to each other that they are members (K10).
+/// The Secret with the certificate that agents use to authenticate each other as members (K10).
 pub fn peer_secret(cluster: &str) -> String {
     format!("{cluster}-peer-tls")
 }
@@ -172,7 +175,7 @@ pub fn network_policy(cluster: &str) -> String {
     format!("{cluster}-members")
 }
 
-/// The DNS name of a member. Replication connections verify it in the server certificate (K5).
+/// The DNS name of a member. Replication clients check that the server certificate has this name (K5).
 pub fn member_host(cluster: &str, namespace: &str, pod: &str) -> String {
     format!("{pod}.{}.{namespace}.svc", headless_service(cluster))
 }
@@ -187,7 +190,7 @@ pub fn peer_common_name(cluster: &str, namespace: &str) -> String {
     format!("peer:{namespace}/{cluster}")
 }
 
-/// The common name in the client certificate, mapped to replication roles by `pg_ident`.
+/// The common name in the client certificate. `pg_ident.conf` maps it to the replication roles.
 pub const REPLICATION_COMMON_NAME: &str = "matriarch-replication";
 
 #[cfg(test)]

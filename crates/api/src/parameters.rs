@@ -1,8 +1,11 @@
-//! Refuses parameters of PostgreSQL that users must not set.
+//! Validates the PostgreSQL parameters that users set.
 //!
-//! The refused names follow `docs/protocol.md` §2 "Settings" and are compared case-insensitively. The chart's
-//! admission policy refuses the same names, and `tests/crd.rs` compares the two lists. This module also
-//! checks minimum values, and that no name or value can inject a line into a configuration file.
+//! This module refuses:
+//! - parameters that the operator owns, in upper or lower case (`docs/protocol.md` §2, "Settings");
+//! - values below a parameter's minimum;
+//! - names and values that could inject a line into a configuration file.
+//!
+//! The Helm chart's admission policy has a copy of the owned names, which `tests/crd.rs` checks.
 
 /// The maximum number of parameters that a cluster may set.
 pub const MAX_PARAMETERS: u32 = 256;
@@ -14,7 +17,7 @@ const NO_LOGICAL_REPLICATION: &str = "clusters do not publish by logical replica
 /// Why a parameter is refused.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ParameterError {
-    /// The name has characters that no parameter has.
+    /// The name does not have the syntax of a parameter name.
     #[error(
         "postgres.parameters: {name:?} is not the name of a parameter; names have letters, digits, _ and one dot"
     )]
@@ -22,7 +25,7 @@ pub enum ParameterError {
         /// The name as written.
         name: String,
     },
-    /// The protocol relies on this parameter.
+    /// The operator owns this parameter, because the protocol relies on its value.
     #[error("postgres.parameters.{name}: belongs to the operator; remove it")]
     Owned {
         /// The name as written.
@@ -34,7 +37,7 @@ pub enum ParameterError {
         /// The name as written.
         name: String,
     },
-    /// The spec has another field for this parameter.
+    /// The spec has a dedicated field for this parameter.
     #[error("postgres.parameters.{name}: write it in {field} instead")]
     OwnField {
         /// The name as written.
@@ -48,7 +51,7 @@ pub enum ParameterError {
         /// The name as written.
         name: String,
     },
-    /// The value is below what replication needs.
+    /// The value is below the minimum that replication needs.
     #[error("postgres.parameters.{name}: write {minimum} or more")]
     TooLow {
         /// The name as written.
@@ -64,7 +67,7 @@ pub enum ParameterError {
     },
 }
 
-/// Checks one parameter. The agent repeats the operator's check, because their versions may differ.
+/// Checks one parameter. The agent has its own check too, because its version may differ from the operator's.
 pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
     let is_word = |word: &str| {
         word.bytes().next().is_some_and(|first| first.is_ascii_alphabetic() || first == b'_')

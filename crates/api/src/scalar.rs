@@ -1,7 +1,7 @@
 //! A value that users may write without quotes: `max_connections: 200`, `cpu: 0.5`, `jit: off`.
 //!
-//! Numbers become decimal text. YAML parses words such as `on`, `no` and `true` as booleans and loses their
-//! spelling. So booleans become `on` and `off`, which every boolean-like parameter accepts.
+//! Numbers become decimal strings. Booleans become `on` and `off`, which every boolean-like PostgreSQL
+//! parameter accepts. The user's spelling cannot be kept, because YAML parses `on`, `yes` and `true` alike.
 
 use std::fmt;
 
@@ -87,9 +87,11 @@ impl JsonSchema for Scalar {
     }
 }
 
-/// Accepts any value but an object or a list. Schemas have no type "string, number or boolean", and
-/// `x-kubernetes-int-or-string` would refuse `0.5` and `off` with an unhelpful message. So this schema has no
-/// type, and excludes objects and lists by size limits that none of them can meet.
+/// Returns a schema that accepts a string, a number or a boolean.
+///
+/// A CRD cannot declare this union type. `x-kubernetes-int-or-string` would refuse `0.5` and `off`, with an
+/// unhelpful message. So the schema declares no type. Contradictory size limits (at least 1 entry, at most 0)
+/// exclude objects and lists.
 pub(crate) fn schema_of_scalar(max_length: u32, pattern: &str) -> Schema {
     json_schema!({
         "x-kubernetes-preserve-unknown-fields": true,

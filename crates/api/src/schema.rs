@@ -1,7 +1,7 @@
 //! Parts of the schema that schemars cannot derive: embedded Kubernetes types and objects with any content.
 //!
-//! Embedded types lose their descriptions, which would make the CRD large. They also get size limits, without
-//! which the API server would consider CEL rules too costly (K23).
+//! This module removes the descriptions from embedded types, to keep the CRD small. It also adds size limits,
+//! because the API server would otherwise refuse our CEL rules as too costly (K23).
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::Value;
@@ -20,7 +20,7 @@ pub(crate) fn embedded<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema
     schema.try_into().unwrap_or_else(|_| preserved(generator))
 }
 
-/// An object with any content, which the operator validates (K22).
+/// The schema of an object with any content. The operator validates the content itself (K22).
 pub(crate) fn preserved(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
@@ -37,7 +37,7 @@ pub(crate) fn string_map(_: &mut SchemaGenerator) -> Schema {
 /// A quantity such as `500m` or `1.5Gi`.
 const QUANTITY: &str = r"^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$";
 
-/// A map from a resource's name to a quantity.
+/// A map from a resource name, such as `cpu`, to a quantity.
 pub(crate) fn quantities(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",

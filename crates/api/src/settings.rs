@@ -1,9 +1,10 @@
 //! The interface between the operator and members: `settings.json` in the ConfigMap `<cluster>-settings`.
 //!
-//! The operator renders the file. Each agent watches the ConfigMap by name and saves the latest file beside
-//! PGDATA, so agents need no permission to read PostgresClusters (K10). The file describes a *desired state*,
-//! so applying it again changes nothing. No value in it can make a member break the protocol. The format has
-//! a version. Both sides ignore unknown fields, and most fields have a default.
+//! The operator renders the file. Each agent watches the ConfigMap by name, so it needs no permission to read
+//! PostgresClusters. The agent saves the latest file beside PGDATA (K10).
+//!
+//! The file describes a *desired state*, so applying it again changes nothing. No value in it can make a
+//! member break the protocol. The format is versioned. Unknown fields are ignored; most fields have defaults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Backup, DurabilityMode, Duration, Init, Restore, Size, SuperuserLogin, WhenShort};
 
-/// The version of the format that this code writes. A reader refuses a higher one and keeps its last copy.
+/// The version of `settings.json` that this code writes. An agent refuses a file with a higher version, and
+/// keeps its previous settings.
 pub const FORMAT: u32 = 1;
 
 /// The settings of all members of a cluster.
@@ -20,29 +22,29 @@ pub const FORMAT: u32 = 1;
 pub struct MemberSettings {
     /// The version of this format, [`FORMAT`].
     pub format: u32,
-    /// `metadata.generation` of the PostgresCluster that this was rendered from.
+    /// `metadata.generation` of the PostgresCluster that these settings were rendered from.
     pub generation: i64,
     /// The cluster that these settings belong to.
     pub cluster: ClusterIdentity,
-    /// Major version of PostgreSQL that the image must have.
+    /// The PostgreSQL major version that the image must contain.
     pub version: i32,
     /// The members that should exist, by pod name.
     #[serde(default)]
     pub members: BTreeMap<String, MemberPlan>,
-    /// Members that will stop soon, temporarily or permanently. They leave the electorate, cannot become the
-    /// leader, and start a switchover if they lead. One that is listed here but missing from `members` is
-    /// being removed permanently, so its replication slot may be dropped.
+    /// Members that will stop soon, temporarily or permanently. A listed member leaves the electorate and
+    /// cannot become the leader. If it is the leader, it starts a switchover. If it is also missing from
+    /// `members`, it is being removed permanently, so its replication slot may be dropped.
     #[serde(default)]
     pub handover_away: BTreeSet<String>,
-    /// Members that should restart PostgreSQL now *if* changed parameters need a restart. The operator lists
-    /// one member at a time, until its `status.members[].pendingRestart` is false.
+    /// Members that should restart PostgreSQL now *if* a changed parameter requires a restart. The operator
+    /// lists one member at a time, until that member's `status.members[].pendingRestart` is false.
     #[serde(default)]
     pub restart: BTreeSet<String>,
     /// Settings of PostgreSQL, already checked by [`crate::parameters::check_all`].
     #[serde(default)]
     pub postgres: PostgresSettings,
-    /// `spec.storage.size` in bytes. It caps the volume size that members measure, because a volume that is a
-    /// plain directory reports the size of the whole disk. Older operators do not set it.
+    /// `spec.storage.size` in bytes. Members use it as an upper bound on the measured size of their volume,
+    /// because a volume backed by a plain directory reports the whole disk's size. Older operators omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_bytes: Option<u64>,
     /// When a write is acknowledged.
@@ -53,17 +55,17 @@ pub struct MemberSettings {
     pub failover: FailoverSettings,
     /// The Services whose EndpointSlices the leader writes.
     pub services: ServiceSettings,
-    /// How the first primary is created, and which role and database the Secret `<cluster>-app` is for.
+    /// How to initialize the first primary. Also names the role and database in the Secret `<cluster>-app`.
     #[serde(default)]
     pub init: Init,
-    /// Where the write-ahead log is archived and backups are stored. Every repository has its
-    /// `encryptionSecret` filled in.
+    /// Where the WAL archive and the backups are stored. `encryptionSecret` is set for every repository, even
+    /// if the user omitted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
-    /// The backups from which the first primary gets its data, instead of `init`.
+    /// If set, the first primary is restored from these backups instead of being initialized empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
-    /// `spec.paused`. Elections continue, but members ignore `handover_away` and `restart`.
+    /// `spec.paused`. While it is true, elections continue, but members ignore `handover_away` and `restart`.
     #[serde(default)]
     pub paused: bool,
     /// A promotion that a user forces.
@@ -71,14 +73,14 @@ pub struct MemberSettings {
     pub promote: Option<ForcedPromotion>,
 }
 
-/// Forces the election of a member, although acknowledged commits may be lost. It takes effect at most once,
-/// because it is valid for one epoch and the election ends that epoch.
+/// Forces the election of a member, although acknowledged commits may be lost. The request is valid only in
+/// `epoch`, and the election starts a new epoch. So the request takes effect at most once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ForcedPromotion {
     /// The member, by pod name.
     pub member: String,
-    /// The only epoch in which this promotion takes effect. The user copies it from the status.
+    /// The only epoch in which this promotion takes effect. The user copies it from the cluster's status.
     pub epoch: u64,
 }
 
@@ -90,11 +92,11 @@ pub struct ClusterIdentity {
     pub name: String,
     /// Namespace of the PostgresCluster.
     pub namespace: String,
-    /// UID of the current PostgresCluster object, for owner references and the status.
+    /// UID of the current PostgresCluster object. It is used in owner references and status updates.
     pub uid: String,
-    /// Identifies the data, and is also stored in the members' promises and in the record. It is the UID of
-    /// the *first* PostgresCluster with this data, so it stays the same when a cluster is deleted with
-    /// `Retain` and created again.
+    /// Identifies the data: the UID of the *first* PostgresCluster that had this data. Unlike `uid`, it stays
+    /// the same when a cluster is deleted with `deletionPolicy: Retain` and created again. The members'
+    /// promises and the record also store this value.
     pub identity: String,
 }
 
@@ -108,15 +110,15 @@ pub struct MemberPlan {
     /// Whether the member may be in electorates and become the leader.
     #[serde(default = "yes")]
     pub electable: bool,
-    /// Whether `pgread` may route to the member.
+    /// Whether the read Service (`<cluster>-pgread`) may route to the member.
     #[serde(default = "yes")]
     pub serves_reads: bool,
     /// Among equally good candidates, the one with the highest priority wins.
     #[serde(default)]
     pub priority: i32,
-    /// The host name that TLS verifies in the member's certificate (K5). It is never looked up in DNS.
+    /// The host name that TLS clients expect in the member's certificate. It is never looked up in DNS (K5).
     pub host: String,
-    /// The zone of the member's node, for the status. `None` if the operator may not read Nodes.
+    /// The zone of the member's node, shown in the status. `None` if the operator may not read Nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
@@ -125,16 +127,17 @@ pub struct MemberPlan {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PostgresSettings {
-    /// Parameters by name, values unquoted.
+    /// Parameters by name. The values are not quoted.
     pub parameters: BTreeMap<String, String>,
     /// Libraries that are loaded at the start of the server.
     pub shared_preload_libraries: Vec<String>,
-    /// Lines of `pg_hba.conf`. They are placed after the agent's own lines and before the default rule.
+    /// The user's lines for `pg_hba.conf`. They come after the agent's own lines and before the default rule.
     pub hba: Vec<String>,
-    /// The Secret whose values replace `$(key)` in the options of the `hba` lines. Members may read it.
+    /// The Secret whose values replace `$(key)` placeholders in the options of the `hba` lines. Members have
+    /// permission to read this Secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<String>,
-    /// Where the superuser may log in from. Defaults to anywhere, because older operators do not set it.
+    /// Where the superuser may log in from. Older operators omit this field, so it defaults to anywhere.
     pub superuser_login: SuperuserLogin,
 }
 
@@ -148,7 +151,7 @@ pub struct DurabilitySettings {
     pub acks: u32,
     /// What to do without enough standbys.
     pub when_short: WhenShort,
-    /// In mode `async`, how far behind a successor may be, in bytes.
+    /// In mode `async`: how many bytes of WAL a standby may lag behind and still become the leader.
     pub max_lag_bytes: u64,
 }
 
@@ -171,7 +174,7 @@ pub struct FailoverSettings {
     pub detection_ms: u64,
     /// How long a leader may keep serving without hearing from any other member.
     pub fence_ms: u64,
-    /// How long writes wait for missing standbys.
+    /// With `WhenShort::Continue`: how long commits wait for missing standbys before going on without them.
     pub shrink_after_ms: u64,
 }
 
@@ -185,7 +188,7 @@ impl Default for FailoverSettings {
     }
 }
 
-/// The Services whose EndpointSlices the leader writes, and which members it lists in them.
+/// The Services whose EndpointSlices the leader writes, and the rules for which members they route to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceSettings {
@@ -193,9 +196,9 @@ pub struct ServiceSettings {
     pub write: String,
     /// The Service that routes to the standbys.
     pub read: String,
-    /// How far behind a standby may be to be listed in `read`, in bytes.
+    /// How many bytes of WAL a standby may lag behind and still get connections from the `read` Service.
     pub read_max_lag_bytes: u64,
-    /// Whether the primary is listed in `read` too.
+    /// Whether the `read` Service also routes to the primary.
     #[serde(default)]
     pub read_includes_master: bool,
     /// The IP families of both Services: `IPv4`, `IPv6` or both. Each family has its own EndpointSlice (K2).
@@ -254,7 +257,7 @@ impl MemberSettings {
         serde_json::to_string_pretty(self).map_err(SettingsError::Read)
     }
 
-    /// The settings of the member with this pod name; `None` if the member should not exist.
+    /// Returns the settings of the member with this pod name, or `None` if `members` does not list it.
     pub fn member(&self, pod: &str) -> Option<&MemberPlan> {
         self.members.get(pod)
     }

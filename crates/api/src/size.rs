@@ -1,4 +1,4 @@
-//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`, but not as `100m` or `1e3`.
+//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`. `100m` and `1e3` are refused.
 
 use std::{fmt, str::FromStr};
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Size(u64);
 
-/// Why a text is not a [`Size`].
+/// Why a string is not a [`Size`].
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{text:?} is not a size; write for example 10Gi or 512Mi")]
 pub struct SizeError {
@@ -47,7 +47,6 @@ impl Size {
         self.0
     }
 
-    /// Converts this into a Kubernetes quantity.
     pub fn to_quantity(self) -> Quantity {
         Quantity(self.to_string())
     }

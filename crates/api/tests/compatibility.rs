@@ -1,5 +1,5 @@
-//! The current CRD accepts every object that a released CRD accepted, because stored objects and manifests
-//! outlive the version of the operator that they were written for.
+//! Checks that the current CRDs accept every object that a released CRD accepted. Stored objects and
+//! manifests must remain valid after an upgrade of the operator.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -8,17 +8,17 @@ mod samples;
 use samples::{assert_says, samples, text};
 use serde_json::{Value, json};
 
-/// CEL rules that changed since a release and are known to refuse nothing new. They are listed here because a
-/// test cannot derive that from the text of a rule.
+/// CEL rules that were added or changed since a release, but still accept everything that the release
+/// accepted. A test cannot tell this from a rule's text, so these rules are listed as exceptions.
 const SHOWN_TO_BE_WIDER: [&str; 9] = [
     // Four released rules that now apply only to clusters with data (`status.systemIdentifier` is set).
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass))",
     "!has(self.status) || !has(self.status.systemIdentifier) || (!isQuantity(self.spec.storage.size) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.spec.storage.size)) >= 0)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) && (!has(self.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap))",
-    // Replaces `minimum: 15`, to give a better message.
+    // Replaces the keyword `minimum: 15` on the PostgreSQL version, to give a better error message.
     "self >= 15",
-    // The released rule, extended to accept 0 instances.
+    // A released rule, relaxed to accept 0 instances.
     "self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances",
     // These rules concern only fields that no released version had.
     "!has(self.icuLocale) || (has(self.localeProvider) && self.localeProvider == 'icu')",
@@ -26,9 +26,9 @@ const SHOWN_TO_BE_WIDER: [&str; 9] = [
     "!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
 ];
 
-/// Upper limits: a greater one accepts more.
+/// Upper limits. Raising a limit makes the schema accept more.
 const MOST: [&str; 4] = ["maximum", "maxLength", "maxItems", "maxProperties"];
-/// Lower limits: a smaller one accepts more.
+/// Lower limits. Lowering a limit makes the schema accept more.
 const LEAST: [&str; 4] = ["minimum", "minLength", "minItems", "minProperties"];
 /// Constraints that may be removed, but neither added nor changed.
 const EXACT: [&str; 10] = [
@@ -54,11 +54,12 @@ const FIXED: [&str; 7] = [
     "x-kubernetes-map-type",
 ];
 
-/// A field that was released as int-or-string may now accept any scalar. This narrows such a schema back to
-/// int-or-string, so that the wider type is not reported as a change. Returns other schemas unchanged.
+/// Converts a schema that accepts any scalar to int-or-string, and returns other schemas unchanged. A field
+/// that was released as int-or-string may now accept any scalar. That is compatible, but without this
+/// conversion `narrowed` would report it as a change.
 fn without_other_scalars(schema: &Value) -> Value {
     let mut schema = schema.clone();
-    // No list or object can satisfy these contradictory limits, so they identify a scalar schema.
+    // The schema for any scalar has these contradictory limits, which exclude lists and objects.
     let bounds = [("minItems", 1), ("maxItems", 0), ("minProperties", 1), ("maxProperties", 0)];
     let takes_scalars =
         schema["type"].is_null() && bounds.iter().all(|(bound, value)| schema[bound] == *value);
@@ -130,7 +131,7 @@ fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
     found
 }
 
-/// The schema of this version of a definition.
+/// Returns the schema of one API version of a CRD.
 fn schema<'a>(definition: &'a Value, version: &Value) -> &'a Value {
     let versions = definition["spec"]["versions"].as_array().expect("versions");
     let served = versions.iter().find(|there| there["name"] == *version && there["served"] == true);

@@ -1,4 +1,4 @@
-//! Checks that the committed CRDs match the generated ones, are small, and limit every field's size (K23).
+//! Checks that the committed CRDs match the code and are small, and that every field has a size limit (K23).
 
 use serde_json::Value;
 
@@ -15,8 +15,8 @@ fn the_checked_in_files_are_the_generated_ones() {
     }
 }
 
-/// The chart's admission policy refuses the parameters that the operator owns, so it needs a copy of their
-/// list.
+/// The Helm chart's admission policy refuses parameters that the operator owns. So the chart has its own copy
+/// of that list.
 #[test]
 fn the_charts_list_of_owned_parameters_is_the_one_in_the_code() {
     use api::parameters::{OWNED, OWNED_PREFIXES};

@@ -1,4 +1,4 @@
-//! Checks that manifests, clusters and settings of released versions are read without losing a field.
+//! Checks that this code loses no field when it reads manifests, clusters and settings of earlier releases.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

@@ -10,11 +10,13 @@ use crate::error::Error;
 use crate::private_files::Secret;
 use crate::remote::Remote;
 
-/// pgBackRest's name for the database. All clusters use the same name, as each has its own repository path.
+/// A stanza is pgBackRest's term for a database cluster. All clusters can use the same stanza name, because
+/// each cluster has its own repository path.
 pub(crate) const STANZA: &str = "postgres";
 /// The file that holds [`Gcs::key`], in the same directory as the configuration.
 pub(crate) const GCS_KEY_FILE: &str = "gcs-key.json";
-/// A retention so large that pgBackRest never removes a backup by itself. It warns if no retention is set.
+/// The number of full backups to retain. It is so large that pgBackRest never removes a backup by itself. The
+/// option cannot simply be omitted, because pgBackRest would then warn.
 const ALL_BACKUPS: u32 = 9_999_999;
 
 /// The location of one cluster's backups and WAL archive.
@@ -25,7 +27,7 @@ pub struct RepositoryConfig {
     pub path: String,
     /// The passphrase with which pgBackRest encrypts everything before the upload.
     pub passphrase: Secret,
-    /// The store's CA certificates (PEM). Without them, the public authorities are trusted.
+    /// The store's CA certificates (PEM). If `None`, the public CAs are trusted.
     pub authority: Option<String>,
 }
 
@@ -45,7 +47,7 @@ pub struct S3 {
     /// The host of the store, with a port if it is not 443.
     pub endpoint: String,
     pub region: String,
-    /// Whether the bucket's name is part of each request's path instead of the host name.
+    /// Whether the bucket's name goes in the URL's path instead of in the host name.
     pub path_style: bool,
     pub key: Secret,
     pub key_secret: Secret,
@@ -56,9 +58,9 @@ pub struct S3 {
 pub struct Azure {
     pub account: String,
     pub container: String,
-    /// The host of the store without the account, with a port if it is not 443.
+    /// The host of the store without the account prefix, with a port if it is not 443.
     pub endpoint: String,
-    /// Whether the account is part of each request's path instead of the host name.
+    /// Whether the account's name goes in the URL's path instead of in the host name.
     pub path_style: bool,
     pub key: AzureKey,
 }
@@ -88,14 +90,14 @@ pub struct Server {
     pub socket: PathBuf,
     /// The port, which is part of the socket's name.
     pub port: u16,
-    /// How many processes compress and transfer at the same time.
+    /// How many pgBackRest processes compress and transfer files in parallel.
     pub processes: usize,
-    /// The standby from which a backup reads the files. Its data directory and socket have the same paths.
+    /// If set, a backup reads the data files from this standby. `data` and `socket` apply to the standby too.
     pub standby: Option<Remote>,
 }
 
-/// Returns the file's content. `authorities` is the CA file for verifying the store's certificate. `state` is
-/// a directory for lock files and key files.
+/// Returns the content of the configuration file. `authorities` is the CA file for verifying the store's
+/// certificate. `state` is a directory for lock files and key files.
 pub(crate) fn render(
     repository: &RepositoryConfig,
     server: &Server,
@@ -118,21 +120,22 @@ pub(crate) fn render(
     out.line("repo1-block", "y", "blocks")?;
     out.line("compress-type", "zst", "the compression")?;
     out.line("process-max", &server.processes.max(1).to_string(), "the processes")?;
-    // Otherwise a backup waits for the next checkpoint.
+    // Force a checkpoint, so that a backup does not wait for the next regular checkpoint.
     out.line("start-fast", "y", "the start")?;
-    // Turn off the check that refuses `archive_mode = always`, with which standbys archive, too. That mode is
+    // By default pgBackRest refuses `archive_mode = always`, because standbys would archive too. That mode is
     // safe here: every member runs `archive_command`, but only the leader passes files to pgBackRest (B3).
     out.line("archive-mode-check", "n", "the check")?;
     // A request fails after this many seconds. The caller retries.
     out.line("io-timeout", "20", "the timeout")?;
-    // Seconds that a backup waits for each of its WAL segments to be archived. An outage can leave a backlog.
+    // A backup waits this many seconds for each of its WAL segments to be archived. The wait is long because
+    // an outage can leave a backlog of segments.
     out.line("archive-timeout", "900", "the timeout")?;
     out.line("lock-path", &path_of(&state.join("lock")), "the path of locks")?;
     out.line("log-level-file", "off", "the log")?;
     out.line("log-level-console", "off", "the log")?;
     out.line("log-level-stderr", "warn", "the log")?;
     out.line("log-timestamp", "n", "the log")?;
-    // Use the fastest level for WAL, because its compression competes with the clients that are writing.
+    // Use the fastest compression level for WAL, because compression competes with client writes for CPU.
     out.0.push_str("[global:archive-push]\ncompress-level=1\n");
     let _ = writeln!(out.0, "[{STANZA}]");
     for pg in ["pg1"].into_iter().chain(server.standby.as_ref().and(Some("pg2"))) {
@@ -202,7 +205,7 @@ fn render_store(out: &mut IniFile, store: &Store, state: &Path) -> Result<(), Er
 struct IniFile(String);
 
 impl IniFile {
-    /// Appends `key=value`. `field` is the name by which users know the value, for the error message.
+    /// Appends `key=value`. `field` is the user-facing name of the value, for the error message.
     fn line(&mut self, key: &str, value: &str, field: &'static str) -> Result<(), Error> {
         if value.is_empty() || value.trim() != value || value.chars().any(char::is_control) {
             return Err(Error::Value { field });

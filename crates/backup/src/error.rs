@@ -10,7 +10,7 @@ pub enum Error {
     /// A value cannot be written to pgBackRest's configuration file.
     #[error("{field} is empty, or contains a line break or a space at an end; correct it")]
     Value {
-        /// The name by which users know the value.
+        /// The user-facing name of the value.
         field: &'static str,
     },
     #[error("credentialsSecret does not hold {expected}; correct it")]
@@ -31,7 +31,7 @@ pub enum Error {
         /// A summary of pgBackRest's error output.
         said: String,
     },
-    /// The archive has a file of this name with different content. That file is left unchanged.
+    /// The archive already has a file with this name but different content. That file is left unchanged.
     #[error("the archive has another file {file}, so somebody else has written to it; choose another prefix")]
     Differs { file: String },
     /// The backup is not in the target timeline's history, for example after a forced promotion.
@@ -46,7 +46,8 @@ pub enum Error {
     #[error("pgbackrest {command} failed{}{}", with_colon(said), advice(*code, said))]
     Failed {
         command: &'static str,
-        /// The exit code, which identifies the kind of error. `None` if there is none, as after a signal.
+        /// The exit code, which identifies the kind of error. It is `None` if, for example, a signal killed
+        /// pgBackRest.
         code: Option<i32>,
         /// A summary of pgBackRest's error output.
         said: String,
@@ -64,14 +65,17 @@ fn with_colon(said: &str) -> String {
     if said.is_empty() { String::new() } else { format!(": {said}") }
 }
 
-/// Returns advice for the user. The exit codes are listed in pgBackRest's `src/build/error/error.yaml`.
+/// Returns advice for the user, based on pgBackRest's exit code and error output.
+///
+/// The exit codes come from pgBackRest's `src/build/error/error.yaml`: 44 is `archive-mismatch`, 49 is
+/// `host-connect`, 51 is `backup-mismatch`, 72 is `host-invalid` and 95 is `crypto`.
 fn advice(code: Option<i32>, said: &str) -> &'static str {
     let says = |phrases: &[&str]| phrases.iter().any(|phrase| said.contains(phrase));
     let is_unreachable = says(&["unable to connect", "unable to get address", "timeout connecting"]);
     if says(&["RequestTimeTooSkewed"]) {
         "; the clocks of this node and of the store differ, so correct the one that is wrong"
     } else if says(&["AuthorizationHeaderMalformed", "failed with 301", "IllegalLocationConstraint"])
-        // A HEAD request to the wrong region gets a plain 400, because its response has no body.
+        // A response to HEAD has no body. So a HEAD request to the wrong region gets only the status 400.
         || said.ends_with("400 (Bad Request)")
     {
         "; set region and endpoint to those of the bucket"

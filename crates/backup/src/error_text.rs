@@ -1,19 +1,19 @@
-//! Reduces an error of pgBackRest to one line.
+//! Reduces pgBackRest's error output to one line.
 //!
-//! The full text contains warnings, retries and whole HTTP requests. These differ at each attempt, so a
-//! status condition that quoted them would change all the time.
+//! The full output contains warnings, retries and whole HTTP requests, and differs at each attempt. If a
+//! status condition quoted the full output, the condition would change all the time.
 
-/// Joins the error's first line, the line with its cause, and the object store's error code, where present.
+/// Joins up to three parts: the error's first line, the line with its cause, and the store's error code.
 pub(crate) fn summarise(text: &str) -> String {
     let text = text.find("ERROR: [").map_or(text, |start| &text[start..]);
     let mut lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("WARN: "));
     let first = lines.next().map(without_code).unwrap_or_default();
-    // Each of these phrases announces a cause in the next line.
+    // If a line contains one of these phrases, the cause of the error follows in the next line.
     let has_cause =
         |line: &str| ["unable to load", "valid repository", "error(s)"].iter().any(|it| line.contains(it));
     let cause = lines.find(|line| !has_cause(line)).filter(|_| has_cause(first)).map(|line| {
-        // These errors suggest a wrong encryption key. The line then quotes garbled file content.
+        // These errors suggest a wrong encryption key. Replace the line, because it quotes garbled data.
         let is_garbled = ["FormatError", "CryptoError"].iter().any(|kind| line.contains(kind));
         if is_garbled { UNDECRYPTABLE } else { without_code(line.trim_start_matches("repo1: ")) }
     });
@@ -21,10 +21,10 @@ pub(crate) fn summarise(text: &str) -> String {
     [Some(first), cause, code].into_iter().flatten().collect::<Vec<_>>().join(": ")
 }
 
-/// The cause that is reported when the key appears to be wrong.
+/// The cause that [`summarise`] reports when the encryption key appears to be wrong.
 pub(crate) const UNDECRYPTABLE: &str = "it cannot be decrypted";
 
-/// Removes `ERROR: [039]: ` or `[ProtocolError] `.
+/// Removes a prefix such as `ERROR: [039]: ` or `[ProtocolError] `.
 fn without_code(line: &str) -> &str {
     let code = line.trim_start_matches("ERROR: ").strip_prefix('[');
     code.and_then(|rest| rest.split_once(']')).map_or(line, |(_, rest)| rest).trim_matches([':', ' '])

@@ -48,7 +48,7 @@ pub struct BackupInfo {
     pub annotation: Option<BTreeMap<String, String>>,
 }
 
-/// A range of WAL segments, given by the file names of the first and the last.
+/// A range of WAL segments, given by the file names of its first and last segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Range {
     pub start: Option<String>,
@@ -79,13 +79,13 @@ pub struct Sizes {
 /// The size of a backup in the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Stored {
-    /// Bytes that no earlier backup had stored.
+    /// The bytes that this backup added to the repository.
     pub delta: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct PgBackRestVersion {
-    /// Such as `2.60.0`.
+    /// For example `2.60.0`.
     pub version: String,
 }
 
@@ -131,19 +131,21 @@ struct RepositoryHealth {
     message: String,
 }
 
-/// The status code of an unreadable repository. pgBackRest exits successfully in that case, too.
+/// The status code in the JSON output for an unreadable repository. `pgbackrest info` still exits with 0.
 const UNREADABLE: u32 = 99;
 
 impl InfoOutput {
-    /// Parses the output: a list with one entry per stanza (pgBackRest's name for a cluster). We request one.
+    /// Parses the output, which is a list with one entry per stanza (pgBackRest's name for a cluster). We ask
+    /// for a single stanza, so only the first entry is used.
     pub(crate) fn parse(answer: &[u8]) -> Result<Self, serde_json::Error> {
-        // With a wrong encryption key, pgBackRest's error message quotes garbage that may be invalid in JSON.
+        // With a wrong encryption key, pgBackRest's error message quotes garbage. Replace invalid UTF-8 and
+        // control characters, which the JSON parser would refuse.
         let text = String::from_utf8_lossy(answer).replace(char::is_control, " ");
         let stanzas: Vec<Self> = serde_json::from_str(&text)?;
         Ok(stanzas.into_iter().next().unwrap_or_default())
     }
 
-    /// The progress of the running backup in percent, or `None` before it has begun to copy.
+    /// The progress of the running backup in percent, or `None` if no backup is copying files yet.
     pub(crate) fn percent(&self) -> Option<u8> {
         let BackupProgress { size, size_cplt } = self.status.lock.backup;
         let percent = size_cplt.saturating_mul(100).checked_div(size)?;
@@ -159,17 +161,17 @@ impl InfoOutput {
 }
 
 impl Info {
-    /// The last backup that a cluster can be restored from.
+    /// The newest backup that a cluster can be restored from.
     pub fn last_backup(&self) -> Option<&BackupInfo> {
         self.backup.last()
     }
 
-    /// File name of the last archived segment of the WAL, on the newest timeline.
+    /// The file name of the last archived WAL segment on the newest timeline.
     pub fn last_segment(&self) -> Option<&str> {
         self.archive.last()?.max.as_deref()
     }
 
-    /// The newest timeline of which WAL was archived.
+    /// The newest timeline in the archive. It is the first 8 hex digits of the last segment's file name.
     pub fn newest_timeline(&self) -> Option<u32> {
         u32::from_str_radix(self.last_segment()?.get(..8)?, 16).ok()
     }

@@ -1,9 +1,11 @@
-//! The operator lists the wanted roles and databases in `databases.json`, in the Secret
-//! `<cluster>-databases`. The leader's agent reports on each entry in the status of the PostgresCluster.
+//! The formats of the operator's requests for roles and databases, and of the agent's reports on them.
 //!
-//! The settings ConfigMap holds a digest of `databases.json`, so that agents read the Secret only if it
-//! exists and has changed. Like [`crate::settings`], the file describes a desired state, so applying it again
-//! changes nothing. It contains SCRAM verifiers instead of passwords.
+//! The operator writes the requests to `databases.json` in the Secret `<cluster>-databases`. The file
+//! describes a desired state, so applying it again changes nothing. It contains SCRAM verifiers instead of
+//! passwords. The leader's agent reports on each request in the status of the PostgresCluster.
+//!
+//! The ConfigMap `<cluster>-settings` holds a digest of `databases.json`. The digest tells agents whether the
+//! Secret exists and has changed, and they read the Secret only then.
 
 use std::fmt;
 
@@ -12,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Extension, Grant};
 
-/// The version of the format that this code writes. A reader refuses a higher one.
+/// The version of `databases.json` that this code writes. An agent refuses a file with a higher version.
 pub const FORMAT: u32 = 1;
 
 /// All roles and databases of one cluster that custom resources manage.
@@ -29,7 +31,8 @@ pub struct WantedObjects {
     pub databases: Vec<WantedDatabase>,
 }
 
-/// Identifies the PostgresRole or PostgresDatabase behind an entry, and the version of its request.
+/// Identifies the resource (a PostgresRole or PostgresDatabase) that requests a role or database, and the
+/// version of that request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mark {
@@ -37,11 +40,11 @@ pub struct Mark {
     pub uid: String,
     /// Digest of the requested state. The agent copies it into its report, [`Applied`].
     pub digest: String,
-    /// Whether the resource may take over an existing role or database, and request extensions that only a
-    /// superuser can create. True only in the cluster's own namespace.
+    /// Whether the resource may take over an existing role or database. Also allows extensions that only a
+    /// superuser can create. True only if the resource is in the cluster's namespace.
     #[serde(default)]
     pub adopt: bool,
-    /// Whether to drop the object, because the resource is being deleted.
+    /// Whether to drop the role or database, because the resource is being deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drop: bool,
 }
@@ -70,7 +73,8 @@ pub struct WantedRole {
 pub struct WantedPassword {
     /// A SCRAM-SHA-256 verifier, as PostgreSQL stores it.
     pub verifier: String,
-    /// Whether the operator generated the password. If so, an existing role keeps the password that it has.
+    /// Whether the operator generated the password. If the PostgresRole takes over an existing role, a
+    /// generated password does not replace a password that was set by other means.
     #[serde(default)]
     pub generated: bool,
 }
@@ -91,13 +95,14 @@ pub struct WantedDatabase {
     pub name: String,
     /// The role that owns the database.
     pub owner: String,
-    /// If set, the owner must have been created by the PostgresRole with this UID.
+    /// If set, `owner` must have been created by the PostgresRole with this UID. The operator sets this field
+    /// for a PostgresDatabase outside the cluster's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_uid: Option<String>,
     /// Extensions to create in the database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extensions: Vec<Extension>,
-    /// Privileges of other roles in the database.
+    /// Privileges of roles other than the owner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Grant>,
 }
@@ -116,7 +121,7 @@ pub struct Applied {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub error: Option<String>,
-    /// Whether the role keeps a password that may differ from the one in its Secret.
+    /// Whether the role's password in PostgreSQL may differ from the password in its Secret.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub other_password: bool,
 }
@@ -124,6 +129,6 @@ pub struct Applied {
 impl Applied {
     /// The maximum length of a reported error, in characters.
     pub const ERROR: usize = 500;
-    /// The maximum number of roles and databases per cluster that the schema allows.
+    /// The maximum number of roles plus databases per cluster. It equals the limit of `status.databases`.
     pub const MOST: usize = 256;
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::MANAGED_BY;
 
-/// The role of a pod, as shown by `kubectl get pods -L role`. It is informational: a new leader updates it
-/// only after the failover.
+/// The role of a pod, as shown by `kubectl get pods -L role`. The label is only informational, and can lag: a
+/// new leader updates it after the failover is complete.
 pub const ROLE: &str = "role";
 /// Value of [`ROLE`] on the primary.
 pub const ROLE_MASTER: &str = "master";
@@ -13,13 +13,13 @@ pub const ROLE_MASTER: &str = "master";
 pub const ROLE_REPLICA: &str = "replica";
 /// The cluster that an object belongs to.
 pub const CLUSTER: &str = "matriarch.dev/cluster";
-/// The pool (a group of members with one StatefulSet) that a pod belongs to.
+/// The pool that a pod belongs to. A pool is a group of members that share a StatefulSet.
 pub const POOL: &str = "matriarch.dev/pool";
-/// On volume claims: the UID of the PostgresCluster that created the data. The name is not enough, because a
-/// later cluster may reuse it.
+/// On volume claims: the UID of the PostgresCluster that created the data. The cluster's name would not
+/// identify the data, because a later cluster may have the same name.
 pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";
-/// Takes the place of [`CLUSTER`] on the pod and claim of a volume repository (a backup server with its own
-/// volume), because that pod is not a member.
+/// On the pod and claim of a volume repository (a backup server with its own volume): the cluster's name.
+/// These objects do not have the label [`CLUSTER`], because the pod is not a member.
 pub const REPOSITORY: &str = "matriarch.dev/repository";
 /// The standard label for the tool that manages an object.
 pub const MANAGED_BY_KEY: &str = "app.kubernetes.io/managed-by";
@@ -30,14 +30,14 @@ pub const INSTANCE_KEY: &str = "app.kubernetes.io/instance";
 
 /// On the Secrets of PostgresRoles and on the Secret `<cluster>-databases`: the cluster that they belong to.
 pub const DATABASES: &str = "matriarch.dev/databases";
-/// Together with [`DATABASES`], on a Secret in another namespace: the namespace of the cluster.
+/// On a Secret outside the cluster's namespace: the namespace of the cluster named in [`DATABASES`].
 pub const DATABASES_NAMESPACE: &str = "matriarch.dev/databases-namespace";
 /// On the Secret of a PostgresRole: the name of the PostgresRole.
 pub const ROLE_RESOURCE: &str = "matriarch.dev/postgresrole";
 /// The finalizer on PostgresRoles and PostgresDatabases with `deletionPolicy: Delete`.
 pub const DROP: &str = "matriarch.dev/drop";
-/// Annotation on a PostgresRole: any new value generates a new password. On the role's Secret, it holds the
-/// last value that was applied.
+/// Annotation on a PostgresRole: when the value changes, the operator generates a new password. The same
+/// annotation on the role's Secret holds the last value that the operator has handled.
 pub const ROTATE_PASSWORD: &str = "matriarch.dev/rotate-password";
 
 /// Label on EndpointSlices: the name of their Service.
@@ -51,18 +51,18 @@ pub const RECORD: &str = "matriarch.dev/record";
 /// Annotation on the pod template: the hash of all settings whose change requires a new pod.
 pub const TEMPLATE_HASH: &str = "matriarch.dev/template-hash";
 /// Annotation on the StatefulSet while a pod is missing: the pod's name and the current minute. Each change
-/// makes Kubernetes try again to create the pod.
+/// of the value makes the StatefulSet controller retry creating the pod.
 pub const ASKED_FOR: &str = "matriarch.dev/asked-for";
-/// Annotation on a PostgresCluster: any new value starts an ordered restart of all members.
+/// Annotation on a PostgresCluster: when the value changes, all members restart in order.
 pub const RESTARTED_AT: &str = "matriarch.dev/restarted-at";
-/// Annotation on a PostgresCluster: any new value replaces the certificate authority (K10).
+/// Annotation on a PostgresCluster: when the value changes, the operator replaces the CA (K10).
 pub const ROTATE_CA: &str = "matriarch.dev/rotate-ca";
 /// Annotation on a PostgresCluster: a list of members, such as `pg-1,pg-2`. A rotation of the certificate
 /// authority does not wait for these members while they are unreachable.
 pub const ROTATE_CA_WITHOUT: &str = "matriarch.dev/rotate-ca-without";
 
-/// Annotation on a PostgresCluster: a forced promotion, such as `{"member": "pg-1", "epoch": 7,
-/// "allowDataLoss": true}`. It applies only while the status shows this epoch.
+/// Annotation on a PostgresCluster that forces a promotion. It applies only while its `epoch` equals the
+/// epoch in the cluster's status. Example: `{"member": "pg-1", "epoch": 7, "allowDataLoss": true}`.
 pub const PROMOTE: &str = "matriarch.dev/promote";
 
 /// The labels of every object of a cluster.
@@ -81,7 +81,7 @@ pub fn pool_selector(cluster: &str, pool: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The selector of [`pool_selector`] as text, for the scale subresource.
+/// [`pool_selector`] as a string, for the scale subresource.
 pub fn pool_selector_text(cluster: &str, pool: &str) -> String {
     format!("{CLUSTER}={cluster},{POOL}={pool}")
 }

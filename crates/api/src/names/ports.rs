@@ -2,7 +2,8 @@
 
 /// PostgreSQL.
 pub const POSTGRES: u16 = 5432;
-/// The name of [`POSTGRES`] in Services and EndpointSlices; both must use the same one (K2).
+/// The port name of [`POSTGRES`]. kube-proxy matches the ports of a Service and its EndpointSlices by name,
+/// so they must all use this name (K2).
 pub const POSTGRES_NAME: &str = "postgres";
 /// The supervisor's listener, which answers `/livez` (K7).
 pub const LIVE: u16 = 8007;
@@ -16,6 +17,6 @@ pub const HTTP_NAME: &str = "http";
 pub const PEER: u16 = 8009;
 /// The name of [`PEER`].
 pub const PEER_NAME: &str = "peer";
-/// pgBackRest's server, with mutual TLS. It runs on standbys from which backups are taken, and in the pod
-/// that hosts a backup repository on a volume.
+/// pgBackRest's server, with mutual TLS. It runs on standbys that serve as the source of a backup. It also
+/// runs in the pod that serves a backup repository from a volume.
 pub const BACKUP: u16 = 8010;
