@@ -89,10 +89,10 @@ impl Lead {
         }
     }
 
-    /// Waits until [`Lead::must_end_by`] changes, because the Lease was renewed or the term is over.
+    /// Waits until the Lease was renewed, or the term is ending or over.
     pub async fn changed(&mut self) {
-        let before = self.must_end_by();
-        while self.must_end_by() == before {
+        let before = (self.must_end_by(), self.holds());
+        while (self.must_end_by(), self.holds()) == before {
             if self.view.changed().await.is_err() {
                 return;
             }

@@ -96,7 +96,7 @@ pub struct CommandTimes {
 }
 
 /// Runs the command while the term lasts. Returns the exit code if the command ended by itself, or `None` if
-/// it was stopped because the term ended.
+/// it was stopped because the term ended or was about to run out.
 ///
 /// # Errors
 /// If starting the command or waiting for it fails.
@@ -107,24 +107,34 @@ pub async fn run_while(
     times: CommandTimes,
 ) -> io::Result<Option<u8>> {
     let margin = deadline_margin(times.ttl);
-    let Some(until) = lead.until() else { return Ok(None) };
     // The time from SIGTERM to SIGKILL when the term runs out because the Lease was not renewed.
     let deadline_grace = (times.ttl / 5).min(times.grace);
+    let is_sigterm_due = |until| boottime() >= earlier(until, margin + deadline_grace);
+    // Near the deadline, a new command would get SIGTERM at once. So wait for a renewal first.
+    let mut until = loop {
+        let Some(until) = lead.until() else { return Ok(None) };
+        if !is_sigterm_due(until) {
+            break until;
+        }
+        let _ = tokio::time::timeout(until.since(boottime()), lead.changed()).await;
+    };
     let mut running = GuardedCommand::start(words, context, earlier(until, margin), deadline_grace).await?;
-    let mut ended = false;
+    let mut stopped = false;
     loop {
+        if !lead.holds() {
+            stopped = true;
+            // Without a deadline, another candidate may lead already, so the command gets no grace.
+            let grace = if lead.must_end_by().is_some() { times.grace } else { Duration::ZERO };
+            running.send(WatchdogMessage::End(boottime().after(grace))).await;
+        }
         tokio::select! {
-            code = running.wait() => return code.map(|code| (!ended).then_some(code)),
+            code = running.wait() => return Ok(Some(code?).filter(|_| !stopped && !is_sigterm_due(until))),
             () = lead.changed() => {}
         }
-        match lead.must_end_by() {
-            Some(until) => running.send(WatchdogMessage::Until(earlier(until, margin))).await,
-            // Another candidate leads already, or the deadline has passed: kill the command now.
-            None => running.send(WatchdogMessage::End(boottime())).await,
-        }
-        if !lead.holds() && !ended {
-            ended = true;
-            running.send(WatchdogMessage::End(boottime().after(times.grace))).await;
+        stopped |= is_sigterm_due(until);
+        if let Some(renewed) = lead.must_end_by() {
+            until = renewed;
+            running.send(WatchdogMessage::Until(earlier(until, margin))).await;
         }
     }
 }
@@ -150,6 +160,6 @@ pub async fn run_while_elected(
             tracing::info!(command = ?words, code, "the command ended by itself");
             return Ok(code);
         }
-        tracing::info!(command = ?words, "the command was stopped because the term ended");
+        tracing::info!(command = ?words, "the command was stopped because the term ended or nearly ran out");
     }
 }

@@ -45,7 +45,7 @@ const NOT_STARTED: u8 = 127;
 pub enum WatchdogMessage {
     /// All processes must have ended by this time.
     Until(Instant),
-    /// Send SIGTERM to the command now, and SIGKILL at this time.
+    /// Send SIGTERM to the command now, and SIGKILL at this time. A later message cannot postpone the SIGKILL.
     End(Instant),
 }
 
@@ -105,8 +105,7 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 
 /// Waits until the command exits. Kills it at the deadline, or when the sidecar has ended.
 fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus> {
-    let pid =
-        i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("no pid"))?;
+    let pid = Pid::from_child(&child);
     let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
     let mut input = io::stdin().lock();
     let mut received = Vec::new();
@@ -118,6 +117,7 @@ fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus
             kill_descendants(None);
             return Ok(status);
         }
+        reap_orphans(Some(&child));
         let now = boottime();
         let deadline = until.into_iter().chain(kill_at).min();
         if deadline.is_some_and(|deadline| now >= deadline) {
@@ -147,7 +147,7 @@ fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus
             let line: Vec<u8> = received.drain(..=end).collect();
             match std::str::from_utf8(&line).ok().and_then(parse_message) {
                 Some(WatchdogMessage::Until(at)) => until = Some(at),
-                Some(WatchdogMessage::End(at)) => kill_at = Some(at),
+                Some(WatchdogMessage::End(at)) => kill_at = Some(kill_at.map_or(at, |known| known.min(at))),
                 None => return Err(io::Error::other("received an invalid message from the sidecar")),
             }
         }
@@ -176,31 +176,34 @@ fn wait_for_input(
 /// Kills descendants until none is left. One pass is not enough, because a process may fork in the meantime.
 fn kill_descendants(mut child: Option<&mut Child>) {
     loop {
-        let mut alive = false;
-        for (pid, process) in list_descendants() {
-            if process.ended && process.parent == own_pid() {
-                let ours = child.as_ref().is_some_and(|child| i64::from(child.id()) == i64::from(pid));
-                if !ours && let Some(pid) = Pid::from_raw(pid) {
-                    // Reap an orphan that this process has adopted.
-                    let _ = waitpid(Some(pid), WaitOptions::NOHANG);
-                }
-            }
-            if !process.ended {
-                alive = true;
-                if let Some(pid) = Pid::from_raw(pid) {
-                    let _ = kill_process(pid, Signal::KILL);
-                }
-            }
+        let alive = reap_orphans(child.as_deref());
+        for pid in &alive {
+            let _ = kill_process(*pid, Signal::KILL);
         }
         if let Some(child) = child.as_mut() {
             // Reap the child, so that it is not a zombie. `Child` keeps its status.
             let _ = child.try_wait();
         }
-        if !alive {
+        if alive.is_empty() {
             return;
         }
         std::thread::sleep(CHECK_INTERVAL);
     }
+}
+
+/// Reaps the ended processes that the watchdog has adopted, and returns the descendants that still run.
+/// Skips `child`, because `Child` must collect that exit status itself.
+fn reap_orphans(child: Option<&Child>) -> Vec<Pid> {
+    let mut alive = Vec::new();
+    for (pid, process) in list_descendants() {
+        let Some(pid) = Pid::from_raw(pid) else { continue };
+        if !process.ended {
+            alive.push(pid);
+        } else if process.parent == own_pid() && child.map(Pid::from_child) != Some(pid) {
+            let _ = waitpid(Some(pid), WaitOptions::NOHANG);
+        }
+    }
+    alive
 }
 
 fn own_pid() -> i32 {

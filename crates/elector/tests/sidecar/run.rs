@@ -106,3 +106,43 @@ fn sigterm_gives_the_command_its_grace() {
     assert_eq!(std::fs::read_to_string(file).unwrap(), "well\n");
     assert_eq!(api.holder(), None);
 }
+
+/// Starts a leader whose command exits with 0 on SIGTERM, and waits until the command runs.
+fn start_leader_with_obedient_command(listener: &MockListener, directory: &Path, ttl: &str) -> Sidecar {
+    let pids = directory.join("pids");
+    let script = format!("trap 'exit 0' TERM; echo $$ >> {}; sleep 1000 & wait", pids.display());
+    let one = Sidecar::start(listener, &["--id=one", ttl, "--run", "sh", "-c", &script]);
+    until("the command runs", || running_pids(directory).len() == 1);
+    one
+}
+
+#[test]
+fn a_shutdown_ends_the_command_without_waiting_for_a_renewal() {
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
+    let one = start_leader_with_obedient_command(&api.listen(), directory.path(), "--ttl=600s");
+    one.signal(Signal::TERM);
+    until("the command has ended", || running_pids(directory.path()).is_empty());
+}
+
+#[test]
+fn a_command_that_was_stopped_during_an_api_outage_starts_again() {
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
+    let listener = api.listen();
+    let _one = start_leader_with_obedient_command(&listener, directory.path(), "--ttl=3s");
+    listener.set(ListenerMode::Silent);
+    until("the command has ended", || running_pids(directory.path()).is_empty());
+    listener.set(ListenerMode::Up);
+    until("the command runs again", || running_pids(directory.path()).len() == 1);
+}
+
+#[test]
+fn orphans_of_a_running_command_do_not_stay_zombies() {
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
+    let file = directory.path().join("orphan");
+    let script = format!("(sleep 0.2 & echo $! > {}); sleep 1000", file.display());
+    let _one = Sidecar::start(&api.listen(), &["--id=one", "--ttl=3s", "--run", "sh", "-c", &script]);
+    until("the orphan is reaped", || {
+        let pid = std::fs::read_to_string(&file).unwrap_or_default();
+        !Path::new("/proc").join(pid.trim()).exists()
+    });
+}
