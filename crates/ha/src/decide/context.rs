@@ -70,13 +70,16 @@ impl<'a> DecisionContext<'a> {
     }
 
     /// Orders an action of this kind at most once per `pause`. If it is too early, wakes up when it is due.
-    pub(super) fn order_paced(&mut self, pause: Duration, action: ServerAction) {
+    /// Returns whether the action was ordered.
+    pub(super) fn order_paced(&mut self, pause: Duration, action: ServerAction) -> bool {
         let kind = action.kind();
-        if self.memory.paced(kind, self.now, pause) {
+        let is_due = self.memory.paced(kind, self.now, pause);
+        if is_due {
             self.order(action);
         } else if let Some(last) = self.memory.ordered.get(&kind).copied() {
             self.wake_at(last.after(pause));
         }
+        is_due
     }
 
     /// A swap needs a snapshot with a version, and no other swap under way or in this decision.

@@ -121,8 +121,9 @@ fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         return;
     }
     ctx.because(Reason::StartingAsStandby);
-    repair::count_start(ctx);
-    ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby);
+    if ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby) {
+        repair::count_start(ctx);
+    }
 }
 
 /// Until this time, members postpone work that does not help the new leader to open its gate.

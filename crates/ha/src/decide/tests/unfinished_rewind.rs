@@ -75,3 +75,12 @@ fn a_half_rewound_copy_is_rebuilt_when_the_epoch_cannot_be_committed_without_it(
         );
     }
 }
+
+#[test]
+fn only_starts_that_were_ordered_count_as_failed_repairs() {
+    let (view, mut memory) = (rewound(1, stopped()), Memory::default());
+    assert_eq!(decide(&mut memory, &view, NOW).actions, [START_STANDBY]);
+    for _ in 0..10 {
+        assert_eq!(decide(&mut memory, &view, NOW).actions, [], "the next start is not due yet");
+    }
+}
