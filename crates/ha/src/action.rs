@@ -1,9 +1,8 @@
-//! The actions that a decision can order: on the record, on the routing of clients, and on the local
-//! PostgreSQL.
+//! The actions that `decide` can order. They change the record, client routing, or the local PostgreSQL.
 //!
-//! Each of these three groups has its own type and its own part of the agent's driver, which matches it
-//! exhaustively, so a new action does not compile until it is handled. The driver checks an action's
-//! preconditions again just before it acts, and drops the action if they no longer hold.
+//! Each of these three groups has its own type. The agent's driver matches each type exhaustively, so a new
+//! action does not compile until the driver handles it. Just before the driver executes an action, it checks
+//! the preconditions again. If they no longer hold, it drops the action.
 
 use std::collections::BTreeSet;
 
@@ -17,15 +16,15 @@ use crate::view::{Names, Upstream};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Purpose {
-    /// The first leader of an uninitialised cluster.
+    /// Records the first leader of an uninitialised cluster.
     Bootstrap,
-    /// A won election.
+    /// Records the winner of an election.
     Win,
     /// A promotion that a human forced. It may lose acknowledged commits.
     Force,
     /// The recorded leader raises the epoch and remains the leader (I13).
     LeadOn,
-    /// Commits the epoch: removes the older electorates and sets [`Record::fence_xid`] (§4 step 9).
+    /// Marks the epoch as committed: sets [`Record::fence_xid`] and removes older electorates (§4 step 9).
     CommitEpoch,
     /// Adds an electorate: {old} → {old, new} (§6).
     Widen,
@@ -48,16 +47,16 @@ pub struct Swap {
 }
 
 impl Swap {
-    /// Turns this swap into a fence token. Call it only after the API server has confirmed the swap, either
-    /// by its response or by a fresh read that shows exactly this content.
+    /// Turns this swap into a fence token. Call it only after the API server has confirmed the swap. A
+    /// confirmation is a successful response, or a fresh read that returns exactly `self.record`.
     #[must_use]
     pub fn won(self, version: Version) -> FenceToken {
         FenceToken { epoch: self.record.epoch, timeline: self.record.timeline, version }
     }
 }
 
-/// Proof of a won compare-and-swap, consumed by `Promote` and `StartPrimary`. In a released program,
-/// [`Swap::won`] is the only way to get a token.
+/// Proof that a compare-and-swap succeeded. `Promote` and `StartPrimary` each consume a token. Outside tests
+/// and simulators, [`Swap::won`] is the only way to get a token.
 #[derive(Debug, PartialEq, Eq, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceToken {
@@ -96,9 +95,9 @@ pub enum StopMode {
 }
 
 /// An action, grouped by the part of the driver that executes it. The driver runs the actions of a decision
-/// in order and reports the result in the next view.
+/// in order. Their effects appear in the `View` that the next call of `decide` gets.
 ///
-/// Every action serializes as one object whose field `do` names it.
+/// Every action serializes as one object, with the action's name in the field `do`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Action {
@@ -144,8 +143,8 @@ impl From<ServerAction> for Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum RouteAction {
-    /// Point the write route (`pgwrite`) at this pod, unless the route has a newer epoch. Then update the
-    /// read route (`pgread`), the labels and the status, in this order (§4 step 8, K4).
+    /// Point the Service `pgwrite` at this pod, unless a leader of a newer epoch wrote its EndpointSlices.
+    /// Then update the Service `pgread`, the pod labels and the status, in this order (§4 step 8, K4).
     Publish { epoch: Epoch },
     /// Empty the slices if they still point at this pod (K3).
     Retract,
@@ -155,24 +154,24 @@ pub enum RouteAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum ServerAction {
-    /// Durably mark the promise as `Unrecorded` (the record does not know this data directory yet), then run
-    /// initdb on the empty volume.
+    /// Run initdb on the empty volume. Before that, durably mark the promise as `Unrecorded`, which means
+    /// that the record does not know this data directory yet.
     Initialise,
-    /// Remove a data directory that initdb created but that never entered the record. The driver checks again
-    /// that the promise says `Unrecorded`.
+    /// Remove a data directory that initdb created but that the record never named. The driver first checks
+    /// again that the promise is still marked `Unrecorded`.
     WipeUnrecorded,
     /// Copy the leader's data onto an empty volume.
     Clone { from: Upstream },
     /// Rewind a stopped, diverged data directory to the leader's timeline.
     Rewind {
-        /// The leader, whose control file already shows the recorded timeline (I12).
+        /// The leader. Its control file already shows the timeline that the record names (I12).
         from: Upstream,
     },
     /// Replace a directory that can neither stream nor be rewound with a clone of the leader. If an
     /// electorate names this member, the old copy stays until the new one is complete (S6).
     Reclone {
         from: Upstream,
-        /// The directory may hold WAL that the leader lacks. That WAL is kept beside the new copy.
+        /// True if the old directory may hold WAL that the leader lacks. Such WAL is saved beside the clone.
         diverged: bool,
     },
     /// Start with `standby.signal` and without an upstream.
@@ -185,19 +184,19 @@ pub enum ServerAction {
     },
     /// Durably store the leader's epoch, then stream from the leader.
     Follow { upstream: Upstream },
-    /// Stop PostgreSQL.
     Stop { mode: StopMode },
-    /// Stop the stream, flush the seal to the promise file, and find the end of the log (§4 step 3). On a
-    /// stopped primary, only flush the seal.
+    /// Stop streaming, flush the seal to the promise file, and find the end of the local WAL (§4 step 3). On
+    /// a stopped primary, only flush the seal.
     Seal {
         /// Acknowledge nothing of an epoch below this one.
         below: Epoch,
     },
-    /// Store the record that the swap wrote, close the gate, set `synchronous_standby_names`, write history
-    /// files that make PostgreSQL choose `timeline`, promote, and checkpoint (§4 steps 6 and 7).
+    /// Promote this standby. The steps are (§4 steps 6 and 7):
+    /// - store the new record on disk, close the gate, and set `synchronous_standby_names`;
+    /// - write timeline history files that make PostgreSQL choose `timeline`;
+    /// - promote, then run a checkpoint.
     Promote {
         fence: FenceToken,
-        /// The timeline that Postgres must choose.
         timeline: Timeline,
         /// The value of `synchronous_standby_names`. Must be in effect before the first commit.
         names: Names,

@@ -1,7 +1,8 @@
-//! The message that each member sends to its peers every 200 ms and at every change (§4 step 1).
+//! The announcement: the message that a member sends to its peers every 200 ms and on any change (§4 step 1).
 //!
-//! The message is both heartbeat and vote. It carries the sender's whole state, so lost, repeated and
-//! reordered messages do no harm. Within one boot, the receiver uses `sent_at` to drop outdated messages.
+//! An announcement is both heartbeat and vote. It carries the sender's whole state, so lost, repeated and
+//! reordered messages do no harm. Among messages with the same `boot`, the receiver uses `sent_at` to drop
+//! outdated ones.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +13,12 @@ use crate::types::{Boot, Epoch, Instant, Lsn, MemberId, MemberName, Position, Ti
 /// How often an agent sends its announcement when nothing changes.
 pub const HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// Reports a durable seal and the end of the sealed log. The report stays valid if its member dies (I2).
+/// A member's durable seal and the end of its WAL. The report stays valid even if the member dies (I2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SealReport {
     /// The member acknowledges nothing of an epoch below this one.
     pub sealed_below: Epoch,
-    /// The end of the member's local log.
     pub position: Position,
 }
 
@@ -33,8 +33,8 @@ pub enum Condition {
     Cloning,
     /// PostgreSQL has data but is not running.
     Stopped,
-    /// PostgreSQL is recovering and accepts no connections yet. If the member also announces a timeline, its
-    /// log is known, so it can report a seal and be elected.
+    /// PostgreSQL is recovering and accepts no connections yet. If the announcement has a `timeline`, the
+    /// agent knows the state of the local WAL anyway. The member can then report a seal and be elected.
     Starting,
     /// A hot standby.
     Standby,
@@ -49,7 +49,7 @@ pub enum Condition {
 #[serde(rename_all = "camelCase")]
 pub struct Echo {
     pub boot: Boot,
-    /// The `sent_at` of the newest announcement that was received from that boot.
+    /// The `sent_at` of the newest announcement that was received with this `boot`.
     pub sent_at: Instant,
 }
 
@@ -61,52 +61,56 @@ pub struct Announcement {
     pub member: MemberId,
     pub pod_uid: String,
     pub boot: Boot,
-    /// The pod's address, where PostgreSQL and the agent listen. It is sent because DNS may lag (K5).
+    /// The pod's address, where PostgreSQL and the agent listen. It is announced because DNS may lag (K5).
     pub address: String,
-    /// The send time by the sender's clock. It orders the announcements of one boot, and peers echo it.
+    /// The send time on the sender's clock. It orders the announcements of one `boot`. See also [`Echo`].
     pub sent_at: Instant,
     /// The epoch of the newest record that the sender has seen.
     pub record_epoch: Epoch,
-    /// The generation (write counter) of that record, or 0 if unknown.
+    /// The generation (write counter) of the newest record that the sender has seen, or 0 if unknown.
     #[serde(default)]
     pub record_generation: u64,
     pub condition: Condition,
-    /// The epoch that the sender leads. Set when the record names this boot and PostgreSQL is a primary.
+    /// The epoch that the sender leads. Set if the record names the sender's current life as the leader, and
+    /// PostgreSQL is a primary on the record's timeline.
     pub leads: Option<Epoch>,
-    /// The epoch for which the sender is being promoted. Only older agents send it, and no decision uses it.
+    /// The epoch for which the sender is being promoted. Unused, but older agent versions send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotes: Option<Epoch>,
-    /// When the sender's promotion last made progress, by its own clock. Only the recorded leader sends it.
+    /// When the sender's promotion last made progress, on the sender's clock. Set only by the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion_moved_at: Option<Instant>,
-    /// The sender has not replayed all of its log, so clients would have to wait if it became the leader.
+    /// The sender has WAL left to replay. If it became the leader, clients would have to wait for the replay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
     pub timeline: Option<Timeline>,
     /// The sender has promised to acknowledge nothing of an epoch below this one.
     pub sealed_below: Epoch,
-    /// Set once the sender has sealed and found the end of its log. Cleared when it follows a leader again.
+    /// Set once the sender has sealed and found the end of its WAL. Cleared when it follows a leader again.
     pub report: Option<SealReport>,
-    /// The epoch whose leader the sender suspects. The sender seals once enough peers agree (pre-vote).
+    /// The sender suspects that the leader of this epoch has failed. This is a pre-vote: the sender seals
+    /// only when enough peers agree.
     pub suspects: Option<Epoch>,
-    /// The sender is the recorded leader, but its PostgreSQL is down, so the peers may elect without waiting
-    /// for a timeout. Set only if no older life of the sender can still run on this volume. While it is set,
-    /// an election also counts the sender's seal towards the electorates whose leader is the sender (§2).
+    /// The record names the sender as the leader, but the sender's PostgreSQL is not running as a primary. So
+    /// the peers may start an election without waiting for a timeout. Set only if no older life of the sender
+    /// can still run on its volume. While this flag is set, the sender's seal alone satisfies the electorates
+    /// of the terms that the sender led (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
     pub streams_from: Option<MemberId>,
     pub flushed: Option<Lsn>,
-    /// Peers may rewind to the sender: it leads, and its control file has the recorded timeline (§4 step 10).
+    /// Peers may use the sender as the source of a rewind: it leads, and its control file shows the record's
+    /// timeline (§4 step 10).
     pub rewind_source: bool,
-    /// The start of the WAL that the leader can still send. A standby whose log ends earlier can never stream
-    /// from this leader. `None` if unknown or if the sender is not the leader.
+    /// The oldest WAL position that the leader can still send. A standby whose WAL ends before this position
+    /// can never stream from this leader. `None` if the position is unknown or the sender is not the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_begins: Option<Lsn>,
     /// Confirms the newest announcement that the sender has received from each peer.
     pub echoes: BTreeMap<MemberName, Echo>,
-    /// An older life of the sender may still lead somewhere. The sender's seal then counts only for
-    /// electorates in which it is a standby, not for those in which it was the leader (§2).
+    /// An older life of the sender may still be running as a primary. The sender's seal then counts only in
+    /// electorates that list the sender as a standby. It does not count as a leader's seal (§2).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_life: bool,
     /// For display only: some parameters take effect only after a restart of PostgreSQL.

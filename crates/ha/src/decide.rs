@@ -1,11 +1,11 @@
 //! Decides what one agent does next, from its view (all that it knows now) and its memory of earlier calls.
 //!
-//! There is no state machine: each call evaluates the whole view again, and a long-running action appears in
-//! the view as [`Postgres::Busy`]. The main branch is whether the record names this member as the leader.
+//! There is no state machine: each call evaluates the whole view again. A long-running action appears in the
+//! view as [`Postgres::Busy`]. The rules depend mainly on whether the record names this member as the leader.
 //! Each group of rules has its own file.
 //!
-//! A member acts as the leader only if the record names its current life, and it never touches data that may
-//! be the last copy. `matriarch-sim` checks both under thousands of faults.
+//! A member acts as the leader only if the record names its current life. A member never discards data that
+//! may be the last copy. The simulator `matriarch-sim` checks these two properties under thousands of faults.
 
 mod asynchronous;
 mod bootstrap;
@@ -43,7 +43,7 @@ use context::{DecisionContext, Snapshot};
 
 pub use context::names_for;
 
-/// Decides what to do now. Most decisions contain no action, only the reason why nothing is to be done.
+/// Decides what to do now. Most decisions contain no action, only the reason for doing nothing.
 pub fn decide(memory: &mut Memory, view: &View, now: Instant) -> Decision {
     let mut out = Decision::default();
     let newest_known = newest_known(memory, view);
@@ -89,9 +89,11 @@ pub(crate) fn newest_known(memory: &Memory, view: &View) -> Option<Record> {
     }
 }
 
-/// Returns why this record cannot be trusted: this member has seen a newer version (by epoch and generation,
-/// which counts the record's writes), or the same version with different content. Either means that the Lease
-/// was restored from a backup or edited by hand (§2, K20).
+/// Returns a reason if `record` cannot be trusted, because the Lease was restored from a backup or edited by
+/// hand. Versions of the record compare by epoch, then by generation (a write counter). There are two signs
+/// of tampering (§2, K20):
+/// - This member has seen a newer version than `record`.
+/// - This member has seen the same version with different content.
 fn tampered(memory: &Memory, record: &Record, newest_known: Option<&Record>) -> Option<String> {
     let known = newest_known?;
     let rules = &memory.rules;
@@ -108,8 +110,8 @@ fn tampered(memory: &Memory, record: &Record, newest_known: Option<&Record>) -> 
     record.contradicts(known).then(|| format!("write {generation} of epoch {epoch} has changed since"))
 }
 
-/// Returns a description if a peer has seen a newer version of the record. Decisions that need the newest
-/// record must then wait. Usually the next read ends the wait, unless an old record was restored.
+/// Returns a message if a peer has seen a newer version than `record`. Decisions that need the newest record
+/// must then wait. The next read of the Lease normally ends the wait, unless an old record was restored.
 fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<String> {
     if !memory.rules.hold(Rule::HeardGeneration) {
         return None;
@@ -124,8 +126,8 @@ fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<Strin
     ))
 }
 
-/// Decides what to do while the record cannot be read or trusted. No member becomes the leader then, a leader
-/// continues as long as its peers confirm it, and a standby keeps following (§2).
+/// Decides what to do while the record cannot be read or trusted. No member becomes the leader. An existing
+/// leader continues as long as its peers confirm its heartbeats. A standby keeps following (§2).
 fn without_record(
     memory: &mut Memory,
     view: &View,
@@ -173,7 +175,7 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
     }
 }
 
-/// Updates the memory from the view: the epoch, seal reports, signs of life and the leader's position.
+/// Updates the memory from the view: the epoch, seal reports, and the leader's liveness and WAL position.
 fn observe(ctx: &mut DecisionContext<'_>) {
     let (view, now, record) = (ctx.view, ctx.now, ctx.record());
     match &view.postgres {

@@ -1,8 +1,8 @@
 //! Labels the sidecar's pod with its role, for users and selectors. The election does not read the label.
 //!
-//! The pod gets the leader label only after it has won the election, and loses it before the Lease is
-//! released. A pod that dies keeps its last label until it is deleted, so route traffic by `--service` or by
-//! HTTP, not by labels.
+//! The sidecar sets the leader label only after it has won the election. It switches to the follower label
+//! before it releases the Lease. A pod that dies keeps its last label until the pod is deleted. So route
+//! traffic with `--service` or the sidecar's HTTP API, not with labels.
 
 use std::time::Duration;
 
@@ -40,8 +40,8 @@ pub async fn keep_current(
             () = set_label(&calls, &pod, &label, true, retry) => lead.lost().await,
             () = lead.lost() => {}
         }
-        // The Lease is not released while `lead` is held, so try to set the follower label for at most one
-        // API call's timeout. If that is not enough, keep trying after the release.
+        // Holding `lead` delays the release of the Lease. So wait for the follower label for at most the
+        // timeout of one API call. If the label is still not set, drop `lead` and keep trying.
         let bound = calls.bound();
         let done = tokio::time::timeout(bound, set_label(&calls, &pod, &label, false, retry)).await.is_ok();
         drop(lead);

@@ -1,4 +1,4 @@
-//! Starts the sidecar's parts, and ends them in order.
+//! Starts the sidecar's election, HTTP server and tasks, and leaves the election on shutdown.
 
 use std::{convert::Infallible, process::ExitCode, sync::Arc};
 
@@ -94,7 +94,8 @@ pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
         }
         never = serve_http(listener, reporter) => match never {},
     };
-    // If this process leads, leaving ends its term. That stops all tasks' work and the command of `--run`.
+    // If this process leads, `leave` ends its term. The tasks then stop acting as the leader, and the command
+    // of `--run` is stopped.
     elector.leave().await;
     ended
 }

@@ -1,8 +1,8 @@
 //! Points a selectorless Service at this pod while the pod is the leader.
 //!
-//! The EndpointSlice stores the epoch of its writer. A leader replaces the slice by compare-and-swap, and
-//! only if the stored epoch is not higher than its own. So an older leader never overwrites a newer one (S5).
-//! The endpoints are removed before the Lease is released.
+//! The Service's EndpointSlice stores the epoch of the leader that wrote it. A leader replaces the slice by
+//! compare-and-swap, and only if the stored epoch is at most its own. So a former leader never overwrites the
+//! slice of a later leader (S5). A leader removes its endpoints before it releases the Lease.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -20,7 +20,7 @@ use kubernetes::{
 
 use crate::{elector::ElectorHandle, lead::Lead};
 
-/// A correct slice is checked again at this interval, because another client may change or delete it.
+/// How often the leader rechecks its EndpointSlices, which another client may have changed or deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Points a Service at this pod.
@@ -46,7 +46,8 @@ impl ServicePointer {
                 () = lead.lost() => continue,
             };
             self.publish_while_leading(&slices, &route, &mut lead, boot, retry).await;
-            // Remove the endpoints before the Lease is released. No retry: the next leader overwrites them.
+            // Remove the endpoints before the Lease is released. Do not retry, because the next leader
+            // overwrites them anyway.
             for family in self.families() {
                 let retracted = slices.retract(&route, family, Epoch(lead.epoch()), boot).await;
                 if let Err(error) = retracted {
@@ -128,7 +129,7 @@ impl ServicePointer {
     }
 }
 
-/// Takes the port and owner for the slices from a Service. It must have no selector and exactly one port.
+/// Derives the EndpointSlices' port and owner from `service`, which must have one port and no selector.
 fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<SliceRoute> {
     let spec = service.spec.clone().unwrap_or_default();
     anyhow::ensure!(

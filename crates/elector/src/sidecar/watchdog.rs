@@ -1,10 +1,12 @@
-//! A process that ends a command and its descendants by a deadline, even if the sidecar is frozen or dead.
+//! The watchdog, which kills a command and its descendants by a deadline, even if the sidecar hangs or dies.
 //!
-//! The sidecar runs a user's command only while it holds a Lease. To start this watchdog, it runs its own
-//! binary with `__ward` as the first argument. It writes the deadline to the watchdog's standard input and
-//! extends it with each renewal of the Lease. The watchdog is the subreaper of everything that the command
-//! starts, so a process cannot escape by starting a new session. All descendants are killed at the deadline,
-//! or when standard input is closed (`tests/sidecar/run.rs`).
+//! A user's command may run only while the sidecar holds a Lease. The sidecar starts the watchdog by running
+//! its own binary with `__ward` as the first argument. The sidecar writes the deadline to the watchdog's
+//! standard input, and sends a later deadline after each renewal of the Lease.
+//!
+//! The watchdog is a subreaper: it adopts the command's orphans, so no process can escape by starting a new
+//! session. It kills all descendants at the deadline, or when its standard input is closed (tested in
+//! `tests/sidecar/run.rs`).
 
 use std::{
     collections::BTreeMap,
@@ -31,9 +33,9 @@ use rustix::{
 
 use super::guarded_command::earlier;
 
-/// As the first argument, this makes the program a watchdog: `__ward GRACE_MS COMMAND…`.
+/// The first argument that makes this binary run as a watchdog: `__ward GRACE_MS COMMAND…`.
 pub(super) const WATCHDOG: &str = "__ward";
-/// As the first argument, this makes the program execute the command so that it dies with the watchdog.
+/// The first argument that makes this binary call `execute_command`: `__exec COMMAND…`.
 pub(super) const EXEC: &str = "__exec";
 /// How often the watchdog checks whether killed processes have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
@@ -68,7 +70,8 @@ fn parse_message(line: &str) -> Option<WatchdogMessage> {
     }
 }
 
-/// Executes the command in this process; the kernel kills it if the watchdog ends. `None` without a command.
+/// Replaces this process with the command, and asks the kernel to kill the command when the watchdog ends.
+/// Returns `None` if `arguments` is empty.
 pub(super) fn execute_command(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, rest) = arguments.split_first()?;
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
@@ -128,7 +131,7 @@ fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus
         let terminate_at = until.map(|until| earlier(until, grace));
         if !terminated && (kill_at.is_some() || terminate_at.is_some_and(|at| now >= at)) {
             terminated = true;
-            // The command may have ended meanwhile.
+            // Ignore an error, because the command may have just ended.
             let _ = kill_process(pid, Signal::TERM);
         }
         let next = if terminated { deadline } else { terminate_at };
@@ -154,8 +157,7 @@ fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus
     }
 }
 
-/// Returns true if `input` is readable, or false if the command has exited, the timeout has passed or a
-/// signal has arrived.
+/// Returns true if `input` is readable. Returns false if the command has exited, or on a timeout or signal.
 fn wait_for_input(
     input: BorrowedFd<'_>,
     command: BorrowedFd<'_>,
@@ -222,7 +224,7 @@ fn list_descendants() -> Vec<(i32, ProcStat)> {
         .filter_map(|entry| {
             let pid = entry.file_name().to_str()?.parse().ok()?;
             let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-            // The name in parentheses may contain anything, even parentheses.
+            // Split at the last `) `, because the process name in `stat` may itself contain parentheses.
             let (_, fields) = stat.rsplit_once(") ")?;
             let mut fields = fields.split(' ');
             let ended = matches!(fields.next()?, "Z" | "X" | "x");
@@ -231,7 +233,7 @@ fn list_descendants() -> Vec<(i32, ProcStat)> {
         .collect();
     let descends = |pid: i32| {
         let mut at = pid;
-        // Limit the steps: processes may get new parents while `/proc` is read, so `all` may have a cycle.
+        // Processes may get new parents while `/proc` is read, so `all` may contain a cycle. Bound the loop.
         for _ in 0..=all.len() {
             match all.get(&at) {
                 Some(process) if process.parent == own_pid() => return true,

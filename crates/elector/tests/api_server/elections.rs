@@ -1,7 +1,9 @@
-//! Tests several candidates on one Lease: a change of leader, waiting for it, and deletion of the Lease.
+//! Tests several candidates on one Lease: a change of leader, clients that wait for it, and a deleted Lease.
 //!
-//! These tests fail if a successor waits for the TTL, if a response pairs one leader's name with another's
-//! epoch, or if a deleted Lease counts as free.
+//! These tests fail if:
+//! - after a step-down, the successor waits for the TTL to expire;
+//! - a response pairs one leader's name with another leader's epoch;
+//! - a candidate treats a deleted Lease as free.
 
 use std::io::BufRead as _;
 use std::net::SocketAddr;
@@ -79,7 +81,7 @@ fn events(address: SocketAddr) -> impl Iterator<Item = Value> {
         .filter_map(|line| Some(serde_json::from_str(line.strip_prefix("data: ")?).unwrap()))
 }
 
-/// Long-polls until a leader of another epoch is named.
+/// Long-polls until the sidecar reports a leader whose epoch differs from `epoch`. Returns that status.
 fn next_leader(address: SocketAddr, epoch: u64) -> Value {
     let mut known = epoch;
     loop {
@@ -126,8 +128,8 @@ async fn a_lease_that_is_deleted_with_its_holder_is_not_free_before_its_holders_
     two.until("follows", |two| two.name() == "one");
     let started = Instant::now();
     let status = one.status();
-    // Kill the leader so that it cannot recreate the Lease. The successor must still wait for the deadline,
-    // because it cannot tell a dead leader from a frozen one.
+    // Kill the leader so that it cannot recreate the Lease. The successor cannot tell a dead leader from a
+    // frozen one, so it must still wait until the leader's term has expired.
     one.kill();
     world.delete::<Lease>("web").await;
     let epoch = two.until_leads();

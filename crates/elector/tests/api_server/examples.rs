@@ -1,8 +1,8 @@
-//! Tests the example manifests. The API server must accept every field, and their Roles must grant what the
-//! elector needs and nothing else.
+//! Tests the manifests in `examples/elector`. The API server must accept every field. The Roles must grant
+//! what the elector needs and nothing else.
 //!
-//! These tests fail if a Role lacks a rule, if a rule is not limited to named objects, or if the elector does
-//! not know an option.
+//! These tests fail if a Role lacks a rule, or if a rule is not limited to named objects. They also fail if
+//! an example passes an option that the elector does not know.
 
 use std::path::PathBuf;
 
@@ -26,7 +26,7 @@ async fn apply_example(world: &ElectorWorld, name: &str) -> Vec<String> {
     for mut object in documents(name) {
         if object["kind"] != "Deployment" {
             if object["kind"] == "RoleBinding" {
-                // Fill in the namespace, as a user's client does from its context.
+                // Fill in the namespace, as a user's client would do from its kubeconfig context.
                 object["subjects"][0]["namespace"] = world.namespace.as_str().into();
             }
             world.apply(&object).await;
@@ -96,7 +96,7 @@ async fn the_singletons_rights_are_enough() {
     assert_eq!(leader.post("/step-down").code, 200, "{}", leader.log());
     other.until_leads();
     points_at(&world, at(other)).await;
-    // A deleted slice is recreated at the next change of leader, which needs the permission `create`.
+    // Delete the slice to test the permission `create`: the next leader has to recreate the slice.
     world.delete::<EndpointSlice>("singleton-ipv4").await;
     assert_eq!(other.post("/step-down").code, 200, "{}", other.log());
     leader.until_leads();

@@ -1,4 +1,5 @@
-//! Checks against a real API server that bad input causes a clear message and a non-zero exit or a retry.
+//! Tests bad input against a real API server. The sidecar must report the problem clearly, and then either
+//! exit with an error or retry.
 
 use std::net::TcpListener;
 

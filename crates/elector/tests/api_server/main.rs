@@ -1,8 +1,8 @@
 //! Tests the elector against a real etcd, kube-apiserver and kube-controller-manager, without nodes.
 //!
-//! `cargo xtask test operator` starts the API server and sets `MATRIARCH_API_SERVER_KUBECONFIG`; without that
-//! variable every test fails. Each test has its own namespace. No test needs a fast machine: tests wait for
-//! expected states and check for forbidden ones at each poll.
+//! `cargo xtask test operator` starts the API server and sets `MATRIARCH_API_SERVER_KUBECONFIG`. Without that
+//! variable, every test fails. Each test has its own namespace. The tests also work on a slow machine: they
+//! poll until an expected state appears, and check at each poll that no forbidden state has appeared.
 
 #![allow(
     clippy::unwrap_used,

@@ -38,7 +38,8 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
     let world = ElectorWorld::new("revoked").await;
     world.free_lease("web").await;
     world.account("elector", &lease_rules()).await;
-    // Deleting a token's bound object revokes it. Bind to a Secret, which unlike a pod needs no node.
+    // A token that is bound to an object is revoked when that object is deleted. Use a Secret as the object,
+    // because a pod would need a node.
     let bound = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "bound"}});
     let bound = world.apply(&bound).await;
     let revoked = world.token("elector", Some(&bound)).await;
@@ -63,7 +64,7 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
         sidecar
             .until("the problem is reported", |sidecar| sidecar.get("/readyz").body.contains("Unauthorized"));
     }
-    // Replace the files in place, as the kubelet does for a Secret or projected volume.
+    // Write the valid token to the same two paths, as the kubelet does when it updates a mounted volume.
     inline(&good);
     std::fs::write(&token, &good).unwrap();
     for sidecar in [&one, &two] {

@@ -1,7 +1,9 @@
 //! Tests the elector's options `--service` and `--label-pods` against a real API server.
 //!
-//! These tests fail if an EndpointSlice is written without comparing epochs, if a Service keeps pointing at a
-//! former leader, or if another pod of the same name gets the label.
+//! These tests fail if:
+//! - an EndpointSlice is written without comparing epochs;
+//! - a Service keeps pointing at a former leader;
+//! - a sidecar labels a pod that has the name of its own pod but another UID.
 
 use std::path::Path;
 
@@ -32,7 +34,7 @@ pub(crate) fn start_in_pod(kubeconfig: &Path, pod: &str, ip: &str, arguments: &[
     Sidecar::start(kubeconfig, &all)
 }
 
-/// The UIDs of the pods in the slice of the Service `web`, and the epoch of the leader that wrote it.
+/// Returns the pod UIDs in the EndpointSlice of the Service `web`, and the epoch of the slice's writer.
 async fn slice_targets(world: &ElectorWorld) -> (Vec<String>, Option<u64>) {
     let Some(slice) = world.api::<EndpointSlice>().get_opt("web-ipv4").await.unwrap() else {
         return (Vec::new(), None);
@@ -114,7 +116,7 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
     assert_eq!(slice_targets(&world).await, (vec!["uid-of-web-1".to_owned()], Some(second)));
 
     two.until_candidates(2);
-    // The step-down is refused if the machine stalled for longer than the TTL and `two` no longer leads.
+    // If the machine stalled for longer than the TTL, `two` no longer leads and refuses the step-down.
     if two.post("/step-down?to=web-0").code == 200 {
         let third = one.until_leads();
         assert!(third > second);
@@ -156,7 +158,7 @@ async fn the_own_pod_is_labelled_and_no_other_of_its_name() {
         let pod = json!({"metadata": {"name": name}, "spec": {"automountServiceAccountToken": false,
             "containers": [{"name": "app", "image": "registry.test/app:1"}]}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        // Pods are refused until the namespace has its service account.
+        // Retry, because the API server refuses pods until the namespace has its default service account.
         let made = until("a pod", || async {
             let made = world.api::<Pod>().create(&PostParams::default(), &pod).await;
             made.map_err(|error| error.to_string())
@@ -185,7 +187,7 @@ async fn the_own_pod_is_labelled_and_no_other_of_its_name() {
     let one = start("web-0", &uids[0]);
     one.until_leads();
     labelled("web-0", "leader").await;
-    // This sidecar's pod was deleted. It must not label the new pod of the same name.
+    // `two` acts as the sidecar of a deleted pod. It must not label the new pod of the same name.
     let two = start("web-1", "uid-of-an-earlier-pod");
     two.until("the problem is reported", |two| {
         two.log().contains("cannot label the pod: another pod has its name")

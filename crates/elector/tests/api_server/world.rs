@@ -62,7 +62,7 @@ impl ElectorWorld {
         self.kubeconfig("administrator", None)
     }
 
-    /// Writes a kubeconfig for this namespace with the credentials `user`, or else the administrator's.
+    /// Writes a kubeconfig for this namespace. The credentials `user` default to the administrator's.
     pub(crate) fn kubeconfig(&self, name: &str, user: Option<Value>) -> PathBuf {
         let mut kubeconfig = admin_kubeconfig();
         kubeconfig["contexts"][0]["context"]["namespace"] = self.namespace.as_str().into();
@@ -78,7 +78,7 @@ impl ElectorWorld {
         Api::namespaced(self.calls.client().clone(), &self.namespace)
     }
 
-    /// Applies an object. The server must know all its fields.
+    /// Applies an object. Panics if the object has a field that the API server does not know.
     pub(crate) async fn apply(&self, object: &Value) -> Value {
         self.apply_as(object, false).await
     }

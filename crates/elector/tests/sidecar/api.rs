@@ -29,9 +29,9 @@ pub(crate) enum ListenerMode {
     Forbidden,
     /// Answers 401 unless the request has this token.
     RequiresToken(&'static str),
-    /// Answers creations with 404, as if the namespace did not exist.
+    /// Answers every create request with 404, as if the namespace did not exist.
     NoNamespace,
-    /// The next creation loses a race with another client.
+    /// Answers the next create request with 409, because another client creates the Lease first.
     CreateRace,
 }
 
@@ -78,7 +78,7 @@ impl MockLeaseApi {
         self.0.1.notify_all();
     }
 
-    /// Stores a Lease that `holder` holds with this TTL.
+    /// Stores a Lease that is held by `holder` and has a TTL of `seconds`.
     pub(crate) fn hold_lease(&self, holder: &str, seconds: u64) {
         self.put(
             LEASE,
@@ -262,7 +262,7 @@ async fn answer(
     axum::Json(answer).into_response()
 }
 
-/// Streams events from the requested version, for two seconds or until the listener is `Down`.
+/// Streams the events after the requested `resourceVersion`. Ends after 2 s, or when the listener is `Down`.
 fn serve_watch(listener: &MockListener, query: &str) -> Response {
     let from = query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion=")).unwrap();
     let from: u64 = from.parse().unwrap();

@@ -1,5 +1,5 @@
 //! Tests that our sidecar has none of the sixteen known defects of Kubernetes' old `leader-elector` sidecar.
-//! The test of defect 14 is in `input.rs`.
+//! Each test covers one defect and is named after the correct behaviour. `defect_14_*` is in `input.rs`.
 
 use std::time::{Duration, Instant};
 
@@ -66,7 +66,7 @@ fn defect_04_a_deleted_lease_is_not_free() {
     api.delete_lease();
     until("made again by its holder", || api.holder().is_some_and(|holder| holder.starts_with("one_")));
     let now = one.until_leads();
-    // If the machine stalled until the leader's term expired, the epoch may be higher, but never lower.
+    // The epoch never decreases. It may increase if the machine stalled until the leader's term expired.
     assert!(now >= epoch, "{now} after {epoch}");
     assert!(!two.leads() || !one.leads());
 }

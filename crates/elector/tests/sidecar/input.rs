@@ -1,4 +1,4 @@
-//! Bad input causes a clear message and either a non-zero exit or a retry.
+//! Tests that the sidecar reports bad input clearly, and then either exits with an error or retries.
 
 use std::net::TcpListener;
 

@@ -1,7 +1,7 @@
 //! Tests the sidecar as a process against a small mock API server with injectable faults.
 //!
-//! No test needs a fast machine: tests wait for expected states with generous timeouts, and check for
-//! forbidden states at each poll.
+//! The tests also work on a slow machine: they poll with generous timeouts until an expected state appears,
+//! and check at each poll that no forbidden state has appeared.
 
 #![allow(
     clippy::unwrap_used,

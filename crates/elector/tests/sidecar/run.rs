@@ -1,5 +1,5 @@
-//! Tests `--run`: the command runs only while its sidecar leads. It and its children have ended by the
-//! deadline, when that leadership expires.
+//! Tests `--run`: the command runs only while its sidecar leads. The command and its children must have ended
+//! by the time the sidecar's leadership expires.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::api::{ListenerMode, MockLeaseApi, MockListener};
 use crate::process::{Sidecar, until};
 
-/// A script that starts a child in a new session. Both ignore SIGTERM and write their pids to a file.
+/// A script that starts a child in a new session. Both processes ignore SIGTERM and record their pids.
 fn script_ignoring_sigterm(directory: &Path) -> String {
     let pids = directory.join("pids");
     let pids = pids.display();

@@ -1,5 +1,5 @@
-//! Runs the sidecar `matriarch-elector` as a process and queries it over HTTP. Both test binaries include
-//! this file, and each adds its own `Sidecar::start`.
+//! Runs the sidecar `matriarch-elector` as a process and queries it over HTTP. The test binaries `api_server`
+//! and `sidecar` both include this file, and each adds its own `Sidecar::start`.
 
 #![allow(dead_code, reason = "each test binary uses a part of these helpers")]
 
@@ -29,14 +29,14 @@ impl SidecarResponse {
     }
 }
 
-/// A running sidecar, which is killed when this is dropped.
+/// A running sidecar. Dropping this value kills the process.
 pub(crate) struct Sidecar {
     child: Child,
     directory: TempDir,
     pub(crate) address: SocketAddr,
 }
 
-/// The command for a sidecar with this kubeconfig and without the environment variables of a pod.
+/// Builds the command that starts a sidecar. The sidecar does not inherit variables such as `POD_NAME`.
 pub(crate) fn command(kubeconfig: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_matriarch-elector"));
     command.arg("--kubeconfig").arg(kubeconfig).args(arguments).stdin(Stdio::null());
@@ -98,7 +98,7 @@ impl Sidecar {
         self.status()["isLeader"] == true
     }
 
-    /// The leader's name from `/`, the endpoint that is compatible with the `leader-elector` sidecar.
+    /// The leader's name as reported at `/`. That path is compatible with Kubernetes' old `leader-elector`.
     pub(crate) fn name(&self) -> String {
         self.get("/").json()["name"].as_str().unwrap().to_owned()
     }

@@ -1,21 +1,21 @@
-//! Asynchronous mode, in which a lease in the record replaces the quorum (§1.2, §5).
+//! Asynchronous mode. A time-limited lease in the record, not a quorum, gives the leader its *authority*: the
+//! right to run as the primary (§1.2, §5).
 //!
-//! **Lease.** The leader must stop before any other member considers its lease expired. It stops 9/10 of a
-//! lease after it began to send its last renewal. Its peers wait for 5/4 of a lease after they saw that
-//! renewal. The margin allows for clocks that run 10 % fast or slow. An agent that does not remember when it
-//! wrote the lease has no authority (right to run as the primary) until it writes the lease again, because
-//! the lease that it reads may be old.
+//! **Lease.** The leader must stop before any peer considers the lease expired. The leader stops after 9/10
+//! of the lease duration, counted from when it began to send its last renewal. A peer waits for 5/4 of the
+//! duration, counted from when it saw that renewal. The margin allows for clocks that run 10 % fast or slow.
+//! A restarted agent cannot tell how old its lease is, so it has no authority until it rewrites the lease.
 //!
-//! **API server down.** A healthy primary continues without the API server (§1.4). After a member hears an
-//! announcement (the leader's periodic message), it starts no election for 7/10 of a lease. So once all
-//! electable members have confirmed an announcement, the leader may continue for 2/10 of a lease, counted
-//! from before it sent that announcement. The margin covers clock rates, and the five seconds that PID 1 or
-//! the agent's watchdog needs to kill PostgreSQL when the driver hangs.
+//! **API server down.** A healthy primary continues without the API server (§1.4). The leader sends periodic
+//! announcements, which its peers confirm. After a peer hears one, it starts no election for 7/10 of the
+//! lease duration. So once all electable members have confirmed an announcement, the leader may continue for
+//! 2/10 of the duration, counted from just before sending. The margin covers clock drift and late fencing:
+//! if the driver hangs, the supervisor needs up to five seconds to kill PostgreSQL.
 //!
-//! **Loss.** A failover may lose at most `maxLag`, measured against the highest position that the leader is
-//! known to have written. That position comes from its announcements, from the record, or from the end of its
-//! log after a clean stop. A switchover loses nothing as long as a member with the complete log is available
-//! (tests `a_planned_*`).
+//! **Loss.** A failover may lose at most `maxLag` bytes, measured against the highest position that the
+//! leader is known to have written. That position comes from the leader's announcements, from the record, or
+//! from the end of the leader's WAL after a clean stop. A switchover loses nothing as long as a member with
+//! all of that WAL is available (test `a_planned_successor_*`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(super) fn lease_millis(ctx: &DecisionContext<'_>) -> Option<u64> {
         .then(|| u64::try_from(settings.lease.as_millis()).unwrap_or(u64::MAX).max(15_000))
 }
 
-/// Whether the leader's lease has certainly expired. Always true in quorum mode, which needs no clocks.
+/// Whether the leader's lease has certainly expired or was given up. Always true in quorum mode.
 pub(super) fn may_elect(ctx: &mut DecisionContext<'_>) -> bool {
     let Some(millis) = ctx.record().lease_millis else { return true };
     note_end_of_log(ctx);
@@ -69,7 +69,8 @@ pub(super) fn may_elect(ctx: &mut DecisionContext<'_>) -> bool {
     false
 }
 
-/// Remembers when this member first saw the leader report the end of its log, which it does after stopping.
+/// Remembers when this member first learned where the leader's WAL ends. A leader reports that position after
+/// it has stopped PostgreSQL.
 fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     let Some(leader) = ctx.record().leader.as_ref().map(LeaderId::member) else { return };
     let (epoch, record) = (ctx.epoch(), ctx.record());
@@ -79,17 +80,18 @@ fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// In a switchover, the deadline until which only a member with the complete log may win. It counts from the
-/// end of the leader's shutdown, which may take long, or until then from the start of the switchover.
+/// During a switchover, only a member with all of the leader's WAL may win until the returned deadline. The
+/// leader's shutdown may be slow, so the timeout counts from the end of the shutdown. While the leader is
+/// still shutting down, the timeout counts from the start of the switchover.
 fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     Some(ended.unwrap_or(announced).after(switchover::SWITCHOVER_TIMEOUT)).filter(|until| ctx.now < *until)
 }
 
-/// Whether a candidate at `position` is at most `maxLag` behind the leader. `leader` is the recorded leader's
-/// vote: the end of its log, which it reports once it is sealed. If the vote comes from a later life than the
-/// one in the record, it is only a lower bound of what the leader wrote.
+/// Whether a candidate at `position` is at most `maxLag` behind the leader. `leader` is the leader's vote,
+/// which exists once the leader is sealed and says where its WAL ends. The vote may come from a later life
+/// than the record names. Its position is then only a lower bound of what the leader wrote.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
@@ -108,9 +110,9 @@ pub(super) fn is_within_max_lag(
     }
 }
 
-/// Does nothing in production, where only a successful swap gives authority ([`crate::Memory::won`]). If a
-/// simulator switches off the safety rule `OwnLease` or `DeadlineBeforeRequest`, this function makes the
-/// lease count from when it was read, which is unsafe.
+/// Does nothing in production, where the lease counts only from a successful swap ([`crate::Memory::won`]). A
+/// simulator can switch off the safety rule `OwnLease` or `DeadlineBeforeRequest`. This function then makes
+/// the lease count from when the record was read, which is unsafe.
 pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     let (Some(version), rules) = (ctx.snapshot.version, &ctx.memory.rules) else { return };
     let forgotten = ctx.memory.lease_from.is_none() && !rules.hold(Rule::OwnLease);
@@ -126,20 +128,21 @@ fn lease_ends(ctx: &DecisionContext<'_>, millis: u64) -> Instant {
     from.after(Duration::from_millis(millis.saturating_mul(9) / 10))
 }
 
-/// When the leader must stop unless it renews its lease or all peers confirm it first.
+/// When the leader must stop, unless it first renews its lease or all peers confirm a newer announcement.
 pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let millis = ctx.record().lease_millis?;
     let granted = ctx.memory.granted_at.map(|at| at.after(Duration::from_millis(millis / 5)));
     Some(lease_ends(ctx, millis).max(granted.unwrap_or_default()))
 }
 
-/// Remembers the send time of this leader's last announcement that every electable member confirmed. All
-/// known peers must confirm, too, because a peer may have newer settings that make it electable.
+/// Finds this leader's latest announcement that every electable member has confirmed, and stores its send
+/// time in `granted_at`. All other known peers must have confirmed it too, because a peer may have newer
+/// settings that make that peer electable.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let (now, turn) = (ctx.now, ctx.memory.decision_count);
-    // A peer holds back elections only after an announcement in which this member claims to lead. During the
-    // first decision as the leader, the driver may still resend an older announcement without that claim. So
-    // confirmations count only from the second consecutive decision as the leader.
+    // A peer postpones elections only if the announcement says that this member leads. During this member's
+    // first decision as the leader, the driver may still resend an older announcement that does not say so.
+    // Confirmations therefore count only from the second consecutive decision as the leader.
     let again = std::mem::replace(&mut ctx.memory.last_leading_decision, turn) + 1 == turn;
     let announces_lead_since = ctx.memory.announces_lead_since.take().unwrap_or(now);
     ctx.memory.announces_lead_since = again.then_some(announces_lead_since);
@@ -161,7 +164,7 @@ pub(super) fn lease_is_over(ctx: &DecisionContext<'_>) -> bool {
     ctx.record().lease_millis.is_some_and(|millis| ctx.now >= lease_ends(ctx, millis))
 }
 
-/// Renews the lease after a third of its duration, or at once if the record lacks the leader's position.
+/// Renews the lease after a third of its duration, or at once if the record has no `written` position yet.
 pub(super) fn renew_lease(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let Some(millis) = ctx.record().lease_millis else { return };
     // An agent that does not know when it renewed the lease renews it at once.

@@ -1,8 +1,8 @@
 //! Chooses the first leader of a cluster that has never had data.
 //!
-//! A member runs initdb only if the operator created the record as `uninitialised`, the member's volume never
-//! had data, and the member is electable. Several members may run initdb. One wins the compare-and-swap, and
-//! the others can wipe their data directories, which never served a client (K15).
+//! A member runs initdb only if it is electable, its volume never had data, and the operator created the
+//! record as `uninitialised`. Several members may run initdb, but only one wins the compare-and-swap on the
+//! record. The losers can safely wipe their data directories, which never served a client (K15).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::wait_reasons::Awaited;
 use super::asynchronous;
 use super::context::DecisionContext;
 
-/// A member delays its initdb by this much for each electable member with a lower ordinal.
+/// A member delays its initdb by this much for each electable member with a lower pod ordinal.
 const INITDB_STAGGER: Duration = Duration::from_secs(5);
 
 pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
@@ -44,8 +44,8 @@ pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
         return;
     }
     let since = *ctx.memory.uninitialised_since.get_or_insert(ctx.now);
-    // The system identifier is stored in the promise when PostgreSQL first starts on the new directory. If it
-    // is missing, initdb may not have finished, so initdb runs again.
+    // The agent stores the system identifier in the promise when PostgreSQL first starts on the new data
+    // directory. If the identifier is missing, initdb may not have finished and must run again.
     let unfinished =
         view.promise.bootstrap == Bootstrap::Unrecorded && view.promise.system_identifier.is_none();
     match &view.postgres {

@@ -5,8 +5,8 @@ use super::context::{DecisionContext, names_for};
 use crate::action::{Purpose, ServerAction, Swap};
 use crate::decision::Reason;
 
-/// Starts PostgreSQL as the primary with a fake fence token: the member has only read the record, not won a
-/// swap on it. `Rule::StartAsStandby` prevents this.
+/// Starts PostgreSQL as the primary with a fake fence token: the member has read the record but has not won a
+/// swap. Runs only if `Rule::StartAsStandby` is switched off.
 pub(super) fn start_without_authority(ctx: &mut DecisionContext<'_>) {
     let (Some(version), Some(newest)) = (ctx.snapshot.version, ctx.record().current_electorate()) else {
         return;

@@ -1,9 +1,11 @@
-//! The election: a standby seals itself, reports its position, counts the seals, and wins (§4 steps 2–5).
+//! The election: a standby seals itself, reports its position, counts seals and tries to win (§4 steps 2–5).
 //!
-//! A candidate counts the sealed members whose position is not above its own. If they are enough for every
-//! electorate in the record, it tries a compare-and-swap on the version of the record (the snapshot) that it
-//! counted against. Accepting fewer seals, or seals of an older epoch, would lose commits, as the tests
-//! `i4_*` and `i5_*` and the simulator's deliberate bugs (mutations) show (I2–I6).
+//! A candidate counts the sealed members whose WAL position is at most its own. These members must satisfy
+//! every electorate in the record. The candidate then tries a compare-and-swap, which succeeds only if the
+//! record has not changed since the count.
+//!
+//! Accepting fewer seals, or seals of an older epoch, would lose commits. The tests `i4_*` and `i5_*` and the
+//! simulator's mutations show that (I2–I6).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,12 +29,13 @@ use super::{forced_promotion, suspicion};
 
 /// How long a candidate delays its swap for each better candidate, so that the best one wins.
 const RANK_DELAY: Duration = Duration::from_millis(300);
-/// A candidate's extra delay if it will be restarted soon, or if a switchover names another member.
+/// A candidate's extra delay if it is about to be restarted or removed, or if a switchover names another
+/// member as the successor.
 const UNWANTED_DELAY: Duration = Duration::from_millis(700);
 
-/// Lets a standby suspect the leader, seal itself, and run for election. If `certain` holds a reason, the
-/// standby suspects the leader at once, without waiting for a timeout. That is the case when the record names
-/// this member as leader but its server is still in recovery.
+/// Runs a standby's part of an election: suspect that the leader has failed, seal, and try to win. If
+/// `certain` is `Some`, the standby suspects the leader at once, without waiting for a timeout. The caller
+/// sets `certain` when the record names this member as the leader but its PostgreSQL is still in recovery.
 ///
 /// Returns true if this member is sealed or is sealing itself, and so must not follow the leader.
 pub(super) fn run_campaign(
@@ -51,8 +54,8 @@ pub(super) fn run_campaign(
     }
     let sealed = ctx.view.promise.sealed_below > epoch;
     if !sealed {
-        // In synchronous mode, a voter seals itself even if it is not electable. Otherwise an election could
-        // lack a quorum (patroni#3662).
+        // A voter is a member that an electorate names. In quorum mode, a voter seals itself even if it is
+        // not electable. Otherwise an election could lack a quorum (patroni#3662).
         let needed = voter && !ctx.record().has_lease();
         let stands = (voter || forced) && (needed || ctx.is_electable());
         if suspects && !stands {
@@ -73,7 +76,7 @@ pub(super) fn run_campaign(
         return true;
     }
     if standby.upstream.is_some() || standby.streaming {
-        // The seal is on disk, but the stream has not ended yet. Ordering the seal again ends it.
+        // The seal is on disk, but replication has not stopped yet. Ordering `Seal` again stops it.
         ctx.because(Reason::WaitingForEndOfLog);
         ctx.order(ServerAction::Seal { below: ctx.view.promise.sealed_below });
         return true;
@@ -89,8 +92,9 @@ pub(super) fn run_campaign(
     if ctx.view.terminating || ctx.snapshot.version.is_none() {
         return true;
     }
-    // If the leader is not suspected, give it time to raise its epoch to this member's seal, so that this
-    // member can follow again. The wait is limited, because the leader may be unable to write the record.
+    // This member is sealed, so it cannot follow the leader in the current epoch. If the leader seems
+    // healthy, give it time to raise its epoch to `sealed_below`, so that this member can follow again. The
+    // wait is limited, because the leader may be unable to write the record.
     let patience = ctx.view.settings.detection;
     let sealed_at = ctx.memory.sealed_since.map_or(ctx.now, |(_, at)| at);
     if !suspects && ctx.now.since(sealed_at) < patience {
@@ -102,7 +106,8 @@ pub(super) fn run_campaign(
     true
 }
 
-/// Whether the votes at or below this position win an election.
+/// Whether a candidate whose WAL ends at `position` wins with `votes`. Votes above `position` do not count.
+/// In asynchronous mode, only the candidate's lag behind the leader matters.
 fn votes_elect(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, position: Position) -> bool {
     let limited = ctx.holds(Rule::MaximumPosition);
     let counted: BTreeSet<MemberId> = votes

@@ -14,7 +14,7 @@ use crate::types::{Epoch, Instant, MemberId, Version};
 use crate::view::{Names, Peer, View};
 use crate::wait_reasons::Awaited;
 
-/// The age up to which an announcement (a peer's periodic message) counts as current: five heartbeats.
+/// An announcement (a peer's periodic message) counts as fresh up to this age, which is five heartbeats.
 pub(super) const MAX_ANNOUNCEMENT_AGE: Duration = Duration::from_secs(1);
 
 /// A snapshot of the record. `version` is `None` if the snapshot may be outdated; then no swap is allowed.
@@ -69,8 +69,8 @@ impl<'a> DecisionContext<'a> {
         }
     }
 
-    /// Orders an action of this kind at most once per `pause`. If it is too early, wakes up when it is due.
-    /// Returns whether the action was ordered.
+    /// Orders `action`, unless an action of the same kind was ordered less than `pause` ago. In that case,
+    /// returns false and asks the driver to call `decide` again when the pause ends.
     pub(super) fn order_paced(&mut self, pause: Duration, action: ServerAction) -> bool {
         let kind = action.kind();
         let is_due = self.memory.paced(kind, self.now, pause);
@@ -82,14 +82,14 @@ impl<'a> DecisionContext<'a> {
         is_due
     }
 
-    /// A swap needs a snapshot with a version, and no other swap under way or in this decision.
+    /// A swap is allowed if the snapshot has a version and no other swap is running or already ordered.
     pub(super) fn may_swap(&self) -> bool {
         self.snapshot.version.is_some()
             && !self.view.swapping
             && !self.out.actions.iter().any(|action| matches!(action, Action::Swap(_)))
     }
 
-    /// Orders a swap on the version of the snapshot. Returns whether the swap was ordered.
+    /// Orders a swap that expects the snapshot's version. Returns whether the swap was ordered.
     pub(super) fn swap(&mut self, mut record: Record, purpose: Purpose) -> bool {
         let Some(version) = self.snapshot.version else { return false };
         if !self.may_swap() {
@@ -124,7 +124,7 @@ impl<'a> DecisionContext<'a> {
         }
     }
 
-    /// Whether the record names this member in this life.
+    /// Whether the record names this member's current life as the leader.
     pub(super) fn names_this_life(&self) -> bool {
         self.record()
             .leader
@@ -132,8 +132,10 @@ impl<'a> DecisionContext<'a> {
             .is_some_and(|leader| leader.member() == *self.me() && leader.boot == self.view.boot)
     }
 
-    /// Whether no older life of this member can still lead. Either the record names this life, or this life
-    /// holds the volume's lock and the recorded life ran on the same node or has stopped cleanly (§2).
+    /// Whether it is certain that no older life of this member still leads. That is so in two cases (§2):
+    /// - The record names the current life.
+    /// - The current life holds the volume's lock, and the life that the record names ran on the same node or
+    ///   has stopped cleanly.
     pub(super) fn excludes_older_lives(&self) -> bool {
         let Some(leader) = self.record().leader.as_ref() else { return false };
         leader.boot == self.view.boot
@@ -167,9 +169,10 @@ impl<'a> DecisionContext<'a> {
 
     /// Whether these sealed members satisfy every electorate (I4).
     ///
-    /// An electorate is also satisfied by just the seal of its own leader, if no older life of that member
-    /// can still lead. For the leader that the record names, `leader_counts` says that this condition holds.
-    /// For any other sealed member, it holds unless the member is in `doubtful`.
+    /// An electorate needs the seals of enough of its standbys. Alternatively, the seal of the electorate's
+    /// own leader suffices, but only if no older life of that leader can still be running:
+    /// - `leader_counts` is true if the record's current leader meets this condition.
+    /// - `doubtful` lists the members that do not meet it, and is used for all earlier leaders.
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,
@@ -181,8 +184,8 @@ impl<'a> DecisionContext<'a> {
         let missing = usize::from(!self.holds(Rule::EnoughSeals));
         let one = |electorate: &Electorate| {
             let recorded = leader.as_ref() == Some(&electorate.leader);
-            // `leader_counts` also applies to electorates from the recorded leader's older terms: the
-            // recorded life was elected, so its log holds what that member had acknowledged in those terms.
+            // `leader_counts` also applies to electorates from earlier terms of the current leader. The life
+            // that the record names was elected, so its WAL holds every acknowledged commit of those terms.
             let counts = if recorded { leader_counts } else { !doubtful.contains(&electorate.leader) };
             if counts {
                 electorate.satisfied_but_for(missing, sealed)

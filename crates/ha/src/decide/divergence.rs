@@ -1,8 +1,8 @@
-//! Compares a member's log with the leader's, using the timeline history in the record (§4 step 10).
+//! Compares a member's log (its WAL) with the leader's, using the record's timeline history (§4 step 10).
 //!
-//! The history is a chain of timelines that ends with the leader's. A log can follow the leader if it ends on
-//! one of these timelines, at or before the point where the next one forked off. Every other log counts as
-//! diverged, including a log whose timeline the history does not mention (P12).
+//! The history is a chain of timelines that ends with the leader's timeline. A member can follow the leader
+//! if its log ends on a timeline of this chain, at or before the fork to the next timeline. Every other log
+//! counts as diverged, including a log on a timeline that is missing from the history (P12).
 
 use crate::record::Record;
 use crate::types::{Lsn, Position, Timeline};
@@ -27,7 +27,8 @@ pub(super) fn relation(record: &Record, end: Position) -> Relation {
     }
 }
 
-/// The LSN up to which the log that ends at `end` equals the leader's. `None` if the history is too short.
+/// The LSN up to which a member's log equals the leader's log. `end` is the end of the member's log. Returns
+/// `None` if the history is too short to tell.
 pub(super) fn agreement(record: &Record, end: Position) -> Option<Lsn> {
     timeline_path(record, end).find_map(|ours| {
         let theirs =
@@ -41,7 +42,7 @@ fn log_of_leader(record: &Record) -> Position {
     Position { timeline: record.timeline, lsn: Lsn(u64::MAX) }
 }
 
-/// The timelines of a log, newest first, each with the position up to which it belongs to that log.
+/// Yields the timelines of the log that ends at `end`, newest first, each with the log's last LSN on it.
 fn timeline_path(record: &Record, end: Position) -> impl Iterator<Item = Position> {
     std::iter::successors(Some(end), |part| {
         let entry =
