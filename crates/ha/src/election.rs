@@ -1,19 +1,20 @@
 //! Leader election between equal processes by compare-and-swap on one Lease, without a database.
 //!
 //! The crate `elector` offers this election to any application, and the operator uses it among its replicas.
-//! This module decides when to read, take, renew, transfer and release the Lease, and until when this
-//! candidate may act. Time is passed in and always comes from the candidate's own clock, so the clocks of two
-//! machines are never compared. A candidate takes over when it has itself seen no renewal for the TTL that
-//! the holder wrote into the Lease. The holder acts only until a deadline, which counts from *before* it sent
-//! its last confirmed write.
+//! Each process is a *candidate*. This module decides when a candidate reads, takes, renews, transfers and
+//! releases the Lease, and until when it may *act*, that is, work as the leader.
 //!
-//! Two candidates never act at once while their clock rates are within [`CLOCK_RATE_PERMILLE`] of the true
-//! rate, and every epoch (the fencing token) is above all earlier ones. A missing Lease is not free, because
-//! its last holder may still act. A candidate therefore waits as long as it would for a silent holder.
+//! A candidate takes over when it has seen no renewal for one TTL, which the holder wrote into the Lease. The
+//! holder acts only until a deadline, which counts from *before* it sent its last confirmed write. The caller
+//! passes in the time from the candidate's own clock, so the clocks of two machines are never compared.
+//!
+//! Two candidates never act at once, provided that their clocks run within [`CLOCK_RATE_PERMILLE`] of the
+//! true rate. Each term has an epoch (a fencing token) that is higher than all earlier epochs. A missing
+//! Lease is not free, because its last holder may still act. So a candidate waits one TTL in that case, too.
 //!
 //! `tests::no_interleaving_lets_two_lead` tries every order of requests, effects and lost responses for two
-//! candidates. `matriarch-elector-sim` adds clocks, pauses and API faults with three or more candidates, and
-//! switches each [rule](crate::Rule) off once.
+//! candidates. The simulator `matriarch-elector-sim` adds clock drift, pauses and API faults, with three or
+//! more candidates. It also switches off each [rule](crate::Rule) in turn.
 
 mod candidate;
 mod record;

@@ -1,9 +1,10 @@
-//! The quorum arithmetic: which standbys must flush a commit, and which must therefore seal themselves before
-//! a promotion (§3, I4).
+//! The quorum arithmetic: how many standbys must flush a commit, and how many must therefore seal themselves
+//! before a promotion (§3, I4).
 //!
-//! A commit must be flushed by `w` of an electorate's `N` standbys, so any `q = N − w + 1` sealed standbys
-//! include one that has it. The electorate's leader has flushed every commit acknowledged in its term, so its
-//! seal alone is enough. The test `any_flushers_meet_any_sealed_members` checks all small electorates.
+//! A commit must be flushed by `w` of an electorate's `N` standbys. So among any `q = N − w + 1` sealed
+//! standbys, at least one has the commit. An electorate is *satisfied* when `q` of its standbys are sealed.
+//! The seal of the electorate's leader alone also satisfies it, because that leader has flushed every commit
+//! acknowledged in its term. The test `any_flushers_meet_any_sealed_members` checks this for `N` up to 5.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::types::MemberId;
 pub struct Electorate {
     /// The standbys. If there are none, the leader commits alone.
     pub members: BTreeSet<MemberId>,
-    /// w: how many of them must flush a commit, besides the leader. 0 exactly when `members` is empty.
+    /// `w`: how many standbys must flush a commit, besides the leader. It is 0 only if `members` is empty.
     pub acks: u32,
     /// The leader of the term in which this electorate was created.
     pub leader: MemberId,
@@ -32,25 +33,25 @@ impl Electorate {
         Self { members, acks, leader }
     }
 
-    /// q: how many sealed standbys a promotion needs. None when only the leader can satisfy the electorate.
+    /// `q`: how many sealed standbys a promotion needs. `None` if only the leader's seal can be enough.
     pub fn seals_needed(&self) -> Option<usize> {
         let (n, w) = (self.members.len(), self.acks as usize);
         (n > 0 && w > 0).then(|| n.saturating_sub(w) + 1)
     }
 
-    /// Whether the sealed members include the electorate's leader or q of its standbys.
+    /// Whether `sealed` includes the electorate's leader or `q` of the standbys.
     pub fn satisfied_by(&self, sealed: &BTreeSet<MemberId>) -> bool {
         self.satisfied_but_for(0, sealed)
     }
 
-    /// Like `satisfied_by`, but lowers q by `missing`. That is 0 except in tests that break the quorum rule
-    /// on purpose.
+    /// Like `satisfied_by`, but lowers `q` by `missing`. `missing` is 0 except in tests that break the quorum
+    /// rule on purpose.
     pub(crate) fn satisfied_but_for(&self, missing: usize, sealed: &BTreeSet<MemberId>) -> bool {
         let enough = |q| self.members.intersection(sealed).count() + missing >= q;
         sealed.contains(&self.leader) || self.seals_needed().is_some_and(enough)
     }
 
-    /// Whether `flushed` includes w of the standbys, so that a commit is acknowledged.
+    /// Whether `flushed` includes `w` of the standbys, which is enough to acknowledge a commit.
     pub fn acknowledged_by(&self, flushed: &BTreeSet<MemberId>) -> bool {
         self.members.intersection(flushed).count() >= self.acks as usize
     }

@@ -4,11 +4,11 @@
 //! returns what to do now, why, and when to decide again. It uses no clock, no randomness and no I/O, so the
 //! agent, the simulator and the model checker can run the same code.
 //!
-//! It decides which member leads, when a member seals itself, which member may promote, and when a leader
-//! must stop. State that was not observed is represented as `Unknown` and is never guessed.
+//! `decide` determines which member leads, when a member seals itself, which member may promote, and when a
+//! leader must stop. State that was not observed is represented as `Unknown` and is never guessed.
 //!
-//! References such as §3, I4 or S6 (also L, A and F) are to `docs/protocol.md`. Those with P or K are to
-//! `docs/protocol-facts.md`.
+//! In comments, § numbers are sections of `docs/protocol.md`, and numbers with I, S, L, A or F (such as I4)
+//! are its invariants. Numbers with P or K are entries in `docs/protocol-facts.md`.
 
 pub mod action;
 pub mod announcement;

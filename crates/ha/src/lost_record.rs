@@ -1,28 +1,29 @@
-//! Decides when a deleted record may be restored without a human (§2). The members are asked for the newest
-//! record that they have seen, and the newest of the answers is restored.
+//! Decides when a deleted record may be restored without a human (§2). The operator asks each member for the
+//! newest record that the member has seen, and restores the newest of these records.
 //!
-//! **Why it is safe.** A member answers only after it has seen for itself that the record is gone, and has
-//! stopped writing it. So the lost record can no longer change, and the answers include every write that a
-//! member can ever learn of. The newest answer is therefore the newest record that any member ever used. A
-//! write that no member knows of had no effect: an election's winner stores the record on its volume before
-//! it acts, and its voters keep their seals. The epoch stays the same, so a running primary continues.
+//! **Why it is safe.** A member answers only after it has seen that the record is gone, and only while it has
+//! no write in flight. So the lost record can no longer change, and no member can learn of another write
+//! later. The newest answer is therefore the newest record that any member ever used. If no member knows of a
+//! write, that write had no effect: an election's winner stores the record on its volume before it acts, and
+//! its voters keep their seals. Restoring does not change the epoch, so a running primary continues.
 //!
-//! **Which members must answer.** Every current member must answer, and so must every member that the newest
-//! record names, because a silent member may have won a newer term. The leader's last write may be known only
-//! to its recorded life (the life that the record names). So that life must answer, unless a later life of
-//! the same member knows that the recorded life has ended.
+//! **Which members must answer.** A member that does not answer may have won a newer term. So every current
+//! member must answer, and so must every member that the newest record names. The leader's last write may be
+//! known only to its *recorded life*, the life that the record names. So the recorded life must answer,
+//! unless a later life of the same member knows that the recorded life has ended.
 //!
-//! A former member whose volume still exists may stay silent only if no later term can have begun. A term
-//! begins with an election, which needs seals, or when the leader's recorded life raises the epoch (I3, I4).
-//! So a later term is ruled out if that life answers and no member in the record is sealed for a later term.
-//! In asynchronous mode elections need no seals, so former members must always answer.
+//! A *former member* has been removed from the cluster but still has a volume. It must answer unless a later
+//! term is ruled out. A term begins in one of two ways: by an election, which needs seals, or when the
+//! leader's recorded life raises the epoch (I3, I4). So a later term is ruled out if the recorded life
+//! answers and no member in the record is sealed for a later term. In asynchronous mode, elections need no
+//! quorum of seals, so former members must always answer.
 //!
-//! **How to write the record.** An empty Lease must exist before the members are asked, and the restored
-//! record must replace exactly that Lease. A request that simply creates the Lease with the record is unsafe:
-//! it could be delayed until the record has been restored, changed and deleted again.
+//! **How to write the record.** Create an empty Lease before asking the members, then replace exactly that
+//! Lease with the restored record. Creating the Lease with the record in one request is unsafe: the request
+//! could arrive late, after the record has been restored, changed and deleted again.
 //!
-//! Besides the tests below, the simulator covers this code (`scenarios/record-rebuilt*.txt`, mutations
-//! `rebuild-…` and `names-before-keeping`), and so does the fault `record-deleted` on a real Kubernetes.
+//! The simulator also tests this code (`scenarios/record-rebuilt*.txt`, and the mutations `rebuild-…` and
+//! `names-before-keeping`). The end-to-end scenario `record-deleted` tests it on a real Kubernetes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,12 +37,12 @@ use crate::self_report::older_life_may_lead;
 use crate::types::{Boot, Epoch, MemberId, MemberName};
 use crate::view::{RecordView, View};
 
-/// Added to the restored record's generation (its count of writes) if a former member was silent. The leader
-/// may have made one more write that only this member has seen. Without the margin, the member would consider
-/// the restored record outdated when it returns, and would announce that to its peers.
+/// Added to the restored record's generation (its count of writes) if a former member did not answer. The
+/// leader may have made one more write that only the former member has seen. Without the margin, that member
+/// could return, consider the restored record outdated, and tell its peers so.
 const GENERATION_MARGIN: u64 = 2;
 
-/// A member's answer to the question of what it knows of a lost record.
+/// A member's answer when the operator asks what it knows of a lost record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Kept {
@@ -51,15 +52,15 @@ pub struct Kept {
     /// The newest record that the member has seen, from its memory or its volume.
     pub record: Option<Record>,
     pub boot: Boot,
-    /// An older life of this member was the leader and may still run. The answering life may not know all
-    /// that the older one wrote (§2).
+    /// Whether an older life of this member was the leader and may still run. The answering life may not know
+    /// everything that the older life wrote (§2).
     pub older_life: bool,
-    /// The member's seal. `None` if an older agent answered.
+    /// The member's seal. `None` if the answer comes from an older version of the agent.
     #[serde(default)]
     pub sealed_below: Option<Epoch>,
 }
 
-/// This member's answer. `None` unless its last read found the record missing and no swap is under way.
+/// This member's answer. It answers only if its last read found the record missing and no swap is in flight.
 pub fn kept(memory: &Memory, view: &View) -> Option<Kept> {
     let closed = view.record == RecordView::Missing && !view.swapping;
     closed.then(|| Kept {
@@ -75,23 +76,23 @@ pub fn kept(memory: &Memory, view: &View) -> Option<Kept> {
 /// Why a lost record is not restored now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotRebuilt {
-    /// Members have not answered, and each may know a newer record.
+    /// These members have not answered, and each of them may know a newer record.
     #[error("{} did not say what it keeps", list(.members))]
     Silent { members: BTreeSet<MemberName> },
-    /// The record names volumes that are gone. They may have held a newer record.
+    /// The record names volumes that no longer exist. Those volumes may have held a newer record.
     #[error("the volume of {} is not the one that the record rests on", list(.members))]
     Replaced { members: BTreeSet<MemberName> },
     /// A member's volume belongs to another cluster.
     #[error("the volume of {member} belongs to another cluster")]
     Foreign { member: MemberName },
-    /// Only a later life of the leader answered. The recorded life may still lead, and may be the only one to
-    /// know of its last write.
+    /// The leader answered from a later life than the one that the record names. The older life may still
+    /// lead, and its last write may be unknown to everybody else.
     #[error("an older life of {member} may still lead, and was not heard")]
     OlderLife { member: MemberName },
     /// Two members have different records with the same epoch and generation, so one record was edited.
     #[error("members keep different contents of write {generation} of epoch {epoch}")]
     Contradiction { generation: u64, epoch: Epoch },
-    /// No member has a usable record: one of an initialised cluster, with a generation number.
+    /// No member has a usable record. A usable record is in the phase `Running` and has a generation.
     #[error("no member keeps the record of a cluster that has had data")]
     NothingKept,
 }
@@ -102,10 +103,10 @@ fn list(members: &BTreeSet<MemberName>) -> String {
 
 /// Returns the record to restore: the newest one in the answers, without the UID of the lost Lease.
 ///
-/// `members` are the current members that have a volume. All of them must answer, because any of them may
-/// know of a write whose response the leader never got, and a human may have forced any of them to lead.
-/// `former` are all other members that have a volume. The module comment says when they may be silent.
-/// `answers` must have been collected after the record was last seen to be missing.
+/// - `members` are the current members that have a volume. All of them must answer. Any of them may know of a
+///   write whose response the leader never got, or may have been promoted by force.
+/// - `former` are the removed members that still have a volume. They must answer unless `is_last_term` holds.
+/// - `answers` must have been collected after the record was last seen to be missing.
 ///
 /// # Errors
 ///
@@ -159,8 +160,9 @@ fn newest(answers: &BTreeMap<MemberName, Kept>) -> Result<Record, NotRebuilt> {
     Ok(newest.clone())
 }
 
-/// True if no term after `record`'s can have begun. An election would have left durable seals on members in
-/// `named`. A leader can raise its own epoch without seals, but then its recorded life would know.
+/// Whether a term after `record.epoch` is ruled out. An election would have left durable seals on members in
+/// `named`. A leader can raise the epoch without seals, but then the life that the record names would have
+/// answered with the newer record.
 fn is_last_term(record: &Record, named: &BTreeSet<MemberId>, answers: &BTreeMap<MemberName, Kept>) -> bool {
     let unsealed = |member: &MemberId| {
         let kept = answers.get(&member.name).filter(|kept| kept.member == *member);

@@ -1,5 +1,5 @@
-//! What one agent remembers between decisions: when it first observed something, its peers' seal reports, and
-//! fence tokens. An agent that loses this memory in a restart is slower but still safe.
+//! What one agent remembers between decisions: timestamps of its observations, the seals that its peers
+//! reported, and fence tokens. An agent that loses this memory in a restart is slower but still safe.
 
 use std::collections::BTreeMap;
 
@@ -24,48 +24,48 @@ pub struct Memory {
     pub(crate) acting: Option<(Epoch, Instant)>,
     /// The epoch for which a start as a primary was ordered. Cleared when PostgreSQL answers.
     pub(crate) starting_primary: Option<Epoch>,
-    /// The last start as a primary failed, so PostgreSQL must first run as a standby.
+    /// Whether the last start as a primary failed. If so, PostgreSQL must next start as a standby.
     pub(crate) start_failed: bool,
-    /// The newest epoch in which this agent saw its PostgreSQL lead.
+    /// The newest epoch in which this agent saw its member lead, with PostgreSQL running as a primary.
     pub(crate) led: Option<Epoch>,
     pub(crate) first_decision_at: Option<Instant>,
     /// Whether PostgreSQL was a primary when it last answered, or `None` if it has never answered this agent.
-    /// An unresponsive primary may still serve clients.
+    /// A primary that no longer answers its agent may still serve clients.
     pub(crate) was_primary: Option<bool>,
     pub(crate) decision_count: u64,
-    /// The `decision_count` of the last decision as a leader in asynchronous mode.
+    /// The value of `decision_count` when this member last decided as the leader in asynchronous mode.
     pub(crate) last_leading_decision: u64,
-    /// Since when this member has claimed the lead in every announcement (its status message to peers).
+    /// Since when this member has claimed to lead in every announcement (status message to peers).
     pub(crate) announces_lead_since: Option<Instant>,
-    /// Asynchronous mode: the send time of this leader's last announcement that all peers confirmed.
+    /// Asynchronous mode: when this leader sent the newest announcement that all peers have confirmed.
     pub(crate) granted_at: Option<Instant>,
-    /// When a leader of the record's epoch, or of a later one, was last heard.
+    /// When this agent last heard a peer say that it leads in the record's epoch or a later epoch.
     pub(crate) heard_leading: Option<Instant>,
     /// When the leader of the current epoch gave its last sign of life.
     pub(crate) leader_alive_at: Option<Instant>,
     /// The flush position that the leader announced last. A standby's lag is measured against it.
     pub(crate) leader_flushed: Option<(Epoch, Lsn)>,
-    /// Each peer's report of its seal and WAL position. A report stays valid if its sender dies.
+    /// Each peer's report of its seal and WAL position. A report stays valid even if its sender dies.
     pub(crate) reports: BTreeMap<MemberId, Reported>,
     /// Since when this member has had enough seals to replace the leader of this epoch.
     pub(crate) satisfied_since: Option<(Epoch, Instant)>,
-    /// Since when this member is sealed for an epoch above the record's.
+    /// Since when this member has been sealed for an epoch above the record's epoch.
     pub(crate) sealed_since: Option<(Epoch, Instant)>,
-    /// Since when this member has been the recorded leader without running as a primary.
+    /// Since when the record has named this member as leader while its PostgreSQL is not a primary.
     pub(crate) down_since: Option<Instant>,
-    /// The newest instant at which this leader's authority was confirmed (§5).
+    /// When this leader's right to lead was last confirmed, by its standbys or by a read of the record (§5).
     pub(crate) authority_at: Option<Instant>,
     /// The newest epoch in which the Service `pgwrite` was seen to point to this member.
     pub(crate) published: Option<Epoch>,
-    /// The `synchronous_standby_names` in effect, and a flush position that was read after they took effect.
+    /// The `synchronous_standby_names` in effect, and a flush position read after that value took effect.
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
-    /// Whether the gate was seen open since PostgreSQL last became a primary.
+    /// Whether the gate has been seen open since PostgreSQL last became a primary.
     pub(crate) gate_opened: bool,
     /// The streams of this leader's standbys.
     pub(crate) standbys: BTreeMap<Incarnation, StreamHealth>,
-    /// When a switchover was first seen or wanted.
+    /// When this member first saw a switchover in the record, or first wanted to start a switchover.
     pub(crate) switchover_since: Option<Instant>,
-    /// When the leader of this epoch first reported where its WAL ends, after it had stopped.
+    /// When this epoch's leader, after stopping PostgreSQL, first reported where its WAL ends.
     pub(crate) ended_since: Option<(Epoch, Instant)>,
     /// When the last switchover failed.
     pub(crate) switchover_failed: Option<Instant>,
@@ -73,35 +73,35 @@ pub struct Memory {
     pub(crate) terminating_since: Option<Instant>,
     /// When an uninitialised record was first seen.
     pub(crate) uninitialised_since: Option<Instant>,
-    /// The repair that the data directory needs once PostgreSQL has stopped. It is valid only in the given
-    /// epoch, because it depends on the leader's log.
+    /// The repair that the data directory needs once PostgreSQL has stopped. The choice of repair depends on
+    /// the leader's WAL, so it is valid only in the given epoch.
     pub(crate) repair: Option<(Epoch, Repair)>,
     /// Since when this standby's replay position has been outside its leader's WAL history.
     pub(crate) diverged_since: Option<Instant>,
-    /// Since when the data directory, although intact, is known to be unable to follow its leader.
+    /// Since when this agent has known that its intact data directory cannot follow the leader.
     pub(crate) cannot_follow_since: Option<Instant>,
     /// The number of repairs after which the data directory still could not follow the leader.
     pub(crate) repair_attempts: u32,
     /// When each rate-limited kind of action was last ordered.
     pub(crate) ordered: BTreeMap<ServerActionKind, Instant>,
     /// Asynchronous mode: the version of the record that this agent wrote last, and when it first sent that
-    /// write. The leader's lease runs from that time. `None` if the agent has written nothing and so does not
-    /// know how old the lease is.
+    /// write. The leader's lease (its time-limited right to lead) runs from that time. `None` if the agent
+    /// has written nothing and so does not know how old the lease is.
     pub(crate) lease_from: Option<(Version, Instant)>,
     /// When this member accepted a request for a forced promotion in this epoch.
     pub(crate) forced_since: Option<(Epoch, Instant)>,
-    /// The epoch in which a forced promotion was refused because a serving leader was heard. The refusal
-    /// lasts for that epoch.
+    /// The epoch in which this member refused a forced promotion because the leader was still serving. The
+    /// refusal lasts until the epoch ends.
     pub(crate) force_refused: Option<Epoch>,
-    /// The version of the record that the last swap tried to replace, and the time of the first attempt on
-    /// that version. The first attempt counts, because it may have taken effect without a response.
+    /// The version of the record that the last swap tried to replace, and when the first attempt was sent.
+    /// Retries do not change the time, because the first attempt may have succeeded without a response.
     pub(crate) swapped: Option<(Version, Instant)>,
 }
 
 /// How a data directory becomes a copy of the leader's again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repair {
-    /// Run `pg_rewind` back to where the log forked from the leader's.
+    /// Run `pg_rewind` back to the point where this member's WAL diverged from the leader's WAL.
     Rewind,
     Reclone {
         /// The directory may hold WAL that the leader lacks.
@@ -109,22 +109,22 @@ pub(crate) enum Repair {
     },
 }
 
-/// A seal report, with facts about the life that sent it.
+/// A peer's report of its seal and WAL position, with facts about the life that sent the report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reported {
     pub(crate) report: SealReport,
     pub(crate) boot: Boot,
-    /// The epoch whose lead the sender gave up: its PostgreSQL is down, and no older life of it can lead.
+    /// The epoch in which the sender stopped leading. Its PostgreSQL is down, and no older life can lead.
     pub(crate) released: Option<Epoch>,
-    /// An older life of the sender may still lead, so the seal does not count in the electorates of epochs
-    /// that the sender led.
+    /// Whether an older life of the sender may still lead. If so, the sender's seal does not count in the
+    /// electorates of the terms that the sender led.
     pub(crate) older_life: bool,
 }
 
 impl Reported {
-    /// Whether this report, sent by the record's leader, counts in the electorates of that leader's term. It
-    /// must come from the life that the record names, or from a later life that knows that the older ones
-    /// have ended, which `released` shows (§2).
+    /// For a report from the record's leader: whether its seal counts in that leader's electorates. The
+    /// report must come from the life that the record names, or from a later life that knows that all older
+    /// lives have ended. A later life shows this by setting `released` (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)
@@ -136,7 +136,7 @@ impl Reported {
 pub(crate) struct StreamHealth {
     /// Since when the standby has streamed without a break.
     pub(crate) streaming_since: Option<Instant>,
-    /// The leader's position at `healthy_at`. The standby must flush up to here to count as healthy again.
+    /// The leader's WAL position at `healthy_at`. The standby must flush this far to count as healthy again.
     pub(crate) mark: Lsn,
     /// When the standby was last healthy: it was streaming and had flushed up to the previous `mark`.
     pub(crate) healthy_at: Instant,
@@ -149,19 +149,20 @@ impl Memory {
         Self { rules, ..Self::default() }
     }
 
-    /// Restores the lease time that the previous agent saved ([`Self::lease_from`]), for an agent that starts
-    /// beside a running PostgreSQL. Without that time, a leader in asynchronous mode would have no valid
-    /// lease and would stop before it could renew its lease.
+    /// Restores the start of the leader's lease, which the previous agent saved ([`Self::lease_from`]). An
+    /// agent needs this time when it starts beside a running PostgreSQL. Without it, a leader in asynchronous
+    /// mode would consider its lease expired and would stop PostgreSQL before it could renew the lease.
     #[must_use]
     pub fn resumed(self, lease_from: Option<Instant>) -> Self {
         Self { lease_from: lease_from.map(|at| (Version(String::new()), at)), ..self }
     }
 
-    /// The driver calls this when a swap of this process is confirmed ([`crate::Swap::won`]), before the next
-    /// `decide`. A newer token replaces an older one.
+    /// Stores the fence token of a confirmed swap ([`crate::Swap::won`]). The driver calls this before the
+    /// next `decide`. A newer token replaces an older one.
     pub fn won(&mut self, token: FenceToken) {
-        // The lease begins when the swap was first sent. The driver passes the same token again if the
-        // token's action could not begin, and that second call must not extend the lease.
+        // In asynchronous mode, the leader's lease counts from when the swap was first sent. If the action
+        // that needs the token could not begin, the driver passes the same token again. That second call must
+        // not extend the lease.
         if self.rules.hold(Rule::DeadlineBeforeRequest)
             && self.lease_from.as_ref().is_none_or(|(known, _)| known != token.version())
             && let Some((_, at)) = self.swapped.take()
@@ -173,21 +174,21 @@ impl Memory {
         }
     }
 
-    /// When this member's lease began. The driver saves the value for the next agent. The saved value must
-    /// not outlive the PostgreSQL that holds the lease.
+    /// Asynchronous mode: when this leader's lease began. The driver stores the value in the supervisor's
+    /// memory, where a restarted agent finds it.
     pub fn lease_from(&self) -> Option<Instant> {
         self.lease_from.as_ref().map(|(_, at)| *at)
     }
 
-    /// The driver calls this with the content of a confirmed swap, together with [`Self::won`]. The member
-    /// then knows what it wrote even if the record is deleted before the next decision.
+    /// Stores the record that a confirmed swap wrote. The driver calls this together with [`Self::won`]. The
+    /// member then knows what it wrote, even if the record is deleted before the next decision.
     pub fn wrote(&mut self, record: &Record) {
         if self.record.as_ref().is_none_or(|known| known.is_older_than(record)) {
             self.record = Some(record.clone());
         }
     }
 
-    /// Allows one action of this kind per `pause`. If one is allowed now, notes the time and returns true.
+    /// Limits actions of this kind to one per `pause`. Returns true, and notes the time, if one is due now.
     pub(crate) fn paced(&mut self, kind: ServerActionKind, now: Instant, pause: std::time::Duration) -> bool {
         let due = self.ordered.get(&kind).is_none_or(|last| now.since(*last) >= pause);
         if due {

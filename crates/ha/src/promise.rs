@@ -11,9 +11,9 @@ use crate::types::{Boot, Epoch, Incarnation, MemberId, Timeline};
 pub enum Bootstrap {
     /// There is no data directory yet, or only an unfinished clone.
     Empty,
-    /// Created by initdb and not in the record yet. It has never served a client.
+    /// Created by `initdb`, and the record does not name this member yet. It has never served a client.
     Unrecorded,
-    /// Part of the recorded cluster. It is never wiped without proof of other copies.
+    /// A copy of the cluster's database. It is wiped only if other copies are proven to exist.
     Member,
 }
 
@@ -21,9 +21,9 @@ pub enum Bootstrap {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Promise {
-    /// Chosen when the data directory is created.
+    /// A random number, chosen when the agent first finds the volume empty.
     pub incarnation: Incarnation,
-    /// This member never again acknowledges WAL of an epoch below this one. Only grows.
+    /// This member never again acknowledges WAL of an epoch below this one. The value only grows.
     pub sealed_below: Epoch,
     /// The last epoch in which this member followed the leader, or led.
     pub last_epoch: Epoch,
@@ -39,18 +39,20 @@ pub struct Promise {
     /// A rewind began and did not end, so the directory must never be started (§4 step 10).
     #[serde(default)]
     pub rewinding: bool,
-    /// The directory was rewound to the leader of this timeline and has not been consistent since. It may
-    /// need WAL that this leader had not flushed, and may hold WAL that a later leader lacks. `None` once
-    /// PostgreSQL has accepted a connection.
+    /// Set while the directory has been rewound but is not consistent yet. The value is the timeline of the
+    /// leader that was the rewind's source. The directory may need WAL that the source had not flushed, and
+    /// may hold WAL that a later leader lacks. Cleared once PostgreSQL has accepted a connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catching_up: Option<Timeline>,
-    /// The last record that was seen. A winner stores its own record here before it promotes.
+    /// The last record that this member saw. An election's winner stores its record here before it promotes.
     #[serde(default)]
     pub last_record: Option<Record>,
-    /// The life that last won a term with this volume, written before PostgreSQL leaves recovery. Its field
-    /// `stopped` is set once that life has stopped PostgreSQL cleanly and sealed itself. Until then it may
-    /// still run as a primary, so a seal by a later life does not count in the electorates of terms that this
-    /// member led (§2). `None` if the member never led, or if an older agent version wrote the promise.
+    /// The last life of this member that won a term. It is stored before PostgreSQL leaves recovery. `None`
+    /// if the member never led, or if an older agent version wrote the promise.
+    ///
+    /// `led.stopped` is set once that life has stopped PostgreSQL cleanly and sealed itself. Until then, that
+    /// life may still run as a primary. While it may, a later life's seal does not count in the electorates
+    /// of the terms that this member led (§2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
 }
@@ -73,12 +75,14 @@ impl Promise {
         }
     }
 
-    /// Stores `record` if it supersedes the stored one.
+    /// Stores `record` if it supersedes `last_record`.
     ///
-    /// If the record names the current life (`me` and `boot`) as leader, `led` is set to that life, even if
-    /// it learns of its win too late to lead. Forgetting older lives is safe: a winner holds every commit
-    /// that they acknowledged, and they can acknowledge no more (§2). If `led` still named an older life,
-    /// this member's seal would not count in the new term's electorate, and the next election could be stuck.
+    /// If `record` names the current life (`me` and `boot`) as leader, sets `led` to this life. That happens
+    /// even if this life learns of its win too late to lead. If `led` kept naming an older life, this
+    /// member's seal would not count in the new term's electorate, and the next election could get stuck.
+    ///
+    /// Forgetting older lives is safe: an election's winner holds every commit that those lives acknowledged,
+    /// and they cannot acknowledge any more commits (§2).
     pub fn keep(&mut self, record: &Record, me: &MemberId, boot: Boot) {
         if self.last_record.as_ref().is_some_and(|kept| !record.supersedes(kept)) {
             return;

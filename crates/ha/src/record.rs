@@ -1,9 +1,8 @@
 //! The record, which says which member leads in which epoch and which standbys must flush commits. It is
 //! stored as JSON in an annotation of the cluster's Lease (§2, K20).
 //!
-//! The record changes only by compare-and-swap on the `resourceVersion` of the snapshot that a decision was
-//! made on. Agents never create it. A missing record means that the leader is *unknown*, not that there is
-//! none.
+//! The record changes only by compare-and-swap, on the `resourceVersion` that the writer's decision was based
+//! on. Agents never create the record. If it is missing, the leader is *unknown*, but one may still exist.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +22,7 @@ pub enum Phase {
     Running,
 }
 
-/// A leader: a member, and the pod and boot in which it leads.
+/// Identifies a leader: the member, and the life (pod UID and boot) in which that member leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LeaderId {
@@ -31,11 +30,12 @@ pub struct LeaderId {
     pub pod_uid: String,
     pub boot: Boot,
     pub incarnation: Incarnation,
-    /// The Kubernetes node. When a new life gets the volume's lock, that proves that the older life has
-    /// ended, but only if both ran on the same node.
+    /// The Kubernetes node of this life. A later life on the same node that gets the volume's lock knows that
+    /// this life has ended. On another node, the lock proves nothing.
     pub node: String,
-    /// This life has stopped PostgreSQL cleanly and sealed itself, so a later life that holds the volume's
-    /// lock may lead on any node. A leader that terminates without a successor sets this in its last write.
+    /// Whether this life has stopped PostgreSQL cleanly and sealed itself. If so, a later life that holds the
+    /// volume's lock may lead on any node. A leader sets this field in its last write if its pod terminates
+    /// and it has no successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
 }
@@ -47,11 +47,11 @@ impl LeaderId {
     }
 }
 
-/// An announced switchover.
+/// A switchover that the leader has announced in the record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
-    /// The successor. The other candidates let it try first. `None` means any member with the complete log.
+    /// The successor, which gets a head start in the election. `None` means any member that has all the WAL.
     pub to: Option<MemberName>,
 }
 
@@ -60,16 +60,16 @@ pub struct Handover {
 pub struct HistoryEntry {
     pub epoch: Epoch,
     pub timeline: Timeline,
-    /// Where the timeline forked from `parent`. `None` for the first term and for a term that kept the
-    /// timeline.
+    /// Where the timeline forked from `parent`. `None` for the first term, and for a term that continued on
+    /// the previous term's timeline.
     pub fork_lsn: Option<Lsn>,
-    /// The timeline that this one forked from. That is not always the timeline of the previous term, whose
-    /// promotion may have failed.
+    /// The timeline that `timeline` forked from. The parent is not always the previous term's timeline,
+    /// because the previous term's promotion may have failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Timeline>,
 }
 
-/// What a forced promotion may have lost. Kept for ever.
+/// What a forced promotion may have lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DataLoss {
@@ -77,11 +77,11 @@ pub struct DataLoss {
     pub member: MemberId,
     /// The end of the promoted member's log. Commits that were acknowledged beyond it are lost.
     pub kept: Position,
-    /// The previous leader, whose copy counts as diverged.
+    /// The previous leader. Its data directory is treated as diverged from the new leader's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<MemberName>,
-    /// A lower bound of the loss: how many bytes the longest known log extended beyond `kept`. `None` if no
-    /// other member's position was known in the previous term.
+    /// A lower bound on the loss: the number of bytes by which the longest known WAL extended beyond `kept`.
+    /// `None` if the promoted member knew no other member's position from the previous term.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_bytes: Option<u64>,
 }
@@ -92,31 +92,32 @@ pub struct Record {
     pub phase: Phase,
     /// The UID of the PostgresCluster.
     pub cluster_uid: String,
-    /// The Lease's UID, written by the first compare-and-swap, so that a recreated Lease is noticed (K20).
+    /// The Lease's UID. The first compare-and-swap writes it, so that members notice a recreated Lease (K20).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_uid: Option<String>,
     /// PostgreSQL's system identifier, once known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_identifier: Option<u64>,
-    /// Counts the writes of this record. A member that has seen a higher number can tell that an old record
-    /// was restored. 0 if the record was written by an older agent version that does not count writes.
+    /// The number of writes of this record. A member that has already seen a higher number knows that an old
+    /// record was restored. The value is 0 if an older agent version wrote the record without counting.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u64,
-    /// The current term; 0 before the first.
+    /// The current term. It is 0 until the cluster has its first leader.
     pub epoch: Epoch,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<LeaderId>,
-    /// The leader's timeline. A promotion chooses one above every timeline ever recorded.
+    /// The leader's timeline. Each promotion chooses a timeline above all that were ever recorded.
     pub timeline: Timeline,
     /// Where `timeline` forked from its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_lsn: Option<Lsn>,
-    /// Oldest first. An election needs a quorum in each of them, a commit only in the one in effect (§6).
+    /// The electorates, oldest first. An election needs a quorum in every electorate. A commit needs a quorum
+    /// only in the electorate that `synchronous_standby_names` currently lists (§6).
     pub electorates: Vec<Electorate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
-    /// The server's next transaction id at the time when this term's gate first opened. Writing this field is
-    /// called committing the epoch (§4 step 9).
+    /// The primary's next transaction id when its gate first opened in this term. Writing this field is
+    /// called *committing the epoch* (§4 step 9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_xid: Option<u64>,
     /// The last terms, oldest first, at most [`HISTORY_KEPT`].
@@ -129,11 +130,11 @@ pub struct Record {
     /// each renewal. `None` in quorum mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_millis: Option<u64>,
-    /// In asynchronous mode, how far the leader had written when it last renewed its lease. The lag of a
-    /// successor is measured against it. None means unknown, not zero.
+    /// In asynchronous mode, the leader's WAL position at the last renewal of its lease. A successor's lag is
+    /// measured against this position. `None` means that the position is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written: Option<Lsn>,
-    /// The newest term that a human forced. Never cleared.
+    /// The most recent forced promotion. This field is never cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_loss: Option<DataLoss>,
 }
@@ -177,14 +178,14 @@ impl Record {
         !self.is_older_than(kept) && !self.contradicts(kept)
     }
 
-    /// This record without `written`, which every renewal of the lease changes.
+    /// This record without the field `written`, which changes with each renewal in asynchronous mode.
     #[must_use]
     pub fn without_renewal(&self) -> Self {
         Self { written: None, ..self.clone() }
     }
 
-    /// Whether both records claim to be the same write but differ, which means that one was edited by hand.
-    /// `written` is ignored, and so is the Lease's UID, which a writer may not have known.
+    /// Whether the records have the same epoch and generation but differ, which means that one was edited by
+    /// hand. The comparison ignores `written`. It also ignores `lease_uid`, which a writer may not know.
     pub fn contradicts(&self, other: &Self) -> bool {
         let same_write =
             self.generation > 0 && (self.epoch, self.generation) == (other.epoch, other.generation);
@@ -192,7 +193,7 @@ impl Record {
         same_write && self.without_renewal() != other
     }
 
-    /// Whether the leader's authority in this term is a lease instead of a quorum: asynchronous mode.
+    /// Whether this term runs in asynchronous mode, where the right to lead comes from a time-limited lease.
     pub fn has_lease(&self) -> bool {
         self.lease_millis.is_some()
     }
@@ -202,25 +203,25 @@ impl Record {
         self.electorates.last()
     }
 
-    /// The highest timeline that any term ever had; a new leader's must be above it (I11).
+    /// The highest timeline that any term ever had. A new leader must choose a higher timeline (I11).
     pub fn highest_timeline(&self) -> Timeline {
         self.history.iter().map(|entry| entry.timeline).max().unwrap_or_default().max(self.timeline)
     }
 
-    /// Whether this member is the recorded leader, in whatever life.
+    /// Whether the record names `member` as the leader, regardless of which life.
     pub fn names(&self, member: &MemberId) -> bool {
         self.leader.as_ref().is_some_and(|leader| leader.member() == *member)
     }
 
-    /// Adds an electorate as the newest one, and removes an equal older one (§2).
+    /// Adds an electorate as the newest. If an equal electorate is already listed, removes that entry (§2).
     pub fn widen(&mut self, electorate: Electorate) {
         self.electorates.retain(|known| *known != electorate);
         self.electorates.push(electorate);
     }
 
-    /// Adds the current term to the history, and drops all but the last [`HISTORY_KEPT`] terms. `parent` is
-    /// the timeline that the term forked from, or `None` for the first term and for a term that keeps the
-    /// timeline.
+    /// Adds the current term to the history, and keeps only the last [`HISTORY_KEPT`] terms. `parent` is the
+    /// timeline that the term forked from. It is `None` for the first term, and for a term that continues on
+    /// the previous term's timeline.
     pub fn remember_term(&mut self, parent: Option<Timeline>) {
         self.history.push(HistoryEntry {
             epoch: self.epoch,
@@ -234,7 +235,7 @@ impl Record {
     }
 }
 
-/// Whether the first (epoch, generation) was written before the second. Generation 0 means unknown.
+/// Compares (epoch, generation) pairs. If a generation is 0, which means unknown, only the epochs count.
 pub(crate) fn is_older(one: (Epoch, u64), other: (Epoch, u64)) -> bool {
     one.0 < other.0 || (one.0 == other.0 && one.1 > 0 && one.1 < other.1)
 }

@@ -1,7 +1,7 @@
-//! Reads the log of what an agent knew and decided, and runs `decide` on it again.
+//! Reads an agent's decision log, and runs `decide` again on each logged view.
 //!
-//! A replay creates fence tokens without a won compare-and-swap. It therefore needs the cargo feature
-//! `switchable-rules`, which no released program has.
+//! A replay creates fence tokens although no compare-and-swap has succeeded. It therefore needs the cargo
+//! feature `switchable-rules`, which no released program enables.
 
 use serde::Deserialize;
 
@@ -51,7 +51,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Applies one log line. For `Decided`, returns what `decide` says now, and the logged decision.
+    /// Applies one log line. For a `Decided` line, returns the replayed decision and the logged decision.
     pub fn apply_line<D>(&mut self, line: ReadLine<D>) -> Option<(Decision, D)> {
         match line {
             ReadLine::Started { lease_from } => {

@@ -1,7 +1,7 @@
 //! The state of one candidate in the Lease election, and the choice of its next request.
 //!
-//! A candidate never acts beyond its deadline, never takes a Lease whose holder may still act, and never uses
-//! an epoch twice.
+//! A candidate never acts as leader beyond its deadline. It never takes a Lease whose holder may still act,
+//! and it never uses one epoch for two terms.
 
 mod responses;
 
@@ -12,8 +12,8 @@ use super::times::Times;
 use crate::rules::{Rule, Rules};
 use crate::types::Instant;
 
-/// After this many renewals, the holder removes all others from the Lease's list of candidates. Those that
-/// are still alive add themselves again.
+/// After this many renewals, the holder removes all other candidates from the list in the Lease. Candidates
+/// that are still alive add themselves again.
 const RENEWALS_PER_CLEANUP: u32 = 60;
 /// A candidate lets at most this many candidates of higher priority go first.
 const MAX_RANK: u32 = 5;
@@ -59,7 +59,7 @@ pub struct Candidate {
     times: Times,
     rules: Rules,
     known: LeaseState,
-    /// The last instant at which `known` was certainly current.
+    /// The last instant at which `known` is certain to have matched the Lease on the API server.
     confirmed: Option<Instant>,
     /// When `known` was last updated.
     learned_at: Instant,
@@ -71,20 +71,20 @@ pub struct Candidate {
     epoch: u64,
     renewed_at: Instant,
     renewals: u32,
-    /// The highest epoch ever seen.
+    /// The highest epoch that this candidate has seen.
     highest: u64,
     /// The TTL of the last holder that was seen.
     last_ttl: Duration,
-    /// The highest renewal count seen. Keeps [`ElectionRecord::stamp`] unique even if the Lease is deleted.
+    /// The highest renewal count so far. It keeps [`ElectionRecord::stamp`] unique if the Lease is recreated.
     last_renewal: u64,
     abstains_until: Option<Instant>,
     successor: Option<String>,
 }
 
 impl Candidate {
-    /// A candidate that has seen nothing. `me` must be unique to this start of the process: two lives of one
-    /// pod are two candidates. By default its name is `me`, its priority is 1, and it does not add itself to
-    /// the Lease's list of candidates.
+    /// Creates a candidate with the identity `me`, which must differ for each start of the process. By
+    /// default, the candidate's name is `me`, its priority is 1, and it does not add itself to the Lease's
+    /// list of candidates.
     pub fn new(me: impl Into<String>, times: Times) -> Self {
         let me = me.into();
         Self {
@@ -113,16 +113,16 @@ impl Candidate {
         }
     }
 
-    /// Lists the candidate in the Lease under this name and priority. With priority 0 it only watches: it is
-    /// not listed and never leads.
+    /// Makes the candidate list itself in the Lease under this name and priority. A candidate with priority 0
+    /// only watches: it is not listed and never leads.
     #[must_use]
     pub fn standing(mut self, name: impl Into<String>, priority: u32) -> Self {
         (self.name, self.priority, self.announces) = (name.into(), priority, priority > 0);
         self
     }
 
-    /// Makes the candidate take a never-held Lease without waiting. This is safe only for a Lease that is
-    /// created once, together with its candidates, and for actions that do no harm when done twice.
+    /// Makes the candidate take a never-held Lease without waiting. This is safe only if the Lease is created
+    /// once, together with its candidates, and if the leader's actions do no harm when done twice.
     #[must_use]
     pub fn taking_fresh(mut self) -> Self {
         self.fresh_is_free = true;
@@ -167,17 +167,17 @@ impl Candidate {
         Some(Seen { record, expires })
     }
 
-    /// The last instant at which this candidate's knowledge of the Lease was certainly current.
+    /// The last instant at which [`Self::seen`] is certain to have matched the Lease on the API server.
     pub fn confirmed(&self) -> Option<Instant> {
         self.confirmed
     }
 
-    /// Whether the record, as last seen, names this candidate.
+    /// Whether the Lease, as last seen, names this candidate as its holder.
     pub fn holds(&self) -> bool {
         matches!(&self.known, LeaseState::Record { record, .. } if self.is_mine(record))
     }
 
-    /// What to do at `now`. At most one request is under way at a time.
+    /// What to do at `now`. The caller must have at most one request in flight.
     pub fn next(&self, now: Instant) -> Next {
         if now < self.next_at {
             return Next::Wait(self.next_at);
@@ -195,9 +195,11 @@ impl Candidate {
         }
     }
 
-    /// Creates the missing Lease. A leader recreates it with its own term. Any other candidate creates it
-    /// without a holder, because the deleted Lease's holder may still act, and takes it one TTL later. That
-    /// write succeeds only on an unchanged version, which proves that nobody took the Lease meanwhile.
+    /// Creates the missing Lease. A leader recreates it with itself as the holder and with the same epoch.
+    ///
+    /// Any other candidate creates the Lease without a holder, because the deleted Lease's holder may still
+    /// act. One TTL later, the candidate takes the Lease by compare-and-swap, which fails if somebody else
+    /// has taken the Lease meanwhile.
     fn create_lease(&self, now: Instant) -> Next {
         if self.leads(now) {
             return Next::Ask(Request::Create(Content {
@@ -276,10 +278,10 @@ impl Candidate {
         )
     }
 
-    /// Waits until `due`, but reads the Lease again if the watch has been silent for too long.
+    /// Waits until `due`, but reads the Lease again if there has been no news of it for too long.
     fn wait_until(&self, due: Option<Instant>, now: Instant) -> Next {
-        // Silence for half a TTL (ours or the Lease's, whichever is longer) means that the holder has missed
-        // a renewal, or that the watch is dead.
+        // No news for half a TTL means that the holder has missed a renewal, or that the watch is dead. Use
+        // this candidate's TTL or the Lease's TTL, whichever is longer.
         let recorded = self.seen().and_then(|seen| seen.record.content.ttl).unwrap_or_default();
         let stale = self.confirmed.unwrap_or_default().after(self.times.ttl.max(recorded) / 2);
         if now >= stale {
@@ -288,8 +290,8 @@ impl Candidate {
         Next::Wait(due.map_or(stale, |due| due.min(stale)))
     }
 
-    /// Whether the Lease may have been recreated or restored: it was never held, or its epoch is older than
-    /// one seen before.
+    /// Whether the Lease may have been recreated or restored. The signs are that it was never held, or that
+    /// its epoch is lower than an epoch that this candidate has already seen.
     fn may_be_recreated(&self, record: &ElectionRecord) -> bool {
         record.content.epoch.is_none_or(|epoch| epoch < self.highest)
     }
@@ -299,7 +301,7 @@ impl Candidate {
         recorded.unwrap_or(self.times.ttl)
     }
 
-    /// How long this candidate waits so that those of higher priority go first.
+    /// How long this candidate waits so that candidates of higher priority go first.
     fn stagger(&self, record: &ElectionRecord) -> Duration {
         let better = record.content.candidates.iter().filter(|(identity, other)| {
             other.priority > self.priority && record.content.holder.as_ref() != Some(identity)
@@ -324,19 +326,19 @@ impl Candidate {
         self.announces.then(|| Candidacy { name: self.name.clone(), priority: self.priority })
     }
 
-    /// An epoch above every one that this record, this candidate or a deleted Lease of this name ever had.
+    /// An epoch above all epochs used so far, including the epochs of a deleted Lease of the same name.
     fn next_epoch(&self, record: &ElectionRecord) -> u64 {
         if !self.rules.hold(Rule::EpochGrows) {
             return record.content.epoch.unwrap_or(1);
         }
-        // A recreated Lease has no epoch, so start from its version. No earlier epoch is higher: an epoch
-        // never exceeds the version of its Lease, and versions keep growing across deletions.
+        // A recreated Lease has no epoch, so start from its `resourceVersion`. That number is above all
+        // earlier epochs: an epoch never exceeds its Lease's version, and versions grow across deletions.
         let floor = record.number().filter(|_| self.rules.hold(Rule::EpochFromVersion));
         let recorded = record.content.epoch.or(floor).unwrap_or(0);
         recorded.max(self.highest).saturating_add(1)
     }
 
-    /// The content with this candidate as its holder. The caller sets the epoch.
+    /// The Lease's content with this candidate as the holder. The caller sets the epoch.
     fn content_as_holder(&self, record: Option<&ElectionRecord>) -> Content {
         let before = record.map(|record| &record.content);
         let mut candidates = before.map(|before| before.candidates.clone()).unwrap_or_default();
@@ -367,8 +369,9 @@ impl Candidate {
         content
     }
 
-    /// Transfers the Lease to the candidate whose name or identity is `to`, or to the best one if `None`.
-    /// This candidate stops acting now, even if the request fails, and does not run for election for one TTL.
+    /// Returns the request that transfers the Lease to the candidate whose name or identity is `to`. If `to`
+    /// is `None`, the candidates compete by priority. This candidate stops acting now, even if the request
+    /// fails, and does not run for election for one TTL.
     ///
     /// # Errors
     ///
@@ -418,8 +421,8 @@ impl Candidate {
         }
     }
 
-    /// The request that removes this candidate from the list, for the clean exit of a candidate that does not
-    /// hold the Lease.
+    /// Returns the request that removes this candidate from the Lease's list of candidates before a clean
+    /// exit. `None` if this candidate holds the Lease or is not listed.
     pub fn withdraw(&self) -> Option<Request> {
         let LeaseState::Record { record, .. } = &self.known else { return None };
         let mut content = record.content.clone();
@@ -430,7 +433,7 @@ impl Candidate {
 
 #[cfg(test)]
 impl Candidate {
-    /// Shrinks the test's state space by resetting times and counters that only affect when reads happen.
+    /// Resets times and counters that the exhaustive test does not need, to shrink its state space.
     pub(super) fn forget_times(&mut self) {
         (self.confirmed, self.learned_at, self.renewed_at) = (None, Instant(0), Instant(0));
         (self.failures, self.renewals) = (0, 0);

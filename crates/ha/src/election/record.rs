@@ -10,24 +10,24 @@ use crate::types::{Instant, Version};
 pub struct Candidacy {
     /// The name that applications see.
     pub name: String,
-    /// A candidate with a higher priority takes a free Lease sooner. Never 0, because candidates with
-    /// priority 0 have no entry.
+    /// A candidate with a higher priority takes a free Lease sooner. The value is never 0, because candidates
+    /// with priority 0 have no entry.
     pub priority: u32,
 }
 
 /// The content of the Lease, without its version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Content {
-    /// The identity of the holder; `None` when it was released or never held.
+    /// The identity of the holder. `None` if the Lease was released or never held.
     pub holder: Option<String>,
     /// The epoch of the last term; `None` if no candidate of this protocol has held the Lease.
     pub epoch: Option<u64>,
-    /// Changes with each renewal. Other candidates only check whether this value, the holder or the epoch has
-    /// changed.
+    /// A counter that changes with each renewal. Other candidates detect a renewal by a change of this value,
+    /// the holder or the epoch.
     pub renewal: u64,
     /// How long the holder must be silent before another candidate may take over.
     pub ttl: Option<Duration>,
-    /// The identity of the candidate to which the last holder handed the Lease when it released it.
+    /// The identity of the candidate that the last holder chose as its successor when it released the Lease.
     pub successor: Option<String>,
     /// The listed candidates, by identity.
     pub candidates: BTreeMap<String, Candidacy>,
@@ -41,7 +41,7 @@ pub struct ElectionRecord {
 }
 
 impl ElectionRecord {
-    /// The version as a number, if it is one. It grows even if the Lease is deleted and created again.
+    /// The `resourceVersion` as a number, if it is numeric. It grows even if the Lease is recreated.
     pub(super) fn number(&self) -> Option<u64> {
         self.version.0.parse().ok()
     }
@@ -55,7 +55,7 @@ impl ElectionRecord {
     pub fn holder_name(&self) -> Option<&str> {
         let holder = self.content.holder.as_deref()?;
         let listed = self.content.candidates.get(holder).map(|candidacy| candidacy.name.as_str());
-        // Identities are `name_uid_start`, and a name of a pod has no underscore.
+        // An identity starts with the pod's name and an underscore. Pod names contain no underscore.
         Some(listed.unwrap_or_else(|| holder.split('_').next().unwrap_or(holder)))
     }
 }
@@ -76,11 +76,11 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ElectionAnswer {
     Found(ElectionRecord),
-    /// A read or a replacement found no Lease.
+    /// A `Read` or `Replace` request found no Lease.
     Missing,
     /// The write succeeded and created this version.
     Written(Version),
-    /// The write was refused because the Lease had changed, possibly by this candidate's own earlier write.
+    /// The write was refused because the Lease had changed. The change may be this candidate's earlier write.
     Lost,
     /// The request may or may not have taken effect.
     Unknown,

@@ -69,10 +69,10 @@ struct SearchState {
     register: Register,
     candidates: Vec<Candidate>,
     calls: Vec<Call>,
-    /// Requests whose sender gave up and which may still land.
+    /// For each candidate, a request that the candidate gave up on but that may still take effect.
     late: Vec<Option<Request>>,
     deleted: bool,
-    /// The number of attempted writes. It needs a bound, because every attempt creates new states.
+    /// The number of attempted writes. The search limits this number, because each attempt adds new states.
     tried: u64,
 }
 
@@ -116,7 +116,7 @@ impl SearchState {
         self.candidates.iter().filter(|candidate| candidate.leads(Instant(self.now))).count()
     }
 
-    /// The candidates are symmetric, so letting candidate 0 make the first write loses no case.
+    /// Only candidate 0 may make the first write. The candidates are symmetric, so the search misses no case.
     fn may_write(&self, candidate: usize, bounds: SearchBounds) -> bool {
         self.register.writes < bounds.writes
             && self.tried < bounds.writes + bounds.failed_writes
@@ -135,7 +135,7 @@ impl SearchState {
         if self.now < bounds.time {
             push(&|world| world.now += 1);
         }
-        // Delete the Lease only at time 0: a later deletion adds states, but no new kind of state.
+        // Delete the Lease only at time 0. A later deletion would add states but no new behaviour.
         if bounds.deletion && !self.deleted && self.leaders() > 0 && self.now == 0 {
             push(&|world| {
                 world.deleted = true;
@@ -199,8 +199,8 @@ impl SearchState {
     }
 }
 
-/// Explores all states within the bounds. Returns the number of states, the number in which the second
-/// candidate leads, and the first state with two leaders.
+/// Explores all states within the bounds. Returns the number of states, the number of states in which
+/// candidate 1 leads, and the first state with two leaders, if any.
 fn explore(times: Times, rules: Rules, bounds: SearchBounds) -> (usize, usize, Option<SearchState>) {
     let mut seen = HashSet::new();
     // Store only a 64-bit hash of each state. With so few states, a collision has a chance of about 10^-12.
@@ -329,7 +329,7 @@ fn a_missing_lease_is_waited_for_as_a_silent_holder_is() {
     assert!(one.leads(second(18)) && !one.leads(second(19)));
 }
 
-/// A Lease may be created, held and deleted between two reads.
+/// Between two reads that find no Lease, another candidate may have created and held it, and may still act.
 #[test]
 fn a_lease_that_is_missing_again_is_waited_for_again() {
     let mut one = candidate();
@@ -340,7 +340,7 @@ fn a_lease_that_is_missing_again_is_waited_for_again() {
     assert_eq!(asked(&one, second(20)), None);
 }
 
-/// An empty Lease and its empty replacement differ only in version, so a new version must restart the wait.
+/// An empty Lease that is deleted and recreated differs only in version. A new version must restart the wait.
 #[test]
 fn an_empty_lease_in_the_place_of_an_empty_one_is_waited_for_anew() {
     let mut one = candidate();
@@ -371,7 +371,7 @@ fn a_leader_makes_a_deleted_lease_again_in_its_own_term() {
     assert_eq!((content.holder.as_deref(), content.epoch), (Some("a"), Some(5)));
 }
 
-/// If two attempts wrote the same `renewal` count, a candidate that saw the first would miss the second.
+/// If two attempts wrote the same `renewal` count, other candidates would not see the second as a renewal.
 #[test]
 fn each_attempt_is_another_renewal() {
     let mut one = leading(0);

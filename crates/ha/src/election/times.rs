@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-/// How far a candidate's boot-time clock may deviate from the true rate without harm: 10 %, fast or slow.
+/// How far the rate of a candidate's clock may safely deviate from the true rate: 10 %, fast or slow.
 pub const CLOCK_RATE_PERMILLE: u32 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,10 +17,10 @@ pub struct Times {
     pub(super) call: Duration,
 }
 
-/// Why a `Times` is invalid: two candidates could lead at once, or there could be no leader for a long time.
+/// Why a `Times` value is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTimes {
-    /// The API server could not answer in time.
+    /// The API server would not have enough time to answer.
     #[error("a TTL of {0:?} is too short: one second is the least, since the Lease counts in seconds")]
     TooShort(Duration),
     /// Replacing a crashed leader would take too long.
@@ -38,10 +38,11 @@ impl Times {
     pub const SHORTEST: Duration = Duration::from_secs(1);
     pub const LONGEST: Duration = Duration::from_secs(3600);
 
-    /// Derives the times from a TTL: a renewal every 1/3 of it, a call timeout of 1/6, and a deadline at 4/5,
-    /// after which a holder that could not renew stops acting. The deadline is safe with clocks that run 10 %
-    /// fast or slow: a slow holder stops after 0.8/0.9 of the TTL, before a fast candidate takes over at
-    /// 1/1.1.
+    /// Derives the times from a TTL. The holder renews every 1/3 TTL, and an API call times out after 1/6
+    /// TTL. A holder that cannot renew stops acting as leader at its deadline, after 4/5 TTL.
+    ///
+    /// The deadline is safe with clocks that run 10 % fast or slow. A slow holder stops after 0.8/0.9 = 0.89
+    /// TTL of real time, and a fast candidate takes over only after 1/1.1 = 0.91 TTL.
     ///
     /// # Errors
     ///
@@ -80,7 +81,7 @@ impl Times {
         self.ttl
     }
 
-    /// How long the holder may act as leader, counted from the start of its last confirmed request.
+    /// How long the holder may act as leader, counted from when it sent its last confirmed write.
     pub fn deadline(&self) -> Duration {
         self.deadline
     }
@@ -105,7 +106,7 @@ impl Times {
         (self.ttl / 50).min(Duration::from_millis(100))
     }
 
-    /// How long a released Lease is reserved for the named successor.
+    /// How long a released Lease is reserved for the successor that its last holder named.
     pub(super) fn reservation(&self) -> Duration {
         (self.ttl / 5).min(SECOND)
     }

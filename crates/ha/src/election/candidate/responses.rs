@@ -12,7 +12,7 @@ impl Candidate {
     pub fn observed(&mut self, record: ElectionRecord, now: Instant) {
         let later = match &self.known {
             LeaseState::Nothing => true,
-            // The Lease was deleted, and the event may predate that. A read must decide.
+            // The event may be older than the deletion of the Lease, so read the Lease to find out.
             LeaseState::Missing => false,
             LeaseState::Record { record: known, .. } if known.version == record.version => {
                 self.confirmed = self.confirmed.max(Some(now));
@@ -42,7 +42,7 @@ impl Candidate {
     /// Handles the outcome of `request`, which was sent at `started`.
     pub fn answered(&mut self, request: &Request, started: Instant, answer: ElectionAnswer, now: Instant) {
         if let Request::Create(content) | Request::Replace { content, .. } = request {
-            // The write may have taken effect, so never reuse its renewal count, even on a new Lease.
+            // The write may have taken effect, so never reuse its renewal count, not even on a new Lease.
             self.last_renewal = self.last_renewal.max(content.renewal);
         }
         match (answer, request) {
@@ -51,9 +51,9 @@ impl Candidate {
                     LeaseState::Record { record, .. } => record.number(),
                     _ => None,
                 };
-                // The read may return an older version than the known one. If the newer version was learned
-                // during the read, the result is stale and is ignored. If the newer version was known before
-                // the read began, the Lease was restored to an older state, and the result is current.
+                // The read may return an older version than `known`. If `known` arrived during the read, the
+                // result is stale, so ignore it. If `known` arrived before the read began, the Lease was
+                // restored to an older state, so accept the result.
                 self.must_read = false;
                 if record.number() >= known || self.learned_at <= started {
                     self.learn_record(record, started, now, false);
@@ -100,8 +100,8 @@ impl Candidate {
         }
         self.must_read = true;
         if !ours && content.holder.is_some() {
-            // Back off, because several candidates may be adding themselves to the Lease's list of candidates
-            // at the same time.
+            // The failed write only added this candidate to the Lease's list. Back off, because other
+            // candidates may be adding themselves at the same time.
             self.next_at = now.after(self.times.retry);
         }
     }
@@ -118,8 +118,8 @@ impl Candidate {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
         let (since, created_here) = match &self.known {
-            // Keep `since` only if the Lease is unchanged. Without a holder, its stamp is the same after it
-            // was deleted and recreated, so compare its version, too.
+            // Keep `since` only if the Lease is unchanged. A Lease without a holder can be deleted and
+            // recreated with the same `stamp()`, so compare the version of such a Lease, too.
             LeaseState::Record { record: known, since, created_here }
                 if known.stamp() == record.stamp()
                     && (record.content.holder.is_some() || known.version == record.version) =>
@@ -134,7 +134,7 @@ impl Candidate {
             }
             _ => (now, made),
         };
-        // If this candidate's Lease was deleted and recreated without a holder, its term continues.
+        // If this candidate leads and the Lease was recreated without a holder, the term continues.
         let anew = self.rules.hold(Rule::NeverHeldIsUnknown)
             && record.content.holder.is_none()
             && self.leads(now)
@@ -161,7 +161,7 @@ impl Candidate {
             _ => false,
         };
         if newer {
-            // A watch already showed a later write.
+            // A watch event has already reported a later write.
             self.must_read = true;
             return;
         }
