@@ -57,24 +57,25 @@ impl RigPrograms {
         } else {
             build(&kube(kubernetes)?)?.join("kube")
         };
-        let files = module!("etcd", "go.mod", "go.sum", "main.go");
-        let etcd = build(&GoModule::new("etcd", files, &[("etcd", ".")]))?;
-        let files = module!("containerd", "go.mod", "go.sum");
+        let etcd = build(&GoModule::new("etcd", cluster_files(), &[("etcd", "./etcd")]))?.join("etcd");
         let containerd = build(&GoModule {
             tags: "no_btrfs,no_zfs,no_devmapper",
-            ..GoModule::new("containerd", files, CONTAINERD_PROGRAMS)
+            ..GoModule::new("containerd", cluster_files(), CONTAINERD_PROGRAMS)
         })?;
-        let helm = helm(cache)?;
-        let files = module!("coredns", "go.mod", "go.sum", "main.go");
-        let coredns = build(&GoModule::new("coredns", files, &[("coredns", ".")]))?;
-        Ok(Self { kube, etcd: etcd.join("etcd"), containerd, helm, coredns: coredns.join("coredns") })
+        let coredns = build(&GoModule::new("coredns", cluster_files(), &[("coredns", "./coredns")]))?;
+        Ok(Self { kube, etcd, containerd, helm: helm(cache)?, coredns: coredns.join("coredns") })
     }
+}
+
+/// Returns the module of Kubernetes, etcd, containerd, CoreDNS and Helm. They share one module, so that Go
+/// compiles their common libraries only once.
+fn cluster_files() -> Vec<(&'static str, String)> {
+    module!("cluster", "go.mod", "go.sum", "kube/main.go", "kube/provisioner.go", "etcd/main.go", "coredns/main.go")
 }
 
 /// Builds Helm without the rig's other programs, for rendering charts without a cluster.
 pub(crate) fn helm(cache: &Cache) -> Result<PathBuf> {
-    let files = module!("helm", "go.mod", "go.sum");
-    let module = GoModule::new("helm", files, &[("helm", "helm.sh/helm/v4/cmd/helm")]);
+    let module = GoModule::new("helm", cluster_files(), &[("helm", "helm.sh/helm/v4/cmd/helm")]);
     Ok(module.ensure(cache, &toolchain()?)?.join("helm"))
 }
 
@@ -106,9 +107,9 @@ fn kube(version: &str) -> Result<GoModule> {
         bail!("a Kubernetes version looks like {KUBERNETES}, not like {version}");
     };
     ensure!(major == "1" && minor.parse::<u32>().is_ok(), "no such Kubernetes version: {version}");
-    let mut files = module!("kube", "go.mod", "go.sum", "main.go", "provisioner.go");
+    let mut files = cluster_files();
     if version != KUBERNETES {
-        files.retain(|(name, _)| !name.starts_with("go."));
+        files.retain(|(name, _)| name.starts_with("kube/"));
         files.push(("go.mod", format!("module rig.test/kube\n\n// Kubernetes {version}\n")));
     }
     let mut linker_flags = "-s -w".to_owned();
@@ -121,7 +122,7 @@ fn kube(version: &str) -> Result<GoModule> {
             let _ = write!(linker_flags, " -X {package}.{variable}={value}");
         }
     }
-    Ok(GoModule { name: "kube", files, programs: &[("kube", ".")], tags: "providerless", linker_flags })
+    Ok(GoModule { name: "kube", files, programs: &[("kube", "./kube")], tags: "providerless", linker_flags })
 }
 
 impl GoModule {
@@ -144,7 +145,11 @@ impl GoModule {
     fn build(&self, directory: &Path) -> Result<()> {
         let source = tempfile::tempdir().context("making a directory for a Go module")?;
         for (name, text) in &self.files {
-            fs::write(source.path().join(name), text).with_context(|| format!("writing {name}"))?;
+            let path = source.path().join(name);
+            let parent = path.parent().unwrap_or(source.path());
+            fs::create_dir_all(parent)
+                .and_then(|()| fs::write(&path, text))
+                .with_context(|| format!("writing {name}"))?;
         }
         if !self.files.iter().any(|(name, _)| *name == "go.sum") {
             resolve(source.path(), self.files.iter().find(|(name, _)| *name == "go.mod"))?;
