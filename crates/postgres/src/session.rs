@@ -1,10 +1,10 @@
 //! The agent's own SQL sessions over the Unix socket.
 //!
-//! The agent logs in as the superuser by peer authentication. `search_path` contains only the catalog, so
-//! that users' objects cannot shadow built-in ones. Every statement has a timeout on the client and on the
-//! server. `synchronous_commit` is `local`, because the agent's writes must not wait for standbys. Statements
-//! stay out of the log and of `pg_stat_statements`, since some contain password verifiers. Tested by
-//! `tests/servers/lifecycle.rs` and `tests/servers/session.rs`.
+//! The agent logs in as the superuser by peer authentication. `search_path` starts with the catalog and has
+//! no user schema, so that users' objects cannot shadow built-in ones. By default, statements have a timeout
+//! on the client and on the server. `synchronous_commit` is `local`, because the agent's writes must not wait
+//! for standbys. Statements stay out of the log and of `pg_stat_statements`, since some contain password
+//! verifiers. Tested by `tests/servers/lifecycle.rs` and `tests/servers/session.rs`.
 
 use std::collections::HashMap;
 use std::io;
@@ -44,7 +44,7 @@ pub enum ConnectError {
     Failed(#[source] tokio_postgres::Error),
 }
 
-/// A statement without a usable answer. It may have taken effect.
+/// Why a statement got no usable answer. The statement may have taken effect anyway.
 #[derive(Debug, thiserror::Error)]
 pub enum SqlError {
     #[error("cannot {what}")]
@@ -69,7 +69,7 @@ impl SqlError {
     }
 }
 
-/// A session, which ends when this is dropped.
+/// An SQL session. Dropping the value closes the connection.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -77,7 +77,7 @@ pub struct Session {
     timeout: Duration,
     /// The number of statements that have failed, have no answer yet, or were abandoned by their caller.
     unconfirmed: AtomicUsize,
-    /// Every query that this session has run, with its prepared statement once it has one.
+    /// Every query that this session has run. The value is `None` until the query has been prepared.
     statements: Mutex<HashMap<&'static str, Option<Statement>>>,
 }
 
@@ -109,8 +109,8 @@ impl Session {
         Self::open_with(layout, timeout, options).await
     }
 
-    /// As [`Session::open`], for a database that users also work in. The session waits only briefly for their
-    /// locks, and ignores timeouts that they have configured.
+    /// Like [`Session::open`], for a database in which users also work. The session waits only briefly for
+    /// users' locks, and ignores timeouts that users have configured.
     pub async fn open_database(
         layout: &Layout,
         database: &str,
@@ -174,8 +174,8 @@ impl Session {
         self.client.is_closed()
     }
 
-    /// Whether the session can be reused: it is open, and every statement has succeeded. A statement whose
-    /// caller has stopped waiting may still run and would block the next one.
+    /// Whether the session can be reused: it is open, and every statement has succeeded. If a caller has
+    /// stopped waiting for a statement, that statement may still be running and would block the next one.
     pub fn is_reusable(&self) -> bool {
         !self.is_closed() && self.unconfirmed.load(Ordering::Acquire) == 0
     }
@@ -217,8 +217,8 @@ impl Session {
         self.run_with_timeout(what, answer).await
     }
 
-    /// Returns a prepared statement for a repeated query, so that PostgreSQL plans it only once. On a query's
-    /// first use, returns `None` to save a round trip, unless `at_once` is set.
+    /// Returns a prepared statement for a repeated query, so that PostgreSQL plans it only once. Preparing
+    /// costs a round trip, so a query's first use returns `None`, unless `at_once` is set.
     async fn prepared(
         &self,
         sql: &'static str,
@@ -253,8 +253,8 @@ impl Session {
         self.run_with_timeout(what, self.client.batch_execute(sql)).await
     }
 
-    /// As [`Session::batch`], for statements that contain a password verifier. Turns `track_activities` off
-    /// for the rest of the session, because members of `pg_monitor` could read the verifier in
+    /// Like [`Session::batch`], for statements that contain a password verifier. Turns `track_activities` off
+    /// for the rest of the session. Otherwise any role in `pg_monitor` could read the verifier in
     /// `pg_stat_activity`.
     pub async fn secret_batch(&self, what: &'static str, sql: &str) -> Result<(), SqlError> {
         self.batch("hide the next statement", "SET track_activities = off").await?;
@@ -266,7 +266,7 @@ impl Session {
         what: &'static str,
         work: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, SqlError> {
-        // If this future is dropped, the statement stays unconfirmed.
+        // Only success decrements the counter again, so it stays raised if this future is dropped.
         self.unconfirmed.fetch_add(1, Ordering::AcqRel);
         match tokio::time::timeout(self.timeout, work).await {
             Ok(Ok(value)) => {
@@ -282,8 +282,8 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // The task `driver` runs the connection and closes it once `client` is dropped. It would first wait
-        // for outstanding answers, perhaps forever, so abort it after a second.
+        // The `driver` task closes the connection once `client` is dropped. But the task first waits for
+        // outstanding answers, perhaps forever, so abort it after a second.
         let driver = self.driver.abort_handle();
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) if !self.driver.is_finished() => {

@@ -1,8 +1,9 @@
 //! Renders PostgreSQL's configuration files.
 //!
-//! Users' parameters go to `postgresql.conf`. The protocol's parameters go to `postgresql.auto.conf`, which
-//! PostgreSQL reads last, so that they take precedence (§2). No value can inject another line, and users
-//! cannot set a parameter that the protocol relies on. Tested by `tests/servers/settings.rs`, too.
+//! Users' parameters go to `postgresql.conf`. The parameters that the failover protocol relies on go to
+//! `postgresql.auto.conf`, and users cannot set them. PostgreSQL reads that file last, so its values take
+//! precedence (§2). No value can inject an extra line into a file. Also tested by
+//! `tests/servers/settings.rs`.
 
 mod hba;
 mod initdb_choices;
@@ -77,8 +78,8 @@ pub struct ServerSettings {
 }
 
 impl ServerSettings {
-    /// Writes the files that have changed. True if there were any. Call this before every reload. Also call
-    /// it before every start, because a rewind or a clone may have copied another member's files.
+    /// Writes the files whose content differs, and returns whether any did. Call this before every reload.
+    /// Also call it before every start, because a rewind or a clone may have copied another member's files.
     pub async fn write(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let data = layout.data();
         let choices = durable::run_off_thread(&data.clone(), move || initdb_choices::lines(&data)).await?;
@@ -92,9 +93,9 @@ impl ServerSettings {
         write_files(layout, files.to_vec(), durable::write_if_changed).await
     }
 
-    /// Writes only the protocol's parameters (`postgresql.auto.conf`), for a running server. True if the file
-    /// differed, because of a new value or a user's `ALTER SYSTEM` (P15). Does not flush the file, because
-    /// [`ServerSettings::write`] restores it before every start (decision 15).
+    /// Writes only `postgresql.auto.conf`, for a running server. Returns whether the file differed, either
+    /// because a value is new or because a user ran `ALTER SYSTEM` (P15). The file needs no flush, because
+    /// [`ServerSettings::write`] renders it again before every start (decision 15).
     pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let files = vec![("postgresql.auto.conf", self.protocol.render()?)];
         write_files(layout, files, durable::replace_if_changed).await

@@ -1,8 +1,9 @@
 //! Waits for work of any duration, until it finishes or stalls.
 //!
-//! A fixed timeout would abort healthy work on a large database or a slow disk. So the wait ends only when a
-//! progress counter has not changed for a while; that time is called the *patience*. A gap between two
-//! samples counts as at most two seconds, because the whole machine may have been suspended.
+//! A fixed timeout would abort healthy work on a large database or a slow disk. So this module samples a
+//! progress counter, and gives up only when the counter has not changed for a time called the *patience*. A
+//! long gap between two samples may mean that the whole machine was suspended. So each gap uses up at most
+//! two seconds of the patience.
 
 use std::time::Duration;
 
@@ -16,15 +17,15 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The progress of the work at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// Any number that changes while the work makes progress. `None` if that is unknown, which never counts
-    /// as a stall.
+    /// Any number that changes while the work makes progress. `None` means that the progress is unknown, and
+    /// never counts as a stall.
     pub position: Option<u64>,
     /// How long the position may stay the same. It can differ between phases of the work.
     pub patience: Duration,
 }
 
 impl Sample {
-    /// For a program, which makes progress as long as it or its children use the processor.
+    /// A sample for a program. The program counts as making progress while it or its children use CPU time.
     pub fn of_program(pid: i32, patience: Duration) -> Self {
         Self { position: ProcessWork::of_program(pid).map(|work| work.run_time), patience }
     }
@@ -40,7 +41,7 @@ impl Sample {
     }
 }
 
-/// The work has made no progress for this time.
+/// The error for stalled work. It holds the time for which the work has made no progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no progress for {0:?}")]
 pub struct Stalled(pub Duration);
@@ -87,8 +88,8 @@ pub async fn run_unless_stalled<T>(
     }
 }
 
-/// The polling interval after a wait of `waited`: a hundredth of that time, but at least `shortest`. Polling
-/// then barely slows the work down, and delays the result by at most one percent.
+/// How long to sleep between polls after the caller has already waited for `waited`: 1% of that time, but at
+/// least `shortest`. Polling at this rate barely slows the work down, and lengthens the wait by at most 1%.
 pub fn poll_interval(waited: Duration, shortest: Duration) -> Duration {
     (waited / 100).clamp(shortest, SAMPLE_INTERVAL.max(shortest))
 }

@@ -1,10 +1,9 @@
-//! Decides whether the next start is as a standby or as a primary, and makes a running standby follow another
-//! upstream.
+//! Makes PostgreSQL start as a standby or as a primary, and points a running standby at another upstream.
 //!
-//! A member that is not allowed to lead must always have `standby.signal` (P24). A new upstream needs only a
-//! reload, after which PostgreSQL restarts the walreceiver. The caller must check that the upstream's boot id
-//! and timeline history match the record (I11). Tested by `tests/servers/lifecycle.rs` and
-//! `tests/servers/crash.rs`.
+//! A member that is not allowed to lead must always have `standby.signal`, or it would start writable (P24).
+//! A new upstream needs only a reload, after which PostgreSQL restarts the walreceiver. The caller must check
+//! that the upstream's boot and timeline history match the record (I11). Tested by
+//! `tests/servers/lifecycle.rs` and `tests/servers/crash.rs`.
 
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ pub async fn prepare_standby_start(layout: &Layout) -> Result<(), DurableError> 
     let (path, data) = (layout.standby_signal(), layout.data());
     durable::run_file_work_in_order(&path.clone(), move || {
         durable::write_if_changed(&path, b"", 0o600)?;
-        // A `recovery.signal` left over from a restore would end recovery at the restore target.
+        // A restore may have left `recovery.signal` behind.
         let recovery = path.with_file_name("recovery.signal");
         durable::remove(&recovery)?;
         tablespaces::allow_below(&data)
@@ -47,14 +46,14 @@ pub async fn prepare_primary_start(layout: &Layout) -> Result<(), DurableError> 
     durable::run_file_work_in_order(&path.clone(), move || {
         durable::remove(&path)?;
         durable::remove(&path.with_file_name("recovery.signal"))?;
-        // Crash recovery may have to replay `CREATE TABLESPACE`. That needs a writable `pg_tblspc`, which is
-        // made read-only again once the server runs.
+        // Crash recovery may have to replay `CREATE TABLESPACE`, which needs a writable `pg_tblspc`.
+        // `tablespaces::refuse` makes the directory read-only again once the server runs.
         tablespaces::allow_below(&data)
     })
     .await
 }
 
-/// A statement that the server has already read may take effect this long after its session has ended.
+/// How long after the end of a session the server may still execute a statement that it had already read.
 const LATE_STATEMENT_DELAY: Duration = Duration::from_millis(100);
 
 const RESUME: &str = "\
@@ -63,9 +62,11 @@ SELECT pg_wal_replay_resume()
 
 /// Makes a running standby stream from `settings.protocol.upstream`.
 ///
-/// Also resumes replay, which an interrupted seal may have left paused. It resumes twice, because that seal's
-/// pause request may take effect late. If PostgreSQL itself paused replay because parameters are lower than
-/// on the primary (P19), resuming shuts the server down, and its next start uses higher values.
+/// Also resumes replay, because sealing pauses replay and may have been interrupted. The pause request of an
+/// interrupted seal may take effect late, so this function resumes twice.
+///
+/// PostgreSQL itself pauses replay if some parameters are lower than on the primary (P19). In that case,
+/// resuming shuts the server down, and the agent starts it again with higher values.
 pub async fn follow_upstream(
     layout: &Layout,
     session: &Session,

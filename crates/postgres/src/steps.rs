@@ -1,8 +1,8 @@
 //! Lets crash tests observe every step whose effect outlives this process.
 //!
-//! The agent can crash after any step, so `tests/agent` kills it after each one. For that, the test program
-//! registers a watcher in its `main`. The product never calls [`set_watcher`], and [`report`] then costs only
-//! one atomic load.
+//! The agent can crash after any step, so `tests/agent` kills it after each one. To see the steps, the test
+//! program registers a [`Watcher`] in its `main`. Production code never calls [`set_watcher`], so there
+//! [`report`] costs only one atomic load.
 
 use std::sync::OnceLock;
 
@@ -12,7 +12,7 @@ pub enum StepKind {
     File,
     /// A program of PostgreSQL has started, printed a line or ended.
     Program,
-    /// A statement was run, which may have been read-only.
+    /// An SQL statement was run. Read-only statements are reported, too.
     Statement,
     /// A process of the server got a signal.
     Signal,

@@ -1,12 +1,12 @@
 //! Finds transactions with more subtransactions than a snapshot has room for (P29).
 //!
-//! While one is open, a restarted standby accepts no connections. Tested by
+//! While such a transaction is open, a restarted standby accepts no connections. Tested by
 //! `tests/servers/rejecting_standby.rs`.
 
 use crate::session::{Session, SqlError, column};
 
-/// Returns the PID, role and start time of such transactions, as text. PostgreSQL 15 does not show
-/// subtransactions, so there it returns the oldest transaction that writes.
+/// Describes up to four transactions that have too many subtransactions: PID, role and start time. PostgreSQL
+/// 15 does not show subtransactions, so there the result is the oldest transaction that writes.
 pub async fn find_overflowed(session: &Session) -> Result<Vec<String>, SqlError> {
     const WHAT: &str = "find transactions with many savepoints";
     const SHOWN: &str = "\

@@ -1,10 +1,11 @@
 //! Makes `CREATE TABLESPACE` fail on a primary that has no tablespaces.
 //!
-//! A tablespace is a directory outside the data directory. A standby that lacks this directory crashes when
-//! it replays the statement, and at every later start. So the statement must fail before it reaches the WAL.
-//! The statement has to create a link in `pg_tblspc`, so this module makes `pg_tblspc` read-only on a
-//! primary. As an exception, a cluster that already has tablespaces may create more. Standbys must be able to
-//! replay the statement, so their `pg_tblspc` stays writable. Tested by `tests/servers/tablespaces.rs`.
+//! A tablespace is a directory outside the data directory. A standby that lacks the tablespace's directory
+//! crashes when it replays the statement, and again at every later start. So the statement must fail before
+//! it reaches the WAL. The statement has to create a link in `pg_tblspc`, so this module makes `pg_tblspc`
+//! read-only on a primary. As an exception, a cluster that already has tablespaces may create more. Standbys
+//! must be able to replay the statement, so their `pg_tblspc` stays writable. Tested by
+//! `tests/servers/tablespaces.rs`.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -14,7 +15,7 @@ use std::path::Path;
 use crate::durable::{self, DurableError};
 use crate::layout::Layout;
 
-/// Prevents tablespaces on a server that is, or becomes, a primary.
+/// Makes `pg_tblspc` read-only if it is empty. Call this on a server that is, or is becoming, a primary.
 pub async fn refuse(layout: &Layout) -> Result<(), DurableError> {
     let data = layout.data();
     let links = data.join("pg_tblspc");
@@ -37,7 +38,7 @@ fn set_mode(links: &Path, mode: u32) -> Result<(), DurableError> {
     ignore_missing(links, fs::set_permissions(links, Permissions::from_mode(mode)))
 }
 
-/// Ignores a missing directory, which PostgreSQL itself reports.
+/// Ignores a missing `pg_tblspc`, because PostgreSQL reports that problem itself.
 fn ignore_missing(links: &Path, result: io::Result<()>) -> Result<(), DurableError> {
     match result {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {

@@ -107,8 +107,8 @@ impl History {
         Self { timeline, ancestors }
     }
 
-    /// The position at which this history left `timeline`. `None` for its own timeline, which has no end, and
-    /// for one that is not an ancestor.
+    /// The position at which this history forked off `timeline`. `None` if `timeline` is not an ancestor,
+    /// which includes `self.timeline`.
     pub fn fork_of(&self, timeline: Timeline) -> Option<Lsn> {
         self.ancestors.iter().find(|f| f.timeline == timeline).map(|f| f.at)
     }

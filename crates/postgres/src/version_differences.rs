@@ -1,8 +1,8 @@
 //! Lists how the facts P1–P30 (`docs/protocol-facts.md`) differ between PostgreSQL's major versions.
 //!
-//! Only differences on which code depends have a function. The tests of each fact in `tests/servers` run on
-//! every supported version and expect what these functions return, so that they fail when a release changes a
-//! fact.
+//! A difference has a function here only if code depends on it. The tests in `tests/servers` check each fact
+//! on every supported version, and take the expected behavior from these functions. So a test fails when a
+//! PostgreSQL release changes a fact.
 //!
 //! | fact | 15 | 17 | 18 | 19 |
 //! |---|---|---|---|---|
@@ -15,17 +15,17 @@
 
 use crate::binaries::Major;
 
-/// Whether `allow_alter_system` exists, which keeps users from overriding the agent's settings by SQL (P15).
+/// Whether `allow_alter_system` exists. It can keep users from overriding the agent's settings by SQL (P15).
 pub fn alter_system_can_be_refused(major: Major) -> bool {
     major >= Major(17)
 }
 
-/// Whether `wal_sender_shutdown_timeout` exists, which lets a clean stop end while standbys lack WAL (P23).
+/// Whether `wal_sender_shutdown_timeout` exists. It lets a clean stop finish while standbys lack WAL (P23).
 pub fn stop_can_leave_standbys_behind(major: Major) -> bool {
     major >= Major(19)
 }
 
-/// Whether a logical slot switches logical decoding on, although `wal_level` is `replica`.
+/// Whether creating a logical slot switches logical decoding on even with `wal_level = replica`.
 pub fn decodes_at_level_replica(major: Major) -> bool {
     major >= Major(19)
 }

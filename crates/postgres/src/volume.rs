@@ -49,7 +49,7 @@ pub struct VolumeUsage {
     /// The data directory without its write-ahead log.
     pub data: u64,
     pub wal: u64,
-    /// Diverged WAL that is kept until a user deletes it.
+    /// Copies of WAL that diverged from the leader's history. They are kept until a user deletes them.
     pub diverged: u64,
 }
 

@@ -1,12 +1,12 @@
 //! Computes segment names and record boundaries in the write-ahead log.
 //!
-//! PostgreSQL's tools do not print where a record ends (P23). Elections compare where the members' WAL ends,
-//! so computing too low an end could lose an acknowledged commit. Tested on servers by
-//! `tests/servers/seal.rs`.
+//! Elections compare where the members' WAL ends, but PostgreSQL's tools do not print where a WAL record ends
+//! (P23). So this module computes the end. A result that is too low could lose an acknowledged commit. Tested
+//! on real servers by `tests/servers/seal.rs`.
 
 use ha::{Lsn, Timeline};
 
-/// The size of a WAL page. Every packaged PostgreSQL has 8 KiB, and the parser of the control file checks it.
+/// The size of a WAL page. Every packaged PostgreSQL uses 8 KiB, and our control file parser checks the size.
 pub const PAGE: u64 = 8192;
 /// The size of a page header (`SizeOfXLogShortPHD`).
 const SHORT_HEADER: u64 = 24;
@@ -54,13 +54,13 @@ impl SegmentSize {
         Some((Timeline(part(0..8)?), u64::from(part(8..16)?) * per_id + u64::from(part(16..24)?)))
     }
 
-    /// The first position at or after `lsn` at which a record can start: after the header if `lsn` is the
-    /// beginning of a page.
+    /// The first position at or after `lsn` at which a WAL record can start. That is `lsn` itself, unless
+    /// `lsn` is the beginning of a page, where the page header comes first.
     pub fn record_start(self, lsn: Lsn) -> Lsn {
         if lsn.0.is_multiple_of(PAGE) { Lsn(lsn.0 + self.header(lsn.0)) } else { lsn }
     }
 
-    /// The end of a record of `length` bytes, with page headers and alignment, as replay reports it.
+    /// Where a WAL record of `length` bytes ends, as replay reports it: including page headers and padding.
     pub fn record_end(self, start: Lsn, length: u64) -> Lsn {
         let mut position = start.0;
         let mut left = length;

@@ -1,6 +1,6 @@
 //! Finds the oldest WAL position that a server can still stream.
 //!
-//! A member that needs WAL before this position is cloned again, so the result must not be too high.
+//! A member that needs older WAL is cloned again, so a result that is too high would cause a needless clone.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ pub async fn find_first_position(
                 name.to_str().and_then(|name| segment.parse_file_name(name)).map(|(_, number)| number),
             );
         }
-        // Use the last flushed byte, because the next one may belong to a file that does not exist yet.
+        // `flushed` points just past the last flushed byte, possibly into a file that does not exist yet.
         let mut first = segment.segment(Lsn(flushed.0.saturating_sub(1)));
         if !present.contains(&first) {
             return Ok(None);
@@ -57,7 +57,7 @@ mod tests {
         let at = |number: u64| Lsn(number << 20);
         std::fs::create_dir_all(layout.wal()).unwrap();
         assert_eq!(find_first_position(&layout, segment, at(1)).await.unwrap(), None);
-        // Segment 3 was removed, 4 and 5 are on the previous timeline, and 9 is not used yet.
+        // Segment 3 was removed, segments 4 and 5 are on the previous timeline, and segment 9 is unused.
         for (timeline, number) in [(1, 2), (1, 4), (1, 5), (2, 6), (2, 7), (2, 9)] {
             let name = segment.file_name(Timeline(timeline), at(number));
             std::fs::write(layout.wal().join(name), "").unwrap();

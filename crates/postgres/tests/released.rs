@@ -1,4 +1,4 @@
-//! Tests that we still find and fully read the files that earlier releases wrote to a member's volume.
+//! Tests that this release can find and fully read the files that earlier releases wrote to a volume.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

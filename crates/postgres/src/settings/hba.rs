@@ -1,9 +1,10 @@
 //! Renders `pg_hba.conf` and `pg_ident.conf`, which decide who may connect and as which role.
 //!
 //! While the gate is closed, only the agent and replicating members are admitted (§4 step 6, I13).
-//! Replication always needs a certificate of this cluster (I10), and the superuser needs its password over
-//! the network. Lines from the cluster's spec come after the agent's. Connections are refused with `reject`
-//! lines, so that clients get SQLSTATE 28000 (P25). Tested by `tests/servers/gate.rs`, too.
+//! Replication over the network always needs a certificate of this cluster (I10). The superuser needs its
+//! password to log in over the network. The user's lines, from the cluster's spec, come after the agent's
+//! lines. Connections are refused with `reject` lines, so that clients get SQLSTATE 28000 (P25). Also tested
+//! by `tests/servers/gate.rs`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -14,15 +15,15 @@ use parameters::hba::{self, Refused};
 
 pub use parameters::hba::Reference;
 
-/// PostgreSQL's superuser, as which the agent logs in over the Unix socket.
+/// PostgreSQL's superuser. The agent logs in with this role over the Unix socket.
 pub const SUPERUSER: &str = "postgres";
 /// The name of the operating system user that runs the agent and PostgreSQL (P26).
 pub const OS_USER: &str = "postgres";
-/// The group of all replication roles `m_…`. It is also the common name in the members' client certificate.
+/// The group of the members' replication roles (`m_…`), and the common name in their client certificate.
 pub const MEMBER_GROUP: &str = "matriarch_replication";
-/// The map from that certificate to the replication roles.
+/// The `pg_ident.conf` map from the members' client certificate to their replication roles.
 pub const MEMBER_MAP: &str = "matriarch_members";
-/// The map from the operating system user to the superuser.
+/// The `pg_ident.conf` map from the operating system user to the superuser.
 const AGENT_MAP: &str = "matriarch";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +37,8 @@ pub enum GateState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HbaLine {
     line: String,
-    /// A line that is rendered before `line` and requires the superuser's password, so that a line such as
-    /// `host all all 10.0.0.0/8 trust` does not admit the superuser without a password.
+    /// An extra line that is rendered before `line` and requires the superuser's password. Without it, a line
+    /// such as `host all all 10.0.0.0/8 trust` would admit the superuser without a password.
     before: Option<String>,
 }
 
@@ -57,9 +58,9 @@ impl HbaLine {
         Ok(Self { before: hba::with_password(text, SUPERUSER), line: line() })
     }
 
-    /// Replaces each reference to a Secret with the path that `file` returns for it. The secret value must
-    /// not be in the line, because PostgreSQL logs the whole line after each failed login. If `file` returns
-    /// `None`, the line becomes a `reject` line.
+    /// Replaces each reference to a Secret with `@path`, where `file` supplies the path. The secret value
+    /// must not be in the line, because PostgreSQL logs the whole line after each failed login. If `file`
+    /// returns `None`, the line becomes a `reject` line.
     pub fn with_options_from(
         self,
         file: impl Fn(&Reference) -> Option<PathBuf>,
@@ -86,14 +87,14 @@ pub struct Hba {
     pub os_user: String,
     /// The common name in the members' client certificate.
     pub member_common_name: String,
-    /// The members whose roles may use that certificate.
+    /// The members whose replication roles may log in with the members' client certificate.
     pub members: BTreeSet<Incarnation>,
     /// Whether the superuser may log in over the network, with its password.
     pub superuser_over_network: bool,
-    /// Lines of the user, which come after those of the agent.
+    /// The user's lines, which are rendered after the agent's lines.
     pub user_lines: Vec<HbaLine>,
-    /// A database and role that may log in over the Unix socket while the gate is closed, to run the user's
-    /// SQL checks on a restored database ([`crate::checks`]).
+    /// `(database, role)`: the role may log in to that database over the Unix socket while the gate is
+    /// closed. The agent uses this login to run the user's SQL checks after a restore ([`crate::checks`]).
     pub checked: Option<(String, String)>,
 }
 
@@ -125,9 +126,9 @@ impl Hba {
         add(&format!("local all {SUPERUSER} peer map={AGENT_MAP}"));
         add(&format!("local replication {SUPERUSER} peer map={AGENT_MAP}"));
         add(&format!("hostssl replication +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
-        // `pg_rewind` reads files through SQL functions. Allow that even while the gate is closed, because
-        // the primary may be waiting for the member that has to rewind (I12). The files reveal nothing that
-        // the WAL stream does not.
+        // `pg_rewind` reads files through SQL functions, so members need the database `postgres`. Admit them
+        // even while the gate is closed, because the primary may be waiting for the member that has to rewind
+        // (I12). The files reveal no more than the WAL stream does.
         add(&format!("hostssl {SUPERUSER} +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
         // Replication roles need the certificate, and no other role may replicate (I10). The `+group` line
         // does not lock out the superuser, because `pg_hba.conf` counts only explicit membership.
@@ -174,7 +175,7 @@ impl Hba {
 }
 
 /// Quotes a name. A leading slash would start a regular expression even in quotes, and a control character
-/// could end the line. So such a name is replaced with the empty name, which matches nothing.
+/// could end the line. A name with either is replaced with the empty name, which matches nothing.
 fn quote(text: &str) -> String {
     if text.starts_with('/') || text.chars().any(char::is_control) {
         return "\"\"".to_owned();

@@ -2,9 +2,9 @@
 //! locale and time zone.
 //!
 //! [`super::ServerSettings::write`] replaces `postgresql.conf`, so the values are kept in `initdb.conf` in
-//! the data directory. Clones and rewinds copy it, so all members have the same values. An older data
-//! directory without `initdb.conf` keeps PostgreSQL's defaults, because its indexes on `to_tsvector(text)`
-//! were built with those defaults (decision 31). Also tested by `tests/servers/stock.rs`.
+//! the data directory. Clones and rewinds copy that file, so all members have the same values. An older data
+//! directory may lack `initdb.conf`. It then keeps PostgreSQL's defaults, because any stored results of
+//! `to_tsvector(text)` depend on those defaults (decision 31). Also tested by `tests/servers/stock.rs`.
 
 use std::path::Path;
 
@@ -18,19 +18,19 @@ const FILE: &str = "initdb.conf";
 const CHOICES: &[&str] =
     &["datestyle", "default_text_search_config", "lc_monetary", "lc_numeric", "lc_time", "timezone"];
 
-/// Copies the values into their own file, right after `initdb`.
+/// Copies the [`CHOICES`] from `postgresql.conf` to [`FILE`]. Call this right after `initdb`.
 pub(crate) fn keep(data: &Path) -> Result<(), DurableError> {
     let written = read_file(&data.join("postgresql.conf"))?;
     durable::write(&data.join(FILE), only_choices(&written).as_bytes(), 0o600)
 }
 
-/// The kept lines, which go into `postgresql.conf` before the user's. Empty if [`FILE`] does not exist.
+/// The lines that precede the user's parameters in `postgresql.conf`. Empty if [`FILE`] does not exist.
 pub(super) fn lines(data: &Path) -> Result<String, DurableError> {
     let path = data.join(FILE);
     if !path.exists() {
         return Ok(String::new());
     }
-    // Filter the lines again, because a superuser's function may have changed the file.
+    // Filter the lines again, because a superuser may have changed the file through an SQL function.
     Ok(only_choices(&read_file(&path)?))
 }
 

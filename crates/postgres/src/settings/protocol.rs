@@ -1,8 +1,8 @@
-//! Renders `postgresql.auto.conf`, which has the parameters on which the protocol relies (§2).
+//! Renders `postgresql.auto.conf`, which has the parameters on which the failover protocol relies (§2).
 //!
 //! `synchronous_standby_names` is empty only if the leader is known to need no standby for its commits. There
-//! is no `restore_command`, because it could delay a promotion (P17). Tested by `tests/servers/settings.rs`,
-//! too.
+//! is no `restore_command`, because it could delay a promotion (P17). Also tested by
+//! `tests/servers/settings.rs`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,8 +30,8 @@ pub enum WalLevel {
 pub enum ArchiveMode {
     #[default]
     Off,
-    /// This `archive_command` archives them. It also runs on standbys, which may have to archive segments
-    /// that a failed leader did not archive (B3).
+    /// Segments are archived with this `archive_command`. The command also runs on standbys, which may have
+    /// to archive segments that a failed leader did not archive (B3).
     Command(String),
     /// Segments stay in `pg_wal` until archiving resumes. Used while PostgreSQL stops, because a slow
     /// `archive_command` would delay the stop (P17).
@@ -42,13 +42,13 @@ pub enum ArchiveMode {
 pub struct ServerTls {
     /// The server certificate (PEM).
     pub certificate: PathBuf,
-    /// Its key (PEM), mode 0600.
+    /// The certificate's private key (PEM), with mode 0600.
     pub key: PathBuf,
     /// The CA certificates that client certificates are verified against (PEM).
     pub authority: PathBuf,
 }
 
-/// The protocol's parameters of one member.
+/// One member's values for the parameters on which the failover protocol relies.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Protocol {
     /// The server's major version, on which the available parameters depend.
@@ -63,7 +63,7 @@ pub struct Protocol {
     pub wal_level: WalLevel,
     /// The standbys for which a commit waits. [`Names::Unknown`] cannot be rendered.
     pub names: Names,
-    /// Determines this member's application name and the name of its slot on the upstream.
+    /// Determines this member's `application_name` and the name of its slot on the `upstream` server.
     pub incarnation: Incarnation,
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<UpstreamServer>,
@@ -108,7 +108,7 @@ impl Protocol {
         Ok(out)
     }
 
-    /// All parameters except the floors, in the order of the file.
+    /// All parameters except those in `self.floors`, in the order in which they are rendered.
     pub fn lines(&self) -> Result<Vec<(&'static str, String)>, UnknownNames> {
         let fixed = |value: &str| value.to_owned();
         let mut lines = vec![
@@ -123,8 +123,8 @@ impl Protocol {
             ("synchronous_commit", fixed("on")),
             ("synchronous_standby_names", render_names(&self.names)?),
             ("data_sync_retry", fixed("off")),
-            // After a backend crash the server must exit, because it may serve clients again only after the
-            // agent has started it with a closed gate (I13).
+            // After a backend crash, the server must exit instead of restarting itself. It may serve clients
+            // again only after the agent has started it with a closed gate (I13).
             ("restart_after_crash", fixed("off")),
             // Replication.
             ("wal_level", fixed(if self.wal_level == WalLevel::Logical { "logical" } else { "replica" })),
@@ -201,11 +201,12 @@ fn truncate_name(name: &str) -> &str {
     name.get(..end).unwrap_or_default()
 }
 
-/// Some parameters must be at least as high on a standby as on its last primary (P19). Returns that primary's
-/// values where they exceed those in `wanted`, the parameters of `postgresql.conf`.
+/// Some parameters must be at least as high on a standby as on its last primary (P19). `control` has that
+/// primary's values, and `wanted` has the values of `postgresql.conf`. Returns the primary's value of each
+/// parameter that is too low in `wanted`.
 ///
-/// With a lower value, the standby would pause when it replays the higher one, and a promotion would then
-/// shut it down.
+/// A standby whose value is too low pauses replay when it reaches the primary's value in the WAL. A promotion
+/// then shuts the standby down.
 pub fn floors(
     control: &ControlData,
     wanted: &BTreeMap<String, String>,

@@ -1,11 +1,11 @@
 //! Renders `synchronous_standby_names`.
 //!
-//! An empty value acknowledges every waiting commit, so it is used only if the leader is known to be alone
-//! (P5, I7). Tested by `tests/servers/standby_names.rs`, too.
+//! An empty value makes PostgreSQL acknowledge every waiting commit. So the value is empty only if the leader
+//! is known to need no standby for its commits (P5, I7). Also tested by `tests/servers/standby_names.rs`.
 
 use ha::Names;
 
-/// The placeholder: a standby name that no member has, so that commits wait forever (§4 step 7a).
+/// A standby name that no member has. Commits that wait for this name wait forever (§4 step 7a).
 pub const NOBODY: &str = "matriarch_nobody";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +22,7 @@ pub fn render_names(names: &Names) -> Result<String, UnknownNames> {
                 members.iter().map(|m| format!("\"{}\"", ha::types::application_name(*m))).collect();
             Ok(format!("ANY {acks} ({})", list.join(", ")))
         }
-        // An empty quorum does not mean that the leader may commit alone.
+        // A quorum with no members or zero `acks` blocks commits. Only `Alone` lets the leader commit alone.
         Names::Placeholder | Names::Quorum { .. } => Ok(format!("ANY 1 (\"{NOBODY}\")")),
     }
 }

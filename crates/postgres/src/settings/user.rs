@@ -1,5 +1,5 @@
-//! Renders `postgresql.conf` from overridable defaults and the user's parameters. The file contains neither
-//! the parameters that the failover protocol controls nor an `include`.
+//! Renders `postgresql.conf` from overridable defaults and the user's parameters. The file has no `include`,
+//! and no parameter that the failover protocol controls.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub enum UserParametersError {
     Setting(#[from] SettingError),
     #[error("a parameter is refused")]
     Refused(#[from] ParameterRefusal),
-    /// The name of a shared library is `[A-Za-z0-9_./$-]+`, without `..`.
+    /// The name of a shared library must match `[A-Za-z0-9_./$-]+` and must not contain `..`.
     #[error("{0:?} is not the name of a shared library")]
     Library(String),
 }
@@ -95,9 +95,9 @@ impl UserParameters {
     pub fn render(&self, major: Major) -> Result<String, SettingError> {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
-        // Logical slots do not survive a failover, so prevent them with an empty list of output plugins,
-        // unless the user has set one. `REPACK (CONCURRENTLY)` still works with the empty list. Before
-        // PostgreSQL 19, `wal_level = replica` already prevents logical slots.
+        // Logical slots do not survive a failover, so an empty list of output plugins prevents them. The user
+        // can override the list. `REPACK (CONCURRENTLY)` still works with the empty list. Before PostgreSQL
+        // 19, `wal_level = replica` already prevents logical slots.
         if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
             line(&mut out, PLUGINS, "")?;
         }

@@ -1,15 +1,15 @@
 //! Limits how much of its volume the write-ahead log takes.
 //!
-//! The defaults of four parameters follow from the size of the volume and from the space not taken by
-//! data. PostgreSQL's own defaults keep WAL for an absent standby without limit, and allow 1 GB of WAL
-//! between checkpoints, which fills a small volume. All four take effect with a reload, so data and volume
-//! can grow without a restart. Tested by `tests/servers/slots.rs`, too.
+//! PostgreSQL's defaults can fill a small volume: they keep unlimited WAL for an absent standby, and allow 1
+//! GB of WAL between checkpoints. So this module derives defaults for four parameters from the volume's size
+//! and from the space that data leaves free. All four take effect with a reload, so the data and the volume
+//! can grow without a restart. Also tested by `tests/servers/slots.rs`.
 
 use crate::wal::SegmentSize;
 
 const MIB: u64 = 1 << 20;
 
-/// PostgreSQL's default of `max_wal_size`. More would make crash recovery longer.
+/// PostgreSQL's default for `max_wal_size`. A higher value would make crash recovery take longer.
 const MAX_WAL_SIZE_CAP: u64 = 1024 * MIB;
 
 /// How much WAL PostgreSQL keeps, in bytes.
@@ -34,8 +34,8 @@ impl WalRetention {
         Self {
             max_wal_size,
             min_wal_size: (max_wal_size / 4).max(least),
-            // A rewind needs the WAL since the last common checkpoint (P22). Without this setting, a
-            // former primary would remove that WAL at its shutdown checkpoint.
+            // A rewind needs the WAL since the last checkpoint that both servers share (P22). Without this
+            // setting, a former primary would remove that WAL at its shutdown checkpoint.
             wal_keep_size: max_wal_size,
             max_slot_wal_keep_size: (size / 5).min(room / 2).max(max_wal_size),
             reserve: max_wal_size.saturating_add(least),

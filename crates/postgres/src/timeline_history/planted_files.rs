@@ -1,15 +1,16 @@
-//! Writes ("plants") extra history files, so that a promotion chooses the record's timeline T (P11, I11).
+//! Writes ("plants") extra history files, so that a promotion chooses the timeline T that the record names.
 //!
-//! PostgreSQL promotes to the first timeline id that has no history file. So this module writes a history
-//! file for every missing id from the current timeline + 1 to T − 1. Each one has the history of the current
-//! timeline and a fork at the end of the member's WAL. The member's promise must list the files before they
-//! are written. Unless the promotion to T has completed, the files must be removed before the server starts
-//! or streams again. Tested by `tests/servers/lifecycle.rs`, too.
+//! PostgreSQL promotes to the first higher timeline id that has no history file (P11, I11). So this module
+//! writes a file for every missing id between the current timeline and T. Each file has the history of the
+//! current timeline, plus a fork at the end of the member's WAL. The member's promise must list the files
+//! before they are written. Unless the promotion to T has completed, the files must be removed before the
+//! server starts or streams again. Also tested by `tests/servers/lifecycle.rs`.
 //!
-//! If the startup process notices the files before the promotion, the highest planted timeline becomes the
-//! parent of T. A lagging standby then requests the last segment under that timeline's id, so this module
-//! also copies the segment to that id. No lower planted timeline may become the parent. The startup process
-//! searches upward until an id is missing, so the history files are written from the highest id down.
+//! The startup process may notice the files before the promotion. It then switches to the highest planted
+//! timeline, which becomes the parent of T. A lagging standby will request the last WAL segment under the
+//! parent's id, so this module also copies the segment to that id. The lower planted timelines get no copy,
+//! so they must never become the parent. The startup process searches upward and stops at the first missing
+//! id. So the files are written from the highest id down, which hides them until all exist.
 //! `tests/differential` tests this on real servers.
 
 use std::io;
@@ -21,19 +22,19 @@ use super::{History, HistoryError, file_name};
 use crate::durable::{self, DurableError};
 use crate::wal::SegmentSize;
 
-/// Why a promotion cannot choose timeline T.
+/// Why a promotion cannot be steered to the timeline that the record names.
 #[derive(Debug, thiserror::Error)]
 pub enum PlantError {
     #[error("timeline {target} is not above {current}")]
     NotAbove {
-        /// The replayed timeline.
+        /// The timeline that the member is replaying.
         current: Timeline,
         /// The timeline in the record.
         target: Timeline,
     },
     #[error("{0} timelines would have to be planted")]
     TooMany(u32),
-    /// T is in use, so PostgreSQL would choose another one.
+    /// The target timeline already has a history file, so PostgreSQL would choose another timeline.
     #[error("there is a history file of timeline {0} already")]
     Taken(Timeline),
     #[error("there is no history file of the current timeline {0}")]
@@ -54,7 +55,7 @@ pub enum PlantError {
 /// Limits the number of planted files, because every standby fetches each of them.
 pub const MAX_PLANTED: u32 = 10_000;
 
-/// The timelines to plant for a promotion from `current` to `target`. Store them in the promise first.
+/// Lists the timelines to plant between `current` and `target`. Store the list in the promise before writing.
 pub fn plan(wal: &Path, current: Timeline, target: Timeline) -> Result<Vec<Timeline>, PlantError> {
     if target <= current {
         return Err(PlantError::NotAbove { current, target });
@@ -70,7 +71,7 @@ pub fn plan(wal: &Path, current: Timeline, target: Timeline) -> Result<Vec<Timel
     Ok((current.0 + 1..target.0).map(Timeline).filter(|t| !wal.join(file_name(*t)).exists()).collect())
 }
 
-/// Writes the planned files durably. `end` is the end of this member's WAL, on the replayed timeline.
+/// Writes the `planned` files durably. `end` is the end of this member's WAL, on its current timeline.
 pub fn write(wal: &Path, end: Position, planned: &[Timeline]) -> Result<(), PlantError> {
     let parent = History::load(wal, end.timeline)?.ok_or(PlantError::NoHistory(end.timeline))?;
     if let Some(highest) = planned.iter().max() {
@@ -86,8 +87,8 @@ pub fn write(wal: &Path, end: Position, planned: &[Timeline]) -> Result<(), Plan
 }
 
 /// Copies the last segment, up to `end`, to a segment of `timeline`, as a real timeline switch does. Does
-/// nothing if `end` is the start of a segment or this member lacks the segment, because no standby can then
-/// stream it from here.
+/// nothing if `end` is the start of a segment or if this member lacks the segment. In both cases, the member
+/// has nothing of that segment to stream to a standby.
 fn plant_segment(wal: &Path, end: Position, timeline: Timeline) -> Result<(), PlantError> {
     let Some((size, _)) = segments(wal)?.first().cloned() else { return Ok(()) };
     let rest = end.lsn.0 - size.start(end.lsn).0;
@@ -127,9 +128,9 @@ fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
 /// [`ControlData::reached`](crate::command::controldata::ControlData::reached) is above the planted
 /// timelines.
 pub fn remove(wal: &Path, planted: &[Timeline]) -> Result<(), PlantError> {
-    // Remove the history files before the segment, so that a startup process never finds the highest planted
-    // timeline without its segment. Start at the lowest id: that process stops searching at the first missing
-    // id, so it never picks a planted timeline below the highest.
+    // Remove the history files before the segment, so that the startup process never finds the highest
+    // planted timeline without its segment. Remove the lowest id first. The startup process stops searching
+    // at the first missing id, so the remaining planted files are then hidden from it.
     for timeline in planted {
         durable::remove(&wal.join(file_name(*timeline)))?;
     }

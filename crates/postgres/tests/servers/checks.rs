@@ -1,5 +1,5 @@
-//! Tests the verification of a restored database: the role that SQL checks run as, which results pass, and
-//! `amcheck`.
+//! Tests how a restored database is verified: which role runs the SQL checks, which results pass, and what
+//! `amcheck` finds.
 
 use std::sync::Arc;
 

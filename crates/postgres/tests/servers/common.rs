@@ -1,5 +1,5 @@
-//! Shared support for tests on real servers: one server per member, in a temporary directory, over loopback
-//! with TLS.
+//! Shared support for tests on real servers. Each member has one server in a temporary directory, and members
+//! connect to each other over loopback with TLS.
 
 mod lab;
 mod member;
@@ -24,7 +24,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long an operation may go without progress. Some tests slow a process down by pausing it repeatedly.
-/// This time is longer than one such pause, but shorter than the whole slowed operation.
+/// `PATIENCE` is longer than one such pause, but shorter than the whole slowed operation.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Polls until the condition holds, and panics after [`TIMEOUT`].

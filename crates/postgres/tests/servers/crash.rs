@@ -20,8 +20,8 @@ use crate::common::{
     COPY_TIMEOUT, INSERT, PgLab, PgMember, TIMEOUT, copy_below, each_major, promote, wait_until_unused,
 };
 
-/// Drops `work` after it has suspended `waits` times, and then returns `None`. Each suspension marks a step,
-/// such as waiting for the server's answer, for a flush or for a line of a program's output.
+/// Drops `work` after it has suspended `waits` times, and then returns `None`. Each suspension counts as one
+/// step. For example, `work` suspends to wait for an SQL answer, a flush or a line of a program's output.
 async fn cut_short<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     let mut work = pin!(work);
     let mut left = waits;
@@ -39,8 +39,8 @@ async fn cut_short<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> 
     .await
 }
 
-/// Runs `cut_short` in its own runtime. Dropping the runtime waits for background work such as an fsync,
-/// which therefore cannot interfere with the next attempt.
+/// Runs `cut_short` in its own runtime. Dropping the runtime waits for background work such as an fsync, so
+/// that no such work can interfere with the next attempt.
 fn crash_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     tokio::task::block_in_place(|| {
         let agent = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -48,14 +48,15 @@ fn crash_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     })
 }
 
-/// `cargo xtask test postgres --all` sets this variable to crash after every step instead of a sample.
+/// If this variable is set, tests crash after every step, not only after a sample of the steps.
+/// `cargo xtask test postgres --all` sets it.
 const EVERY_STEP: &str = "MATRIARCH_EVERY_STEP";
 
 /// The most steps that one operation may take. A promotion on a busy disk needs many: it polls every 2 ms.
 const MAX_STEPS: usize = 5000;
 
-/// Yields the numbers of steps after which to crash. The gaps between them grow, because the late steps of an
-/// operation are only repetitions of one loop. With [`EVERY_STEP`] there are no gaps.
+/// Yields, for each attempt, the number of steps to run before the crash. The numbers grow ever further
+/// apart, because an operation's late steps only repeat one loop. With [`EVERY_STEP`], no number is skipped.
 struct CrashPoints {
     next: usize,
     every: bool,
@@ -66,7 +67,7 @@ impl CrashPoints {
         Self { next: 0, every: std::env::var_os(EVERY_STEP).is_some() }
     }
 
-    /// The next number of steps. `None` if the last attempt was `done` before it could crash.
+    /// The step count for the next attempt. `None` if the last attempt was `done` before it could crash.
     fn after(&mut self, done: bool) -> Option<usize> {
         if done {
             return None;
@@ -135,7 +136,7 @@ each_major!(a_seal_that_died_is_undone_by_following_again, async |lab| {
 });
 
 /// Writes ("plants") history files for the timelines below `target`, so that a promotion chooses `target`.
-/// Stores the list of these timelines first.
+/// Stores the list of planted timelines before writing the files.
 fn plant_files(member: &PgMember, end: Position, target: Timeline) {
     let wal = member.layout.wal();
     let planned = planted_files::plan(&wal, end.timeline, target).unwrap();
@@ -148,8 +149,8 @@ fn planted_list(member: &PgMember) -> DurableFile<Vec<Timeline>> {
     DurableFile::new(member.layout.state_directory().join("planted.json"))
 }
 
-/// Restarts after a crash as the protocol requires: removes the planted files unless the data directory has
-/// reached `target`, and starts as a standby.
+/// Restarts a crashed member as a standby, and returns the end of its WAL. As the protocol requires, it first
+/// removes the planted history files, unless the promotion to `target` has completed.
 async fn start_again(member: &mut PgMember, target: Timeline) -> Position {
     if member.control().await.reached() != target {
         let planted = planted_list(member).load().unwrap().unwrap_or_default();
@@ -168,7 +169,7 @@ thread_local! {
 /// The panic payload of a simulated crash.
 struct SimulatedCrash;
 
-/// Runs `work` and crashes it after this many durable file changes. `None` if it crashed.
+/// Runs `work` and crashes it after `files` durable file changes. Returns `None` if it crashed.
 fn crash_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
     steps::set_watcher(|kind, _| {
         let Some(left) = FILES_LEFT.get().filter(|_| kind == StepKind::File) else { return };
@@ -190,7 +191,7 @@ fn crash_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
 
 each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
     let (mut one, mut two) = PgMember::pair(&lab).await;
-    // Make the WAL end in the middle of a segment, so that the segment has to be planted, too.
+    // Make the WAL end in the middle of a segment, so that `planted_files::write` copies that segment, too.
     one.make_table().await;
     two.wait_replayed(one.flushed().await).await;
     let end = two.seal().await;
@@ -248,7 +249,8 @@ each_major!(a_crashed_promotion_restarts_as_a_standby_and_retries_on_a_new_timel
     assert_eq!(history.fork_of(end.timeline), Some(end.lsn));
 });
 
-/// Returns a killed former primary, the new leader, where their WAL diverges, and where the former's ends.
+/// Returns the killed former primary, the new leader, the position where their WAL diverges, and the end of
+/// the former primary's WAL.
 async fn diverged_pair(lab: &Arc<PgLab>) -> (PgMember, PgMember, Position, Lsn) {
     let (mut one, mut two) = PgMember::synchronous_pair(lab).await;
     one.commit("CREATE TABLE public.t AS SELECT 1 AS x").await;
@@ -302,7 +304,7 @@ each_major!(a_rewind_that_died_after_any_step_is_never_started_half_done, async 
         match one.rewind_to(&two).await {
             Ok(_) => mended += i32::from(dirty),
             Err(RewindError::Untouched(_) | RewindError::Run(_)) => {
-                // A second rewind cannot repair the directory. The agent would keep its WAL and clone again.
+                // The second rewind failed, too. The agent would now save the diverged WAL and clone again.
                 rebuilt += 1;
                 continue;
             }

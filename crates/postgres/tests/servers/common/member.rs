@@ -26,7 +26,7 @@ pub(crate) enum ShutdownMode {
     Immediate,
 }
 
-/// One member: volume, settings and, while it runs, its server.
+/// One test member: its volume, its settings, and its server process if that is running.
 pub(crate) struct PgMember {
     pub(crate) lab: Arc<PgLab>,
     pub(crate) layout: Layout,

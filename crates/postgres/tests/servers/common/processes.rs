@@ -55,7 +55,7 @@ pub(crate) async fn wait_for_child(parent: u32, words: &str) -> i32 {
     }
 }
 
-/// Waits until no process, such as a killed program's child, has this directory in its command line.
+/// Waits until no process has `data` in its command line. A killed program's child may still be running.
 pub(crate) async fn wait_until_unused(data: &Path) {
     let data = data.to_str().unwrap().as_bytes();
     let uses_it = |entry: std::fs::DirEntry| {

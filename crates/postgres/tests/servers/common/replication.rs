@@ -22,21 +22,21 @@ use rustix::process::Signal;
 use super::{COPY_TIMEOUT, PgLab, PgMember, TIMEOUT, TestQueries, send_signal};
 
 impl PgMember {
-    /// Starts a primary and a standby. Commits wait not for this standby, but for one that does not exist.
+    /// Starts a primary and a standby. Commits block, because they wait for a different, nonexistent standby.
     pub(crate) async fn pair(lab: &Arc<PgLab>) -> (Self, Self) {
         let mut one = Self::primary(lab, 1).await;
         let two = Self::standby_of(&mut one, 2).await;
         (one, two)
     }
 
-    /// Starts a primary and a standby that its commits wait for.
+    /// Starts a primary and a synchronous standby.
     pub(crate) async fn synchronous_pair(lab: &Arc<PgLab>) -> (Self, Self) {
         let (mut one, two) = Self::pair(lab).await;
         one.set_names(any_of(&[&two])).await;
         (one, two)
     }
 
-    /// A clone of `leader` that streams from it.
+    /// Clones `leader` into a new member, and waits until that member streams from `leader`.
     pub(crate) async fn standby_of(leader: &mut Self, number: u64) -> Self {
         let mut member = Self::new(&leader.lab, number);
         leader.admit(member.incarnation).await;
@@ -138,8 +138,8 @@ impl PgMember {
         apply_standby_names(&self.layout, &session, &self.settings, &from, TIMEOUT).await.unwrap();
     }
 
-    /// Kills this primary when `standby` has received part of a WAL record. Returns a position within that
-    /// part.
+    /// Kills this primary when `standby` has received only part of a huge WAL record. Returns a position
+    /// within the received part.
     pub(crate) async fn kill_in_a_record(&mut self, standby: &Self) -> Lsn {
         let client = self.client().await;
         let backend: i32 = client.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
@@ -170,7 +170,7 @@ pub(crate) async fn control_timeline(session: &Session) -> Timeline {
     Timeline(id.try_into().unwrap())
 }
 
-/// Standby names with which a commit waits for any one of these members.
+/// A `synchronous_standby_names` value that makes a commit wait for any one of `members`.
 pub(crate) fn any_of(members: &[&PgMember]) -> Names {
     Names::Quorum { members: members.iter().map(|m| m.incarnation).collect(), acks: 1 }
 }

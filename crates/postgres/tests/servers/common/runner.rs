@@ -9,12 +9,12 @@ use postgres::Binaries;
 
 use super::{PgLab, TIMEOUT};
 
-/// The environment variable that lists the directories of the server programs to test, separated as in
-/// `PATH`. `cargo xtask` sets it when it runs the tests in a root file system with a private `/tmp`.
+/// The environment variable that lists the PostgreSQL `bin` directories to test, separated as in `PATH`.
+/// `cargo xtask` sets the variable when it runs the tests in a root file system with a private `/tmp`.
 pub(super) const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
-/// Runs the test with each major version that [`SERVERS_VARIABLE`] names, or else with each installed one.
-/// PostgreSQL refuses to run as root, so root reruns the test as an unprivileged user.
+/// Runs the test with each major version in [`SERVERS_VARIABLE`], or with each installed version if the
+/// variable is unset. PostgreSQL refuses to run as root, so root reruns the test as an unprivileged user.
 pub(crate) fn run_on_each_major<F>(module: &str, name: &str, test: F)
 where
     F: AsyncFn(Arc<PgLab>),
@@ -66,7 +66,7 @@ fn rerun_unprivileged(name: &str) {
     };
     let ids = |user| Some((field(user, 2)?, field(user, 3)?));
     let (uid, gid) = ids("postgres").or_else(|| ids("nobody")).unwrap();
-    // Copy the test program, because that user may have no access to the build directory.
+    // Copy the test program, because the unprivileged user may have no access to the build directory.
     let directory = tempfile::tempdir().unwrap();
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(directory.path(), open).unwrap();

@@ -110,9 +110,9 @@ impl PgMember {
         checkpoint(&self.layout, || Sample::fixed(TIMEOUT)).await.unwrap();
     }
 
-    /// Dirties so many pages that the checkpoint after a standby's promotion takes a minute, unless a fast
-    /// checkpoint is requested. Delaying that checkpoint by freezing the checkpointer could block the
-    /// promotion itself, because on PostgreSQL 19 a promotion can wait for every process.
+    /// Dirties many pages. The checkpoint after a standby's promotion then takes a minute, unless a fast
+    /// checkpoint is requested. Freezing the checkpointer would delay that checkpoint too, but could block
+    /// the promotion itself: on PostgreSQL 19, a promotion can wait for every process.
     pub(crate) async fn write_many_pages(&self) {
         let pages =
             "CREATE TABLE public.pages AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)";
