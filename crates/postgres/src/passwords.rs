@@ -1,12 +1,12 @@
-//! Applies passwords from Secrets, and keeps those that a user has changed by SQL.
+//! Applies passwords from Secrets, but keeps a password that a user has changed by SQL.
 //!
-//! A Secret's password is applied only if it has changed since it was last applied. If the Secret is
-//! unchanged but the role has another password, a user has set that password by SQL, and it is kept.
+//! A Secret's password is applied only if it differs from the last applied password. If the Secret is
+//! unchanged but the role has a different password, a user has set that password by SQL.
 //!
-//! A verifier of the last applied password is stored in the database, so that it survives a failover. It is
-//! stored as the password of a *marker role*, an extra role that cannot log in, because only superusers can
-//! read passwords. One transaction updates both the account and its marker role. No statement may contain a
-//! cleartext password. Tested by `tests/servers/passwords.rs`.
+//! A SCRAM verifier of the last applied password is stored in the database, so that it survives a failover.
+//! It is stored as the password of a *marker role*, an extra role that cannot log in. That place is safe,
+//! because only superusers can read passwords. One transaction updates both the real role and its marker
+//! role. Statements must never contain a cleartext password. Tested by `tests/servers/passwords.rs`.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ use crate::settings::SUPERUSER;
 /// The marker roles for the superuser's Secret and for the application's Secret.
 pub(crate) const MARKER_ROLES: [&str; 2] = ["matriarch_superuser_secret", "matriarch_app_secret"];
 
-/// The salt of a marker role's verifier is the system identifier followed by this many random bytes.
+/// The salt of a marker role's verifier is PostgreSQL's system identifier plus this many random bytes.
 const RANDOM_SALT_BYTES: usize = 8;
 
 /// An account whose password comes from a Secret.
@@ -76,7 +76,7 @@ impl fmt::Display for Difference {
     }
 }
 
-/// An account's current password, and the last one that was applied from its Secret.
+/// An account's current password, and the last password that was applied from the account's Secret.
 pub struct StoredPassword {
     role_exists: bool,
     password: Option<String>,
@@ -105,7 +105,8 @@ impl StoredPassword {
         let row = session.row(WHAT, QUERY, &[&account.role(), &account.marker()]).await?;
         let system_identifier: i64 = column(WHAT, &row, 0)?;
         let kept: Option<String> = column(WHAT, &row, 5)?;
-        // Ignore a marker that `pg_dumpall` copied from another cluster: its salt has another identifier.
+        // `pg_dumpall` may have copied the marker role from another cluster. The salt then starts with that
+        // cluster's system identifier, and the verifier is ignored.
         let of_this = |kept: &Verifier| kept.salt().starts_with(&system_identifier.to_be_bytes());
         Ok(Self {
             role_exists: column(WHAT, &row, 1)?,
@@ -125,7 +126,7 @@ impl StoredPassword {
         self.applied.as_ref().is_none_or(|applied| applied.accepts(password) != Some(true))
     }
 
-    /// Why a login with this password would fail. `None` if it would succeed or if that is unknown.
+    /// Why a login with `password` would fail. `None` if the login would succeed or the outcome is unknown.
     pub async fn difference(&self, password: &str) -> Option<Difference> {
         match &self.password {
             _ if !self.role_exists => Some(Difference::NoRole),
@@ -136,8 +137,8 @@ impl StoredPassword {
         }
     }
 
-    /// Whether this is the role's password; `None` if that is unknown. Hashes on a blocking thread, so that
-    /// the agent's heartbeats are not delayed.
+    /// Whether `password` is the role's password; `None` if unknown. The hash is computed on a blocking
+    /// thread, so that it does not delay the agent's heartbeats.
     async fn accepts(&self, password: &str) -> Option<bool> {
         let Some(stored) = self.password.as_deref().and_then(Verifier::parse) else { return Some(false) };
         let password = password.to_owned();
@@ -152,7 +153,7 @@ impl StoredPassword {
     }
 }
 
-/// Sets the account's password if the Secret has changed since it was last applied. True if it wrote.
+/// Applies the Secret's `password`, unless it is the last applied password. True if anything was written.
 pub async fn apply(session: &Session, account: Account<'_>, password: &str) -> Result<bool, RolesError> {
     let stored = StoredPassword::read(session, account).await?;
     if !stored.differs_from_applied(password) {

@@ -1,8 +1,9 @@
 //! Measures whether processes make progress, using the kernel's counters.
 //!
-//! A server answers no queries during recovery or its shutdown checkpoint, so CPU time shows its progress: it
-//! grows even if the server mostly waits for flushes, and stops if the server hangs. The I/O byte count is
-//! only for display, because a long flush stops it just as a hang does. See also `tests/servers/slow.rs`.
+//! A server answers no queries during recovery or its shutdown checkpoint, so CPU time serves as the measure
+//! of progress. CPU time grows even if the server mostly waits for flushes, and stops growing if the server
+//! hangs. The I/O byte count is only for display, because it also stands still during a long flush. See also
+//! `tests/servers/slow.rs`.
 
 use std::path::Path;
 
@@ -35,8 +36,8 @@ impl ProcessWork {
 
     /// The work of the startup process and the checkpointer, or of the postmaster if neither exists yet.
     ///
-    /// Client backends are left out, because their work would hide a hang: a query may compute forever, and
-    /// each rejected connection starts a new process.
+    /// Client backends are left out, because their CPU time would hide a hang. A query may compute forever,
+    /// and even a rejected connection starts a new process.
     pub fn of_server(postmaster: i32) -> Option<Self> {
         let children = procfs::children(postmaster, "").ok()?;
         let workers: Vec<i32> =
@@ -44,7 +45,7 @@ impl ProcessWork {
         if workers.is_empty() { Self::of_process(postmaster) } else { Some(Self::sum(workers)) }
     }
 
-    /// The work of a client's session, with the programs that it started and its parallel workers.
+    /// The work of the client backend with the pid `session`, of its descendants and of its parallel workers.
     pub fn of_session(postmaster: i32, session: i32) -> Option<Self> {
         let own = Self::of_program(session)?;
         let children = procfs::children(postmaster, "").ok()?;
@@ -61,7 +62,8 @@ impl ProcessWork {
     }
 }
 
-/// User and system time in `/proc/PID/stat` (fields 14 and 15, in hundredths of a second), as nanoseconds.
+/// Returns user plus system time in nanoseconds. `/proc/PID/stat` has these times in fields 14 and 15, in
+/// hundredths of a second.
 fn ticks(stat: &str) -> Option<u64> {
     let mut times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(str::parse::<u64>);
     Some((times.next()?.ok()? + times.next()?.ok()?) * 10_000_000)

@@ -1,7 +1,7 @@
 //! Lists the postmaster's children in `/proc`.
 //!
-//! `pg_stat_activity` does not show processes that have just been forked, such as a new walreceiver or a
-//! client that is still authenticating.
+//! `pg_stat_activity` is not enough, because it omits processes that have just been forked. Examples are a
+//! new walreceiver and a backend whose client is still authenticating.
 
 use std::io;
 
@@ -11,19 +11,20 @@ use rustix::io::Errno;
 pub(crate) struct Child {
     pub(crate) pid: i32,
     /// The process title without `postgres: ` and the cluster name. `None` while the process still has the
-    /// postmaster's command line: right after the fork or, up to PostgreSQL 16, until its client has sent the
-    /// startup packet.
+    /// postmaster's command line, as it does right after the fork. Up to PostgreSQL 16, a backend keeps that
+    /// command line until its client has sent the startup packet.
     pub(crate) title: Option<String>,
 }
 
 impl Child {
-    /// Whether the title is that of a walreceiver. A backend's title starts with its role, so a role named
-    /// `walreceiver` matches too. The caller must ignore processes of another type in `pg_stat_activity`.
+    /// Whether the title is that of a walreceiver. A backend's title starts with its role name, so a backend
+    /// of a role named `walreceiver` matches too. The caller must therefore ignore a process that
+    /// `pg_stat_activity` lists with another backend type.
     pub(crate) fn looks_like_walreceiver(&self) -> bool {
         self.title.as_deref().is_some_and(|t| t == "walreceiver" || t.starts_with("walreceiver "))
     }
 
-    /// Whether the title is that of the startup process or the checkpointer, with any cluster name before it.
+    /// Whether the title is that of the startup process or the checkpointer. Ignores a leading cluster name.
     pub(crate) fn recovers_or_checkpoints(&self) -> bool {
         let title = self.title.as_deref().unwrap_or_default();
         let words = title.rsplit_once(": ").map_or(title, |(_, words)| words);
@@ -37,9 +38,10 @@ impl Child {
     }
 }
 
-/// Lists the children of `parent`. Zombies are included, without a title: callers must not treat them as
-/// gone, because the postmaster may start a replacement once it has reaped them. Processes that exit
-/// meanwhile or are hidden are left out.
+/// Lists the children of `parent`, except those that are hidden or disappear during the listing.
+///
+/// Zombies are included and have no title. Callers must not treat a zombie as gone, because the postmaster
+/// may start a replacement after reaping it.
 pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
@@ -85,9 +87,9 @@ pub(crate) fn descendants(root: i32) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
-/// Whether a process may be serving a client. Such a process has a socket from the moment it is forked. Also
-/// returns true if its open files cannot be inspected. The standard streams do not count, because every child
-/// inherits them from the postmaster.
+/// Whether a process might be serving a client, that is, whether it holds a socket. A client backend holds
+/// one from the moment it is forked. The standard streams do not count, because every child inherits them
+/// from the postmaster. Also returns true if the open files of the process cannot be inspected.
 pub(crate) fn may_serve_a_client(pid: i32) -> bool {
     let still_there = |error: io::Error| error.kind() != io::ErrorKind::NotFound;
     let holds_a_socket = |file: io::Result<std::fs::DirEntry>| {
@@ -101,8 +103,8 @@ pub(crate) fn may_serve_a_client(pid: i32) -> bool {
     }
 }
 
-/// Parses the parent's id, the fourth field of `/proc/PID/stat`. The second field may contain spaces, so this
-/// counts from its closing parenthesis.
+/// Parses the parent's pid, the fourth field of `/proc/PID/stat`. The second field is a name in parentheses
+/// that may contain spaces, so fields are counted from the closing parenthesis.
 fn parent_of(stat: &str) -> Option<i32> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }

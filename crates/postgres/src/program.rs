@@ -15,7 +15,7 @@ use crate::environment;
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 use crate::steps::{self, StepKind};
 
-/// Lines of standard error that are kept for the error message.
+/// How many of the last lines of standard error are kept for the error message.
 const KEPT_LINES: usize = 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum ProgramError {
     #[error("{program} made no progress for {timeout:?} and was killed: {stderr}")]
     Timeout {
         program: String,
-        /// The time without progress after which it was killed.
+        /// The time without progress after which the program was killed.
         timeout: Duration,
         stderr: String,
     },
@@ -67,7 +67,8 @@ impl PgProgram {
         self.arg(name).arg(value)
     }
 
-    /// Gives the program the environment variables that a server gets. Use it if they affect the result.
+    /// Gives the program the same environment variables as a PostgreSQL server. Use this if those variables
+    /// affect the program's result.
     #[must_use]
     pub fn like_server(self) -> Self {
         Self { like_server: true, ..self }
@@ -91,8 +92,8 @@ impl PgProgram {
         command
     }
 
-    /// Runs the program for at most `timeout`. Any exit code but 0 is an error. `line` gets each line of
-    /// standard error.
+    /// Runs the program for at most `timeout`. A non-zero exit code is an error. `line` is called for each
+    /// line of standard error.
     pub async fn run(
         &self,
         timeout: Duration,
@@ -167,7 +168,7 @@ impl PgProgram {
     }
 }
 
-/// Calls `line` for each line. A carriage return also ends a line, because progress reports end with one.
+/// Calls `line` for each line. A carriage return also ends a line, because progress reports end in `\r`.
 async fn each_line(
     source: Option<impl AsyncRead + Unpin>,
     mut line: impl FnMut(&str),

@@ -1,9 +1,11 @@
-//! Promotes a standby to primary, on exactly the timeline that the Lease's record names (§4 step 7, I11).
+//! Promotes a standby to primary, on the timeline that the record on the Lease names (§4 step 7, I11).
 //!
-//! A promotion is complete when recovery has ended; the checkpoint after it may take minutes. The caller must
-//! hold a `FenceToken`, the proof that it won the election. It must already have closed the gate, set the
-//! synchronous standby names and written the history files (`planted_files.rs`). Tested by
-//! `tests/servers/lifecycle.rs`.
+//! A promotion is complete when recovery has ended. This module does not wait for the following checkpoint,
+//! which may take minutes.
+//!
+//! The caller must hold a `FenceToken`, the proof that it won the election. The caller must also have closed
+//! the gate, set `synchronous_standby_names` and written the timeline history files that make PostgreSQL
+//! choose that timeline (`timeline_history/planted_files.rs`). Tested by `tests/servers/lifecycle.rs`.
 
 use std::time::Duration;
 
@@ -16,14 +18,15 @@ use crate::stall::{Sample, Stalled, poll_interval, run_unless_stalled};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Promoted {
     pub timeline: Timeline,
-    /// A position at or after the end of the timeline's first WAL record. The gate opens when a quorum has
-    /// flushed it (I13).
+    /// A position at or after the end of the timeline's first WAL record. The gate opens when a quorum of
+    /// standbys has flushed WAL up to this position (I13).
     pub first_record: Lsn,
     /// The result of [`fence_xid`]. All visible transactions of earlier epochs have lower ids (§4 step 8).
     pub fence_xid: u64,
 }
 
-/// Why a promotion did not complete. Do not retry the promotion under the same record on the Lease (P24).
+/// Why a promotion did not complete. Do not retry the promotion under the same record on the Lease: a
+/// half-promoted server that restarts may accept writes on the old timeline (P24).
 #[derive(Debug, thiserror::Error)]
 pub enum PromoteError {
     #[error("the server is not in recovery")]
@@ -34,7 +37,7 @@ pub enum PromoteError {
     Refused,
     #[error("the server is still in recovery")]
     Stalled(#[from] Stalled),
-    /// PostgreSQL has chosen another timeline, so this server must stop.
+    /// PostgreSQL has chosen a different timeline than the record on the Lease names. The server must stop.
     #[error("promoted to timeline {found} instead of {expected}")]
     WrongTimeline { expected: Timeline, found: Timeline },
 }
@@ -44,7 +47,7 @@ pub async fn request_promotion(session: &Session) -> Result<(), PromoteError> {
     if !in_recovery(session).await? {
         return Err(PromoteError::NotInRecovery);
     }
-    // `pg_promote(true)` polls only every 100 ms, so `wait_until_promoted` does the waiting (P18).
+    // `pg_promote(true)` would wait, but polls only every 100 ms. `wait_until_promoted` polls faster (P18).
     if !session.value::<bool>("promote", "SELECT pg_promote(false)", &[]).await? {
         return Err(PromoteError::Refused);
     }
@@ -74,8 +77,8 @@ async fn wait_for_end_of_recovery(session: &Session) -> Result<(), SqlError> {
     loop {
         match in_recovery(session).await {
             Ok(false) => return Ok(()),
-            // A timeout is not an error. This query may be queued behind an earlier statement, which waits
-            // for a lock that replay holds until the promotion completes.
+            // A timeout is not an error. This query may be queued behind an earlier statement that waits for
+            // a lock. Replay may hold that lock until the promotion completes.
             Ok(true) | Err(SqlError::Timeout { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -117,16 +120,17 @@ pub async fn flush_position(session: &Session) -> Result<Lsn, SqlError> {
     lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
 }
 
-/// Writes and flushes the first WAL record after a start as primary, and returns a position at or after its
-/// end (I13). PostgreSQL itself writes no WAL record when it starts after a clean stop.
+/// Writes and flushes the first WAL record after the server was started as a primary. Returns a position at
+/// or after the end of that WAL record. The gate opens only when a quorum has flushed WAL that was written
+/// since the start (I13). After a clean stop, PostgreSQL itself writes no WAL at startup.
 pub async fn write_first_record(session: &Session) -> Result<Lsn, SqlError> {
     let write = "SELECT pg_logical_emit_message(true, 'matriarch', 'start')::text";
     session.value::<String>("write the first record", write, &[]).await?;
     flush_position(session).await
 }
 
-/// The 64-bit transaction id after the highest completed one. All visible transactions of earlier leaders
-/// have lower ids (`fenceXid`, §4 step 8).
+/// Returns the highest completed transaction id plus one, as a 64-bit id. All visible transactions of earlier
+/// leaders have lower ids. The record on the Lease stores this value as `fenceXid` (§4 step 8).
 pub async fn fence_xid(session: &Session) -> Result<u64, SqlError> {
     const WHAT: &str = "read the next transaction id";
     let text: String =

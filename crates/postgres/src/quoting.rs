@@ -1,11 +1,11 @@
-//! Quotes names and literals for DDL, which takes no parameters. Tested by `tests/servers/roles.rs`, too.
+//! Quotes names and literals for DDL, which cannot use bind parameters. See also `tests/servers/roles.rs`.
 
 /// Why a text cannot be a PostgreSQL name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentifierError {
     #[error("a name must not be empty")]
     Empty,
-    /// PostgreSQL would silently truncate it to 63 bytes, which yields a different name.
+    /// PostgreSQL would silently truncate the name to 63 bytes, and so use a different name.
     #[error("the name {0:?} has more than 63 bytes")]
     TooLong(String),
     #[error("a NUL byte in a name or a text")]
@@ -29,7 +29,7 @@ pub fn quote_identifier(name: &str) -> Result<String, IdentifierError> {
     Ok(format!("\"{}\"", name.replace('"', "\"\"")))
 }
 
-/// Quotes a literal, independently of `standard_conforming_strings`.
+/// Quotes a literal. The result is valid whether `standard_conforming_strings` is on or off.
 pub fn quote_literal(text: &str) -> Result<String, IdentifierError> {
     if text.contains('\0') {
         return Err(IdentifierError::Nul);

@@ -1,9 +1,9 @@
-//! Finds the end of WAL of a standby that accepts no connections, and promotes it.
+//! Handles a standby that accepts no connections: finds the end of its WAL, and promotes it.
 //!
-//! If a standby restarts while a transaction with more than 64 subtransactions is open, it accepts no
-//! connections until that transaction ends, perhaps for hours (P29). So the end of its WAL is read from its
-//! files, and it is promoted with a signal. No end of WAL is reported for a clone that has not recovered to a
-//! consistent state yet (I2). Tested by `tests/servers/rejecting_standby.rs`.
+//! A standby gets into this state if it restarts while a transaction with more than 64 subtransactions is
+//! open. It then rejects connections until that transaction ends, perhaps for hours (P29). So this module
+//! uses no SQL: it reads the WAL files, and promotes with a signal. Tested by
+//! `tests/servers/rejecting_standby.rs`.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::layout::Layout;
 use crate::procfs;
 use crate::server::{postmaster_pid, signal};
 
-/// Finds the end of WAL of a standby that does not stream. `None` for a clone that has not recovered to a
-/// consistent state yet.
+/// Finds the end of WAL of a standby that does not stream. Returns `None` if the data directory is a base
+/// backup that has not recovered to a consistent state yet (I2).
 pub async fn find_end_of_files(
     layout: &Layout,
     reader: &WalReader,
@@ -27,14 +27,14 @@ pub async fn find_end_of_files(
     if control.backup_pending || layout.data().join("backup_label").exists() {
         return Ok(None);
     }
-    // Search from the later of two known WAL record boundaries: `redo`, where recovery begins, and the
-    // minimum recovery end, which replay has reached before.
+    // The search must start at a WAL record boundary. The control file has two: `redo`, where recovery
+    // begins, and the minimum recovery end, which replay has already reached once. Use the later boundary.
     let redo = Position { timeline: control.timeline, lsn: control.redo };
     let from = control.minimum_recovery_end.map_or(redo, |minimum| minimum.max(redo));
     end_after(reader, from, timeout).await.map(Some)
 }
 
-/// Finds the end of WAL after the record boundary `from`, following switches to later timelines.
+/// Finds the end of WAL, starting at `from`, which must be a WAL record boundary. Follows timeline switches.
 pub(crate) async fn end_after(
     reader: &WalReader,
     from: Position,
@@ -49,7 +49,7 @@ pub(crate) async fn end_after(
     Ok(end)
 }
 
-/// Finds a later timeline that has a record at or after this position.
+/// Finds a later timeline that has a WAL record at or after `end.lsn`.
 async fn next_timeline(
     reader: &WalReader,
     end: Position,
@@ -70,22 +70,22 @@ pub fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<b
     Ok(children.iter().any(procfs::Child::looks_like_walreceiver))
 }
 
-/// Requests a promotion as `pg_ctl promote` does, with a file and a signal.
+/// Requests a promotion as `pg_ctl promote` does: writes the file `promote` and signals the postmaster.
 ///
-/// The file is written only once. PostgreSQL removes it when the promotion begins, so a file that is written
-/// again would stay in the primary's data directory.
+/// Only the signal may be repeated. PostgreSQL removes the file when the promotion begins, so a second write
+/// could leave the file behind in the primary's data directory.
 pub struct PromotionRequest<'a>(&'a Layout);
 
 impl<'a> PromotionRequest<'a> {
-    /// Writes the file. The postmaster removes it during startup, so call this only once the postmaster
-    /// answers connection attempts, even if it rejects them.
+    /// Writes the file `promote`. The postmaster removes that file during startup, so call this only after
+    /// the postmaster has answered a connection attempt. A rejection counts as an answer.
     pub fn write(layout: &'a Layout) -> std::io::Result<Self> {
         std::fs::write(layout.data().join("promote"), "")?;
         Ok(Self(layout))
     }
 
-    /// Makes the postmaster look for the file. It ignores the signal if it cannot promote yet, so repeat this
-    /// until recovery has ended.
+    /// Makes the postmaster look for the file `promote`. The postmaster ignores the signal if it cannot
+    /// promote yet, so repeat this call until recovery has ended.
     pub fn signal(&self) -> std::io::Result<()> {
         match postmaster_pid(self.0) {
             Some(postmaster) => signal(postmaster, Signal::USR1),

@@ -1,8 +1,9 @@
 //! Reloads the configuration and waits until the postmaster has read it.
 //!
 //! `pg_reload_conf()` only sends a signal. The postmaster handles signals before it accepts the next
-//! connection, so it has read the files once it answers a new connection. Other processes read them some time
-//! later (P13). Tested by `tests/servers/settings.rs` and `tests/servers/gate.rs`.
+//! connection. So an answer to a new connection proves that the postmaster has read the configuration files.
+//! Other processes may read the files later (P13). Tested by `tests/servers/settings.rs` and
+//! `tests/servers/gate.rs`.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub(crate) async fn request_reload(session: &Session) -> Result<(), SqlError> {
     session.value::<bool>("request a reload", "SELECT pg_reload_conf()", &[]).await.map(|_| ())
 }
 
-/// Finds errors in the configuration files on disk. A parameter that waits for a restart is not an error.
+/// Finds errors in the configuration files on disk. A change that only needs a restart is not an error.
 pub async fn find_errors(session: &Session) -> Result<Vec<String>, SqlError> {
     const WHAT: &str = "find errors in the configuration";
     const SETTINGS: &str = "\

@@ -1,9 +1,11 @@
 //! A replication connection to the member's own server, for two tasks that no SQL function can do.
 //!
-//! `IDENTIFY_SYSTEM` is the only way to learn which timeline a standby *replays* (§4 step 3d); SQL functions
-//! show only the timeline of the last checkpoint or of the walreceiver. And only a walsender can clear the
-//! `xmin` of a slot. `tokio-postgres` has no replication mode, so this module speaks the wire protocol
-//! itself. Tested by `tests/servers/seal.rs` and `tests/servers/slots.rs`.
+//! 1. Learn which timeline a standby *replays*, with `IDENTIFY_SYSTEM` (§4 step 3d). SQL functions show only
+//!    the timeline of the last checkpoint or of the walreceiver.
+//! 2. Clear the `xmin` of a slot, which only a walsender can do.
+//!
+//! `tokio-postgres` has no replication mode, so this module speaks the wire protocol itself. Tested by
+//! `tests/servers/seal.rs` and `tests/servers/slots.rs`.
 
 use std::io;
 use std::time::Duration;
@@ -30,7 +32,8 @@ pub struct SystemIdentity {
     pub system_identifier: u64,
     /// The timeline that the server writes or replays.
     pub timeline: Timeline,
-    /// A primary's flush position, or the higher of a standby's receive and replay positions on `timeline`.
+    /// On a primary, the flush position. On a standby, the higher of the receive position and the replay
+    /// position on `timeline`.
     pub flushed: Lsn,
 }
 
@@ -64,8 +67,8 @@ impl ReplicationConnection {
         &mut self,
         timeout: Duration,
     ) -> Result<SystemIdentity, ReplicationConnectionError> {
-        // Take the connection out of `self`: if this future is dropped, the connection closes, and a late
-        // answer cannot be mistaken for the next one.
+        // Take the connection out of `self`, so that it closes if this future is dropped. Otherwise a late
+        // answer could be mistaken for the answer to the next command.
         let kept = self.connection.take();
         let asked = async {
             if let Some(mut connection) = kept
@@ -93,9 +96,10 @@ impl ReplicationConnection {
 
 /// Clears the `xmin` that a standby's feedback has left in its slot. The slot keeps its WAL.
 ///
-/// A slot with an `xmin` holds back VACUUM, even after its server has become a standby itself. PostgreSQL
-/// clears the `xmin` when a standby with `hot_standby_feedback = off` streams, so this function sends what
-/// such a standby would send. It neither receives nor confirms WAL. Fails while the slot is in use.
+/// A slot with an `xmin` holds back VACUUM, even after the server that has the slot has become a standby.
+/// PostgreSQL clears the `xmin` when a standby with `hot_standby_feedback = off` streams from the slot. So
+/// this function sends the feedback message of such a standby. It neither stores nor confirms WAL, and it
+/// fails while the slot is in use.
 pub async fn release_xmin(
     layout: &Layout,
     member: Incarnation,
@@ -154,7 +158,8 @@ impl WalsenderSocket {
         let mut out = BytesMut::new();
         let start = format!("START_REPLICATION SLOT \"{slot}\" PHYSICAL {from}");
         frontend::query(&start, &mut out)?;
-        // Hot standby feedback message: time, xmin and catalog_xmin, each xmin with its XID epoch. 0 = none.
+        // A hot standby feedback message has 24 bytes: a timestamp, then `xmin` and `catalog_xmin`, each with
+        // its XID epoch. Zero means that there is no `xmin`.
         let mut feedback = BytesMut::from(&b"h"[..]);
         feedback.extend_from_slice(&[0; 24]);
         frontend::CopyData::new(feedback)?.write(&mut out);
@@ -167,7 +172,7 @@ impl WalsenderSocket {
         Ok(self.stream.write_all(&out.split()).await?)
     }
 
-    /// The next complete message. Skips `CopyBothResponse`, which the library does not know.
+    /// Returns the next complete message. Skips `CopyBothResponse`, which `postgres_protocol` cannot parse.
     fn next_message(&mut self) -> io::Result<Option<Message>> {
         if let Some(header) = Header::parse(&self.buffer)?.filter(|header| header.tag() == COPY_BOTH) {
             let length = usize::try_from(header.len()).unwrap_or_default() + 1;

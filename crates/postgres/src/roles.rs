@@ -1,9 +1,11 @@
-//! Creates the roles of members and of the application, and the first database. Every function is idempotent.
+//! Creates the members' roles, and the application's role and database. Every function is idempotent.
 //!
-//! Objects of the application that a user has dropped are not created again. A member's role may only
-//! replicate and call the functions that `pg_rewind` needs. The statements do not wait for standbys
-//! (`synchronous_commit = local`). So the caller must run them while the gate is closed, and open it only
-//! after a quorum has flushed a later WAL record (I13). Tested by `tests/servers/roles.rs`.
+//! If a user drops the application's role or database, it is not created again. A member's role may only
+//! replicate and call the functions that `pg_rewind` needs.
+//!
+//! The statements do not wait for standbys (`synchronous_commit = local`). So the caller must create the
+//! application's role and database while the gate is closed. The gate may open only after a quorum has
+//! flushed the WAL of these statements (I13). Tested by `tests/servers/roles.rs`.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +39,7 @@ pub struct Application {
     pub database: String,
 }
 
-/// The functions that a rewind calls (P22, documentation of `pg_rewind`).
+/// The functions that `pg_rewind` calls on its source server, according to its documentation (P22).
 const REWIND_FUNCTIONS: &[&str] = &[
     "pg_ls_dir(text, boolean, boolean)",
     "pg_stat_file(text, boolean)",
@@ -45,8 +47,8 @@ const REWIND_FUNCTIONS: &[&str] = &[
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// Creates the group of the members' roles and grants it what a rewind needs. `session` must be connected to
-/// the database `postgres`.
+/// Creates the group role to which the members' roles belong, and lets it execute `REWIND_FUNCTIONS`.
+/// `session` must be connected to the database `postgres`.
 pub async fn ensure_member_group(session: &Session) -> Result<(), RolesError> {
     let group = quote_identifier(MEMBER_GROUP)?;
     if !role_exists(session, MEMBER_GROUP).await? {
@@ -65,8 +67,8 @@ pub async fn ensure_member_group(session: &Session) -> Result<(), RolesError> {
     Ok(())
 }
 
-/// Creates missing replication roles of these members and returns the members whose role it has created. The
-/// group must exist.
+/// Creates a replication role for each of `members` that has none, and returns those members. Call
+/// [`ensure_member_group`] first.
 pub async fn ensure_member_roles(
     session: &Session,
     members: &BTreeSet<Incarnation>,
@@ -111,8 +113,8 @@ pub async fn drop_member_role(session: &Session, member: Incarnation) -> Result<
 /// Drops the replication roles (`m_…`) of members not in `members`. A role that has a session or owns objects
 /// is kept and reported as in use.
 ///
-/// Call it on the primary with the same members as [`crate::replication::slots::drop_slots_except`], because
-/// a member cannot stream or clone without its role.
+/// A member cannot stream or clone without its role. So call this on the primary with the same `members` as
+/// [`crate::replication::slots::drop_slots_except`].
 pub async fn drop_roles_except(
     session: &Session,
     members: &BTreeSet<Incarnation>,
@@ -140,12 +142,13 @@ pub async fn drop_roles_except(
 
 /// Creates the application's role, password and database in a new cluster. True if anything has changed.
 ///
-/// The password is applied last, so an applied password shows that everything was created. From then on, a
-/// user may drop, rename or reassign these objects. [`passwords::apply`] applies later passwords.
+/// The password is applied last, so a password that was applied proves that the role and the database were
+/// created. From then on this function does nothing, and a user may drop, rename or reassign these objects.
+/// [`passwords::apply`] applies later passwords.
 ///
-/// The database `postgres` always exists, and most tools use it by default. If `application` names this
-/// database, the application's role becomes its owner. That is safe, because the agent's sessions do not
-/// trust the content of that database (`session.rs`).
+/// The database `postgres` always exists, and most tools use it by default. If `application.database` is
+/// `postgres`, the application's role becomes the owner of that database. This is safe although the agent
+/// connects there, because the agent's sessions do not trust users' objects (`session.rs`).
 pub async fn ensure_application(
     session: &Session,
     application: &Application,

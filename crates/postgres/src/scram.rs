@@ -11,7 +11,7 @@ use ring::{digest, hmac, pbkdf2};
 
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
-/// Verifiers with more iterations are not checked, because users could make a check take minutes.
+/// A verifier with more iterations is not checked, because a user could make the check take minutes.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
 /// A verifier as PostgreSQL stores it: `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.
@@ -54,8 +54,8 @@ impl Verifier {
         &self.0
     }
 
-    /// Whether this verifier accepts the password; `None` if the check would take too long. It may take up to
-    /// a second, depending on the number of iterations.
+    /// Whether this verifier accepts the password; `None` if the verifier has more than `MAX_ITERATIONS`
+    /// iterations. The check may take up to a second.
     pub fn accepts(&self, password: &str) -> Option<bool> {
         let parts = parts(&self.0).filter(|parts| parts.iterations.get() <= MAX_ITERATIONS)?;
         let (stored, server) = keys(password, &parts.salt, parts.iterations);

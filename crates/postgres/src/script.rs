@@ -1,8 +1,9 @@
 //! Splits users' SQL files into statements, which [`session`] runs one after the other.
 //!
-//! It splits as psql does, and rejects features that only psql has. Each statement is sent separately,
-//! because statements that are sent together form one transaction, in which `CREATE DATABASE` fails. A file
-//! may contain passwords, so its text must never be logged. Tested by `tests/servers/script.rs`, too.
+//! This module splits a file as psql does, but rejects features that only psql has. Each statement is sent
+//! separately: statements that are sent together form one transaction, and `CREATE DATABASE` fails inside a
+//! transaction. A file may contain passwords, so its text must never be logged. More tests are in
+//! `tests/servers/script.rs`.
 
 use std::fmt;
 
@@ -17,7 +18,8 @@ pub struct Script {
     contents: Contents,
 }
 
-/// Whether error messages may quote the file, as PostgreSQL's own messages do.
+/// Whether the file is secret. PostgreSQL's error messages may quote parts of a statement. For a secret file,
+/// the quoted parts are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contents {
     Public,
@@ -28,7 +30,7 @@ pub enum Contents {
 #[derive(Clone, PartialEq, Eq)]
 struct Statement {
     text: String,
-    /// The number of its first line in the file.
+    /// The line of the file on which the statement begins.
     line: usize,
 }
 
@@ -83,7 +85,7 @@ struct Scanner<'a> {
 
 #[derive(Default)]
 struct StatementState {
-    /// The first words of the statement in lower case, by which its kind is recognized.
+    /// The first words of the statement, in lower case. They identify the kind of statement.
     words: Vec<String>,
     /// The previous word in lower case.
     last_word: String,
@@ -92,18 +94,19 @@ struct StatementState {
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,
-    /// Set after an `E'…'` string. A plain string on a later line continues it, with backslash escapes, too.
+    /// Set after an `E'…'` string. A plain string on a later line continues the `E'…'` string, so backslash
+    /// escapes apply in the plain string too.
     after_escapes: Option<AfterEscapes>,
 }
 
-/// Whether a line break has followed an `E'…'` string. Only then does the next string continue it.
+/// Whether a line break has followed an `E'…'` string. Only a string after a line break continues it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AfterEscapes {
     SameLine,
     FurtherLine,
 }
 
-/// Enough to recognize `CREATE OR REPLACE FUNCTION`.
+/// Four words are enough to recognize `CREATE OR REPLACE FUNCTION`.
 const LEADING_WORDS: usize = 4;
 
 impl<'a> Scanner<'a> {
@@ -173,8 +176,8 @@ impl<'a> Scanner<'a> {
         Ok(false)
     }
 
-    /// Skips `\restrict` and `\unrestrict`, which `pg_dump` writes to disable psql's backslash commands. They
-    /// are not needed here, because no backslash command works.
+    /// Skips a `\restrict` or `\unrestrict` line. `pg_dump` writes these lines to disable psql's backslash
+    /// commands. They are not needed here, because all other backslash commands are rejected anyway.
     fn skip_restrict(&mut self) -> bool {
         let line = self.rest().lines().next().unwrap_or_default();
         let skips = line.starts_with("\\restrict ") || line.starts_with("\\unrestrict ");
@@ -283,7 +286,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The length of the block comment at the start of `text`, with nested ones; `None` if it does not end.
+/// The length of the block comment at the start of `text`, including nested comments; `None` if unclosed.
 fn comment_length(text: &str) -> Option<usize> {
     let (mut depth, mut at) = (0_usize, 0);
     loop {

@@ -1,15 +1,16 @@
-//! Seals a standby: stops its stream, so that it acknowledges no more WAL of the old leader, and finds the
-//! end of its WAL (§4 step 3, I2).
+//! Seals a standby. First stops replication, so that the standby acknowledges no more WAL of the old leader.
+//! Then finds the end of the standby's WAL (§4 step 3, I2).
 //!
-//! The stream counts as stopped only when no walreceiver runs and none can still start with the old address.
-//! Two things prove that:
+//! The replication stream counts as stopped only when no walreceiver runs and none can still start with the
+//! old `primary_conninfo`. Two conditions prove that:
 //!
-//! 1. The startup process has read the empty `primary_conninfo`. It gets SIGHUP directly, and must then
-//!    confirm a pause of replay *twice*. It handles signals before each confirmation, and the second
-//!    confirmation begins after the signal has arrived.
-//! 2. No walreceiver that was requested earlier is still starting. Once the postmaster has accepted two probe
-//!    connections, it has forked every such walreceiver. `/proc` then lists them all, even those that have
-//!    not set their process title yet.
+//! 1. The startup process has read the empty `primary_conninfo`. The agent sends it SIGHUP, then pauses
+//!    replay *twice* and waits each time until the startup process confirms the pause. The startup process
+//!    handles signals before each confirmation. For the first pause, it may have done so just before SIGHUP
+//!    arrived. For the second pause, it does so afterwards.
+//! 2. No walreceiver that the startup process requested earlier is still starting. The agent opens two probe
+//!    connections. Once the postmaster has accepted both, it has forked every requested walreceiver (see
+//!    `has_processed_requests`). `/proc` then lists these processes, even if they have no process title yet.
 //!
 //! Tested by `tests/servers/seal.rs` (P8, P9, P13).
 
@@ -33,13 +34,13 @@ use crate::settings::{ServerSettings, ServerSettingsError};
 use crate::stall::{Sample, StallDetector, poll_interval};
 
 /// How long a healthy server may take to react. If replay makes no progress for this long, client sessions
-/// are terminated, because they may be blocking it.
+/// are terminated, because they may be blocking replay.
 const REACTION_TIME: Duration = Duration::from_millis(100);
 
-/// How long to wait for replay to finish. After that, the end of WAL is read from the files, because the
-/// election waits for the answer, and replaying a long backlog takes minutes.
+/// How long to wait for replay to finish. After that, the end of WAL is read from the WAL files. Replaying a
+/// long backlog takes minutes, and the election cannot proceed until the end of WAL is known.
 const MAX_REPLAY_WAIT: Duration = Duration::from_millis(150);
-/// How long `pg_waldump` may make no progress while it reads a backlog.
+/// How long `pg_waldump` may make no progress while it reads WAL that is not replayed yet.
 const BACKLOG_READ_PATIENCE: Duration = Duration::from_secs(120);
 
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +56,7 @@ pub enum SealError {
     #[error("cannot read the replay timeline")]
     Identify(#[from] ReplicationConnectionError),
     /// The stream does not stop, or the startup process does not react. The caller must stop PostgreSQL in
-    /// immediate mode and start it again without an upstream.
+    /// immediate mode and start it again with an empty `primary_conninfo`.
     #[error("the stream did not stop within {timeout:?}: {what}")]
     Stuck { timeout: Duration, what: &'static str },
     #[error("the end of the WAL was not reached, and nothing was replayed for {patience:?}: {what}")]
@@ -67,7 +68,7 @@ pub enum SealError {
 /// Stops the stream: writes an empty `primary_conninfo`, reloads, and ends the walreceiver. Repeats this
 /// until both conditions in the documentation of this module hold.
 ///
-/// Any upstream in `settings` is ignored. The call can be repeated.
+/// An upstream server in `settings` is ignored. This function is idempotent.
 pub async fn stop_receiving(
     layout: &Layout,
     session: &Session,
@@ -108,7 +109,7 @@ pub async fn stop_receiving(
                 return Ok(());
             }
         } else if patience.passed() {
-            // The startup process may wait for a client session because of a replay conflict.
+            // A client session may be blocking the startup process with a recovery conflict.
             end_sessions(session).await?;
         }
         deadline.sleep(Duration::from_millis(5)).await;
@@ -116,18 +117,19 @@ pub async fn stop_receiving(
     }
 }
 
-/// Whether all walreceivers that were requested so far are gone. Waits until the postmaster has handled these
-/// requests. Then terminates its children that have no process title yet: each is either a new walreceiver or
-/// a client that is still authenticating. Processes that are forked later are ignored, so that reconnecting
-/// clients cannot delay a seal.
+/// Whether all walreceivers that the startup process has requested so far are gone.
+///
+/// Waits until the postmaster has handled these requests. Then terminates every child of the postmaster that
+/// has no process title yet. Such a child is a new walreceiver, or a backend whose client is still
+/// authenticating. Processes forked later are ignored, so that reconnecting clients cannot delay a seal.
 async fn requested_receivers_are_gone(
     layout: &Layout,
     session: &Session,
     cluster_name: &str,
     deadline: Deadline,
 ) -> Result<bool, SealError> {
-    // If a process had to be terminated, check once more, because the postmaster may have waited for its exit
-    // before starting the last requested walreceiver.
+    // If the first round terminates a process, run a second round. The postmaster may have waited for that
+    // process to exit before starting the last requested walreceiver.
     for _ in 0..2 {
         if !has_processed_requests(layout, deadline.remaining().max(REACTION_TIME)).await {
             return Ok(false);
@@ -161,10 +163,10 @@ pub async fn has_no_walreceiver(
     Ok(list_processes(layout, session, cluster_name).await?.receivers.is_empty())
 }
 
-/// Finds the end of local WAL on a sealed standby (§4 steps 3c and 3d), even if it is not replayed yet. Fails
-/// if the end is not found and nothing is replayed for `patience`.
+/// Finds the end of local WAL on a sealed standby, even if replay has not reached it yet (§4 steps 3c and
+/// 3d). Fails if the end is still unknown and replay has made no progress for the time `patience`.
 ///
-/// The caller must have stopped the stream, and must make its promise durable before it reports the end.
+/// The caller must have stopped the stream. It must also flush its promise file before it reports the end.
 pub async fn find_end_of_wal(
     layout: &Layout,
     session: &Session,
@@ -216,7 +218,7 @@ pub async fn find_end_of_wal(
             end_sessions(session).await?;
             end_sessions_at = Deadline::after(REACTION_TIME);
         }
-        // The startup process may sleep although there is unread WAL (P8). The signal for a reload wakes it.
+        // The startup process may sleep although there is unread WAL (P8). SIGHUP wakes it.
         if let Some(startup) = list_processes(layout, session, cluster_name).await?.startup {
             signal(startup, Signal::HUP).map_err(SealError::Processes)?;
         }
@@ -225,14 +227,15 @@ pub async fn find_end_of_wal(
     }
 }
 
-/// Reads the end of WAL from the files when much of it is not replayed yet. The files no longer change,
-/// because the stream has stopped.
+/// Reads the end of WAL from the WAL files, for a standby whose replay is far behind. The files no longer
+/// change, because the stream has stopped.
 async fn end_of_backlog(
     reader: &WalReader,
     replayed: Position,
     received: Option<Lsn>,
 ) -> Result<Position, SealError> {
-    // The last received WAL is on the replayed timeline, unless there are files of a later one.
+    // `received` has no timeline. If no later timeline has WAL files, `received` is on the replayed timeline,
+    // and the search can start near it.
     let later = reader.later_timelines(replayed).map_err(WalReadError::Files)?;
     if let Some(lsn) = received.filter(|received| *received > replayed.lsn && later.is_empty())
         && let Some(end) = reader.end_near(Position { lsn, ..replayed }, BACKLOG_READ_PATIENCE).await?
@@ -295,7 +298,7 @@ struct WalState {
     received: Option<Lsn>,
     replayed: Option<Lsn>,
     paused: bool,
-    /// Whether there is an upstream or a walreceiver.
+    /// Whether `primary_conninfo` is set or a walreceiver runs.
     streams: bool,
 }
 
@@ -328,7 +331,7 @@ SELECT pg_last_wal_receive_lsn()::text, pg_last_wal_replay_lsn()::text,
 }
 
 /// Proves that the startup process has handled the preceding SIGHUP, by making it confirm a pause of replay
-/// twice. False if it does not react. Resumes replay afterwards.
+/// twice (see the module documentation). Returns false if it does not confirm. Resumes replay afterwards.
 async fn confirm_pause_twice(session: &Session, deadline: Deadline) -> Result<bool, SealError> {
     let confirmed = confirm_pause(session, deadline).await? && confirm_pause(session, deadline).await?;
     resume_replay(session).await?;
@@ -370,8 +373,8 @@ async fn list_processes(
     cluster_name: &str,
 ) -> Result<RecoveryProcesses, SealError> {
     const WHAT: &str = "list the server's processes";
-    // This reads the function behind `pg_stat_activity`, because the view also looks up names and takes much
-    // longer to plan.
+    // Call the function behind the view `pg_stat_activity` directly. The view also looks up role and database
+    // names, and takes much longer to plan.
     const QUERY: &str = "SELECT pid, backend_type FROM pg_stat_get_activity(NULL)";
     let missing = || SealError::Processes(std::io::ErrorKind::NotFound.into());
     let postmaster = postmaster_pid(layout).ok_or_else(missing)?;
@@ -402,7 +405,8 @@ fn terminate(processes: &[i32]) -> Result<(), SealError> {
     processes.iter().try_for_each(|pid| signal(*pid, Signal::TERM)).map_err(SealError::Processes)
 }
 
-/// Ends every client session, because any of them may block replay. A new leader would end them anyway.
+/// Ends every client session, because any of them may block replay. If this standby became the leader, it
+/// would end them anyway.
 async fn end_sessions(session: &Session) -> Result<(), SealError> {
     const QUERY: &str = "\
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity

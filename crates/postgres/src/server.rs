@@ -1,8 +1,8 @@
 //! Builds the command that starts a server, removes the files that an earlier server has left, and signals
 //! server processes.
 //!
-//! In pods, the supervisor runs that command. A data directory with an unfinished rewind must not be started
-//! (P22). Tested by `tests/servers/lifecycle.rs`.
+//! In a pod, the supervisor runs the start command. A server must not be started on a data directory with an
+//! unfinished rewind (P22). Tested by `tests/servers/lifecycle.rs`.
 
 mod connection_probe;
 mod prober;
@@ -64,8 +64,9 @@ impl StartCommand {
     }
 }
 
-/// Restores directory modes and removes an earlier server's lock files, whose process ids may have been
-/// reused. The caller must hold the volume's lock and know that no process of the earlier server is left.
+/// Resets directory permissions, and removes the lock files and the socket of an earlier server. The process
+/// ids in those lock files may have been reused. The caller must hold the lock on the volume, and must know
+/// that no process of the earlier server is left.
 pub fn remove_stale_files(layout: &Layout) -> Result<(), ServerError> {
     layout.prepare()?;
     durable::remove(&layout.data().join("postmaster.pid"))?;

@@ -1,8 +1,9 @@
-//! Manages physical replication slots: every member that can become the leader keeps one slot per member.
+//! Manages physical replication slots. Every member that can become the leader keeps one slot for each peer.
 //!
-//! This module never drops a slot that is in use or that a user has created. No member streams from the slots
-//! on a standby, so the agent advances them; otherwise they would retain WAL forever. An unused slot must not
-//! hold back VACUUM. Tested by `tests/servers/members.rs` and `tests/servers/slots.rs`.
+//! This module never drops a slot that is in use or that a user has created. A standby keeps its slots for a
+//! failover, and no member streams from them until then. The agent therefore advances these slots, or they
+//! would retain WAL forever. An unused slot must not hold back VACUUM either (see `release_xmin` in
+//! `replication_connection.rs`). Tested by `tests/servers/members.rs` and `tests/servers/slots.rs`.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +21,7 @@ pub struct Slot {
     pub restart: Option<Lsn>,
     /// `reserved`, `extended`, `unreserved` or `lost`.
     pub status: Option<String>,
-    /// Whether the slot holds back VACUUM, because of `hot_standby_feedback` of its standby.
+    /// Whether the slot holds back VACUUM. A standby with `hot_standby_feedback` sets the slot's `xmin`.
     pub has_xmin: bool,
 }
 
@@ -31,7 +32,7 @@ impl Slot {
     }
 }
 
-/// Lists the slots of members.
+/// Lists the slots that are named after a member (`m_<incarnation>`).
 pub async fn slots(session: &Session) -> Result<Vec<Slot>, SqlError> {
     const WHAT: &str = "list the slots";
     const QUERY: &str = "\
@@ -53,8 +54,8 @@ SELECT slot_name::text, active, restart_lsn::text, wal_status, xmin IS NOT NULL
     Ok(found)
 }
 
-/// Creates the slots of these members that are missing or lost. A new slot reserves WAL immediately. Returns
-/// the members whose slots were created.
+/// Creates a slot for each of `members` whose slot is missing or invalidated. A new slot reserves WAL
+/// immediately. Returns the members whose slots were created.
 pub async fn ensure_slots(
     session: &Session,
     members: &BTreeSet<Incarnation>,
@@ -81,11 +82,11 @@ pub struct Dropped {
     pub in_use: BTreeSet<Incarnation>,
 }
 
-/// Drops the inactive slots (named `m_…`) of members that are not in `members`. Logical slots, slots for a
-/// running clone and users' slots stay.
+/// Drops the inactive slots (named `m_…`) of members that are not in `members`. Does not touch logical slots,
+/// users' slots, or a slot that a running clone uses.
 ///
-/// `members` must include every member of every electorate in the record, and all members that are about to
-/// join, because a member that loses its slot may have to be cloned again.
+/// A member that loses its slot may have to be cloned again. So `members` must include every member of every
+/// electorate in the record, and all members that are about to join.
 pub async fn drop_slots_except(
     session: &Session,
     members: &BTreeSet<Incarnation>,
@@ -113,7 +114,7 @@ pub async fn drop_lost_slots(session: &Session) -> Result<BTreeSet<Incarnation>,
     Ok(dropped)
 }
 
-/// Drops the slot of a member. False if it is in use or does not exist.
+/// Drops the slot of a member. Returns false if the slot is in use or does not exist.
 async fn drop_slot(session: &Session, member: Incarnation) -> Result<bool, SqlError> {
     const DROP: &str = "\
 SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots

@@ -1,8 +1,8 @@
 //! Changes `synchronous_standby_names` and proves that the new value is in effect (§4 step 7a, I7, P5).
 //!
-//! `SHOW` is no proof, because backends decide whether to wait by a flag in shared memory that only the
-//! checkpointer updates. The proof is a commit that is *seen* waiting. This proof is needed whenever commits
-//! did not wait before the change. Tested by `tests/servers/standby_names.rs`.
+//! `SHOW` is no proof. A backend waits for standbys only if a flag in shared memory is set, and only the
+//! checkpointer updates that flag. The proof is a test commit that is *seen* waiting in `pg_stat_activity`.
+//! It is needed whenever commits did not wait before the change. Tested by `tests/servers/standby_names.rs`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::reload::{ReloadError, reload};
 use crate::session::{ConnectError, Session, SessionOptions, SqlError, column};
 use crate::settings::{ServerSettings, ServerSettingsError};
 
-/// Why the new names may not be in effect.
+/// Why the new `synchronous_standby_names` may not be in effect.
 #[derive(Debug, thiserror::Error)]
 pub enum NamesError {
     #[error("cannot write the names")]
@@ -31,10 +31,12 @@ pub enum NamesError {
 
 /// Applies `settings.protocol.names` on a primary. `from` is the previous value, or [`Names::Unknown`].
 ///
-/// If the new names make commits wait and `from` is not known to, this first sets a placeholder name that no
-/// standby has, proves that commits wait, and then sets the real names. From one quorum to another, writing
-/// the file and reloading is enough: processes may use either quorum for a while, and the record lists both
-/// (§6). To make every walsender use the new names, terminate the walsenders afterwards.
+/// - If commits must wait from now on and may not have waited before, there are three steps. This function
+///   sets a placeholder name that no standby has, proves that commits wait, and then sets the real names.
+/// - Otherwise it only writes the configuration file and reloads. After a change from one quorum to another,
+///   processes may use either quorum for a while. That is safe, because the record lists both (§6).
+///
+/// To make every walsender use the new names, terminate the walsenders afterwards.
 pub async fn apply_standby_names(
     layout: &Layout,
     session: &Session,
@@ -67,7 +69,7 @@ async fn write_names(
     Ok(())
 }
 
-/// Proves that commits wait, by making a commit and seeing it in the wait event `SyncRep`.
+/// Proves that commits wait for standbys: makes a test commit and checks that its wait event is `SyncRep`.
 /// `synchronous_standby_names` must already be the placeholder, a name that no standby has.
 ///
 /// The commit's session is then terminated, so the commit stays local and is never acknowledged (P4).
@@ -90,7 +92,7 @@ pub async fn prove_commits_wait(
         let pid: i32 = probe.value("name the probe", "SELECT pg_backend_pid()", &[]).await?;
         let commit = async {
             let emit = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')::text";
-            // Ignore the result: if this commit returns at all, it was not seen waiting.
+            // Ignore the result. A commit that returns proves nothing, whether it succeeded or failed.
             let _ = probe.value::<String>("commit the probe", emit, &[]).await;
         };
         let seen = tokio::select! {

@@ -1,8 +1,8 @@
 //! Lists this server's walsenders and how far their standbys have flushed.
 //!
-//! A member's standby connects with `m_<incarnation>` as both its application name and its database role. A
-//! walsender belongs to that member only if *both* match (I10). A NULL position means unknown (P14). More
-//! tests are in `tests/servers/standby_names.rs`.
+//! A standby connects with `m_<incarnation>` as both its application name and its database role. A walsender
+//! belongs to a member only if *both* names are that member's (I10). A position that `pg_stat_replication`
+//! shows as NULL is unknown (P14). More tests are in `tests/servers/standby_names.rs`.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ pub struct WalsenderRow {
     /// The role that the standby logged in as; `None` if PostgreSQL does not show it.
     pub role: Option<String>,
     pub application_name: String,
-    /// `None` for the Unix socket.
+    /// The client's IP address; `None` for a connection over the Unix socket.
     pub address: Option<String>,
     /// `startup`, `catchup`, `streaming`, `backup`, `stopping`.
     pub state: String,
@@ -41,7 +41,8 @@ impl WalsenderRow {
     }
 }
 
-/// Parses the incarnation from a member's application, slot or role name. `None` for any other name.
+/// Parses the incarnation from `m_<incarnation>`, which is a member's application name, slot name and role
+/// name. `None` for any other name.
 pub fn member_of(name: &str) -> Option<Incarnation> {
     let hex = name.strip_prefix("m_")?;
     let canonical = hex.len() == 16 && hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
@@ -71,9 +72,9 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
     Ok(found)
 }
 
-/// Terminates the walsenders of the members in `of` (`None`: all members), and returns how many. This makes a
-/// new `synchronous_standby_names` take effect: a running walsender reloads it at an unknown time, but its
-/// replacement starts with the current value (§6).
+/// Terminates the walsenders of the members in `of` (`None`: all members), and returns their number. Use this
+/// to make a new `synchronous_standby_names` take effect. A running walsender reloads the setting at an
+/// unknown time, but a new walsender starts with the current value (§6).
 pub async fn end_walsenders(
     session: &Session,
     of: Option<&BTreeSet<Incarnation>>,

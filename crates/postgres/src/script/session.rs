@@ -1,8 +1,8 @@
 //! Runs a user's SQL script as the superuser in one database.
 //!
-//! `tokio-postgres` can log statements and notices, which may contain passwords, so this session speaks the
-//! wire protocol itself. The script runs with the settings of its database, except those that would cancel a
-//! long statement or reveal statements. Tested by `tests/servers/script.rs`.
+//! This session speaks the wire protocol itself, because `tokio-postgres` can log statements and notices,
+//! which may contain passwords. The script runs with the settings of its database, but `OPTIONS` overrides
+//! settings that would cancel a long statement or reveal its text. Tested by `tests/servers/script.rs`.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,8 +22,9 @@ use crate::settings::SUPERUSER;
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 use crate::steps::{self, StepKind};
 
-/// The session's settings. Some keep statements and their errors out of `pg_stat_statements` and the server's
-/// log, even out of messages from libraries such as `auto_explain` and from the postmaster after a crash.
+/// The session's settings. The last four keep statements and their errors out of `pg_stat_statements` and the
+/// server's log. This also covers what libraries such as `auto_explain` log, and what the postmaster logs
+/// after a backend crashes.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off \
      -c standard_conforming_strings=on -c synchronous_commit=local -c log_min_messages=fatal -c log_statement=none \
      -c track_activities=off -c pg_stat_statements.track=none";
@@ -55,7 +56,7 @@ enum StatementOutcome {
 
 struct ErrorMessage {
     message: String,
-    /// The position in the statement, in characters from 1.
+    /// The position of the error in the statement, in characters. The first character is 1.
     position: Option<usize>,
 }
 
@@ -97,7 +98,7 @@ impl ScriptSession {
         self.process
     }
 
-    /// Runs all statements up to the first that fails. Also fails if `sample` shows no progress.
+    /// Runs the statements in order and stops at the first error. Also fails if `sample` shows no progress.
     pub async fn run(mut self, script: &Script, sample: impl FnMut() -> Sample) -> Result<(), RunError> {
         let current = AtomicUsize::new(0);
         let done = run_unless_stalled(self.run_all(script, &current), sample).await;
@@ -182,8 +183,8 @@ impl ErrorMessage {
         Ok(error)
     }
 
-    /// Adds the script's line number to the error. If the script comes from a Secret, removes the quoted part
-    /// of PostgreSQL's message, because it may be a password.
+    /// Adds the script's line number to the error. If the script comes from a Secret, also removes the quoted
+    /// part of PostgreSQL's message, because that part may be a password.
     fn at(self, statement: &Statement, contents: Contents) -> RunError {
         let before = self.position.map_or(0, |position| position.saturating_sub(1));
         let lines = statement.text.chars().take(before).filter(|letter| *letter == '\n').count();

@@ -1,9 +1,10 @@
 //! Probes whether the postmaster accepts new connections, without a password, a session or a query.
 //!
-//! An open session cannot show that, because its backend keeps working while the postmaster is stopped or
-//! hangs. The probe sends an `SSLRequest` ("Message Flow: SSL Session Encryption"). The server answers it
-//! with one byte before any authentication, even if it is full, starting, recovering or shutting down. Tested
-//! by `tests/servers/lifecycle.rs`, too.
+//! A query on an open session cannot show that, because a backend keeps working while the postmaster is
+//! stopped or hangs. The probe sends an `SSLRequest` (see "Message Flow: SSL Session Encryption" in
+//! PostgreSQL's manual). The server answers with one byte before any authentication. It does so even if it
+//! has no free connection slot, or is starting, recovering or shutting down. More tests are in
+//! `tests/servers/lifecycle.rs`.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -19,7 +20,7 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// The postmaster answered. An error message, for example that it cannot fork, also counts.
+    /// The postmaster answered. An error message such as "could not fork" also counts as an answer.
     Answered,
     /// No process listens, or the connection was closed without an answer. The server is starting or
     /// stopping.
@@ -50,19 +51,20 @@ pub async fn probe_connection(layout: &Layout, timeout: Duration) -> ProbeResult
     }
 }
 
-/// Waits until the postmaster has handled every signal that it received before this call. It handles signals
-/// before it accepts a connection, so it is enough to wait for an answer to a new connection. Returns false
-/// if none arrives within `timeout`.
+/// Waits until the postmaster has handled every signal that it received before this call. The postmaster
+/// handles signals before it accepts a connection, so an answer to a new connection is proof enough. Returns
+/// false if no answer arrives within `timeout`.
 pub async fn has_processed_signals(layout: &Layout, timeout: Duration) -> bool {
     probe_connection(layout, timeout).await == ProbeResult::Answered
 }
 
-/// Like [`has_processed_signals`], but also waits until the postmaster has started every process that its
-/// children asked for before this call, such as a walreceiver. It may accept one more connection before it
-/// starts such a process, so two probes are needed. Returns false unless both are answered within `timeout`.
+/// Like [`has_processed_signals`], but also waits for requested processes to start. A child of the postmaster
+/// can request a process; for example, the startup process requests a walreceiver. The postmaster may accept
+/// one more connection before it starts the requested process, so two probes are needed. Returns false unless
+/// both probes are answered within `timeout`.
 ///
-/// Both connections are opened at once, since the postmaster accepts them one at a time anyway. The backends
-/// that answered them have exited when this returns.
+/// Both connections can be opened at once, because the postmaster accepts them one at a time anyway. When
+/// this function returns true, the two backends that answered have exited.
 pub async fn has_processed_requests(layout: &Layout, timeout: Duration) -> bool {
     let both = async {
         let mut probes = [send_ssl_request(layout).await?, send_ssl_request(layout).await?];
@@ -94,7 +96,8 @@ pub fn is_process_stopped(pid: u32) -> io::Result<bool> {
     Ok(state_of(&stat).ok_or(ErrorKind::InvalidData)? == 'T')
 }
 
-/// The third field of `/proc/PID/stat`. The second one, in parentheses, may contain anything.
+/// Returns the process state, the third field of `/proc/PID/stat`. The second field is a name in parentheses
+/// that may contain any character.
 fn state_of(stat: &str) -> Option<char> {
     stat.rsplit_once(") ")?.1.chars().next()
 }

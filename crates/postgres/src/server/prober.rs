@@ -16,7 +16,8 @@ use crate::session::{ConnectError, Session, SqlError, column, lsn_column};
 /// The state of the server at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
-    /// No process listens on the socket. Only the supervisor knows whether backends still run (P7).
+    /// No process listens on the socket. Backends can outlive a killed postmaster, and only the supervisor
+    /// knows whether any still run (P7).
     NotListening,
     /// The server runs but does not accept connections.
     Starting {
@@ -29,7 +30,7 @@ pub enum Observation {
     },
 }
 
-/// A server in recovery that accepts connections, so its data is consistent.
+/// A server in recovery that accepts connections. PostgreSQL accepts them only once the data is consistent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObservedStandby {
     /// The start time of the postmaster in Unix microseconds, which identifies this run of PostgreSQL.
@@ -38,8 +39,8 @@ pub struct ObservedStandby {
     pub timeline: Timeline,
     /// The last WAL position that a walreceiver has flushed in this run of PostgreSQL, if any (P8).
     pub received: Option<Lsn>,
-    /// The time since the last message from the upstream, by the local clock. All received WAL is at least
-    /// this old.
+    /// The time since the walreceiver's last message from the upstream server, by the local clock. All
+    /// received WAL is at least this old.
     pub heard_ago: Option<Duration>,
     pub replayed: Option<Lsn>,
     /// Whether there is a walreceiver that streams.
@@ -48,7 +49,7 @@ pub struct ObservedStandby {
     pub receiver: Option<i32>,
     /// The timeline that the walreceiver receives.
     pub received_timeline: Option<Timeline>,
-    /// The host name that the walreceiver uses, which is also the name in the upstream's certificate.
+    /// The host name that the walreceiver connects to. The upstream server's certificate has the same name.
     pub upstream_host: Option<String>,
     pub has_upstream: bool,
     /// Whether replay is paused or about to pause.
@@ -61,7 +62,7 @@ pub struct ObservedPrimary {
     /// The start time of the postmaster in Unix microseconds.
     pub started: i64,
     pub timeline: Timeline,
-    /// The control file's timeline, which lags after a promotion until the first checkpoint (P22).
+    /// The timeline in the control file. After a promotion, it changes only at the first checkpoint (P22).
     pub control_timeline: Timeline,
     pub flushed: Lsn,
     /// The result of `SHOW synchronous_standby_names`, which may not be in effect yet (§4 step 7a).
@@ -114,12 +115,13 @@ enum ObserveError {
 }
 
 impl Prober {
-    /// Connects at the first observation.
+    /// Creates a prober without connecting. The first use opens the session.
     pub fn new(layout: Layout) -> Self {
         Self { replication: ReplicationConnection::new(&layout), layout, session: None, timeline: None }
     }
 
-    /// Observes the server. Takes at most about twice `timeout`, because a broken session is replaced once.
+    /// Observes the server. If the existing session fails, tries once more with a new session. `timeout`
+    /// applies to each connection attempt and each query, not to the whole call.
     pub async fn observe(&mut self, timeout: Duration) -> Observation {
         let had_session = self.session.is_some();
         let mut observed = self.observe_once(timeout).await;
@@ -137,7 +139,7 @@ impl Prober {
         })
     }
 
-    /// Returns the prober's session for use by other steps, and opens it if necessary.
+    /// Returns the prober's session, so that callers can run their own queries. Opens it if necessary.
     pub async fn session(&mut self, timeout: Duration) -> Result<&Session, ConnectError> {
         let session = match self.session.take() {
             Some(session) if !session.is_closed() => session,
@@ -156,8 +158,8 @@ impl Prober {
         if column::<bool>(WHAT, &row, 0)? {
             let streaming = column::<Option<bool>>(WHAT, &row, 5)?.unwrap_or(false);
             let received_timeline = column::<Option<i64>>(WHAT, &row, 6)?.map(timeline).transpose()?;
-            // Replay may still be on an older timeline than the walreceiver. Query the replayed timeline at
-            // every observation, unless the walreceiver streams on the one that was last replayed.
+            // Replay may still be on an older timeline than the walreceiver, so the replay timeline needs its
+            // own query. Skip that query if the walreceiver streams on the last known replay timeline.
             let replay = match self.timeline {
                 Some(known) if streaming && received_timeline == Some(known) => {
                     self.replication.close();
@@ -171,7 +173,7 @@ impl Prober {
                 started,
                 timeline: replay,
                 received: lsn_column(WHAT, &row, 2)?,
-                // The difference is negative if the clock was set back.
+                // `micros` is negative if the clock was set back.
                 heard_ago: column::<Option<i64>>(WHAT, &row, 14)?
                     .map(|micros| Duration::from_micros(u64::try_from(micros).unwrap_or(0))),
                 replayed: lsn_column(WHAT, &row, 3)?,
