@@ -1,5 +1,5 @@
-//! Builds a member's announcement, the status message that it sends to its peers, from its `View`. The
-//! announcement includes the seal report: the member's seal and the end of its WAL.
+//! Builds a member's announcement from its `View`. An announcement is the status message that a member sends
+//! to its peers. It includes the seal report, which holds the member's seal and the end of its WAL.
 
 use crate::announcement::{Announcement, Condition, Echo, SealReport};
 use crate::decision::Decision;
@@ -15,14 +15,15 @@ pub fn seal_report(view: &View) -> Option<SealReport> {
     }
     let position = match &view.postgres {
         Postgres::Standby(standby) if standby.upstream.is_none() && !standby.streaming => standby.end?,
-        // A rewound directory that is not consistent yet has no known end, whatever its control file says.
+        // After `pg_rewind`, the end of the WAL is unknown until the directory is consistent again. Until
+        // then, `catching_up` is set and `stopped.end` must be ignored.
         Postgres::Stopped(stopped) if stopped.clean && promise.catching_up.is_none() => stopped.end?,
         _ => return None,
     };
     Some(SealReport { sealed_below: promise.sealed_below, position })
 }
 
-/// Whether an earlier life of this member was the leader on this volume and may still be running (§2).
+/// Whether an earlier life of this member was the leader and may still be running on this volume (§2).
 pub fn older_life_may_lead(view: &View) -> bool {
     view.promise.led.as_ref().is_some_and(|led| {
         let excluded = view.holds_volume_lock && (led.node == view.node || led.stopped);
@@ -31,7 +32,7 @@ pub fn older_life_may_lead(view: &View) -> bool {
 }
 
 impl Announcement {
-    /// Builds the announcement to send after this decision. `address` is this pod's address.
+    /// Builds the announcement to send after `decision`. `address` is this pod's address.
     pub fn compose(view: &View, decision: &Decision, address: &str, sent_at: Instant) -> Self {
         let known = match &view.record {
             RecordView::Known { record, .. } => Some(&**record),
@@ -106,7 +107,7 @@ impl Announcement {
                 })
                 .collect(),
             older_life: older_life_may_lead(view),
-            // No decision depends on these. The driver fills them in.
+            // The protocol does not use the remaining fields. The driver fills them in.
             pending_restart: None,
             observed_generation: None,
             parameters_refused: None,

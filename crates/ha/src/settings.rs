@@ -1,4 +1,4 @@
-//! The user's settings, as far as the protocol needs them.
+//! The subset of the user's settings that the protocol needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::types::{Epoch, MemberName};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DurabilityMode {
-    /// After a quorum of standbys has flushed it.
+    /// After a quorum of standbys has flushed the commit.
     Quorum,
     /// Without waiting for standbys. A failover may lose up to `max_lag_bytes`, and reports the loss.
     Async,
 }
 
-/// What the leader does when too few standbys are there to acknowledge.
+/// What the leader does when too few standbys are available to acknowledge commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum WhenShort {
@@ -29,8 +29,9 @@ pub enum WhenShort {
 
 /// A forced promotion that a human asked for, although acknowledged commits may be lost.
 ///
-/// The request names the epoch that the human saw, so that it is used at most once. The request expires when
-/// the epoch is raised: by any promotion, or by a serving leader that reads the request.
+/// The request names the epoch that the human saw, and expires when that epoch ends. So the request is used
+/// at most once. Any promotion ends the epoch. A leader that still serves clients also ends the epoch as soon
+/// as it reads the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forced {
@@ -39,7 +40,7 @@ pub struct Forced {
     pub epoch: Epoch,
 }
 
-/// The cluster's settings. The operator writes them, and each member keeps them beside its data.
+/// The cluster's settings. The operator writes them, and each member stores them on its volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
@@ -49,22 +50,23 @@ pub struct Settings {
     pub when_short: WhenShort,
     /// Asynchronous mode: a standby that lags by more than this many bytes is not a candidate for promotion.
     pub max_lag_bytes: u64,
-    /// How long the leader may be silent before a standby suspects it.
+    /// How long the leader may be silent before a standby suspects that the leader has failed.
     pub detection: Duration,
-    /// A leader stops itself after this long without being able to read the record or to get confirmations
-    /// from its peers.
+    /// A leader stops PostgreSQL after this long without proof that it still leads. The proof is either a
+    /// read of the record or confirmations from enough standbys.
     pub fence: Duration,
     /// How long a standby may fail to keep up before it is removed from the electorate.
     pub shrink_after: Duration,
-    /// Asynchronous mode: the length of the leader's lease, which replaces the quorum. At least 15 s.
+    /// Asynchronous mode: the duration of the leader's lease, at least 15 s. This mode has no quorum, so the
+    /// lease is what prevents two primaries.
     pub lease: Duration,
-    /// Preferences among equal candidates. Higher is better, and the default is 0.
+    /// Breaks ties between equally good candidates for promotion. Higher wins, and the default is 0.
     pub priorities: BTreeMap<MemberName, i32>,
     pub electable: BTreeSet<MemberName>,
-    /// Members that are about to be removed or restarted. They switch over when they lead, and are not added
-    /// to an electorate.
+    /// Members that are about to be removed or restarted. They are not added to an electorate. If the leader
+    /// is among them, it starts a switchover.
     pub leaving: BTreeSet<MemberName>,
-    /// The operator is paused, so `leaving` is ignored. Elections, fencing and requests of humans still work.
+    /// While the operator is paused, `leaving` is ignored. Elections, fencing and manual requests still work.
     #[serde(default)]
     pub paused: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,7 +93,7 @@ impl Settings {
         }
     }
 
-    /// Whether the operator wants to remove or restart this member, and is not paused.
+    /// Whether the operator wants to remove or restart this member. Always false while `paused` is set.
     pub fn is_leaving(&self, member: &MemberName) -> bool {
         !self.paused && self.leaving.contains(member)
     }

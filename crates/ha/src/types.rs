@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The number of a leader's term. Grows whenever a member wins an election or resumes leading (I6).
+/// The number of a leader's term. It grows with each election. A leader can also raise it by itself (I6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
@@ -25,7 +25,7 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A PostgreSQL timeline id. The first is 1. No two leaders use the same one (I11).
+/// A PostgreSQL timeline id, starting at 1. No two leaders write to the same timeline (I11).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timeline(pub u32);
@@ -36,7 +36,7 @@ impl fmt::Display for Timeline {
     }
 }
 
-/// A byte position in the write-ahead log. Its text is that of PostgreSQL's `pg_lsn`, such as `16/B374D848`.
+/// A byte position in the WAL. It is formatted like PostgreSQL's `pg_lsn`, such as `16/B374D848`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lsn(pub u64);
 
@@ -75,7 +75,7 @@ impl<'de> Deserialize<'de> for Lsn {
     }
 }
 
-/// How far a log reaches. Ordered by timeline, then by LSN (§4 step 4).
+/// The end of a member's WAL. Positions are ordered by timeline, then by LSN (§4 step 4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
     /// The timeline of the last WAL record.
@@ -125,12 +125,12 @@ macro_rules! hex_identity {
 }
 
 hex_identity! {
-    /// A random number that is made with the data directory and kept beside it, so that a wiped volume is
-    /// another member (I3, I10).
+    /// A random number that identifies a volume. It is stored beside the data directory. A wiped volume gets
+    /// a new number, and so counts as a different member (I3, I10).
     Incarnation
 }
 hex_identity! {
-    /// A random number for each start of the supervisor, which tells two lives of one pod apart (K3).
+    /// A random number for each start of the supervisor. It distinguishes two lives of the same pod (K3).
     Boot
 }
 
@@ -160,8 +160,8 @@ pub struct MemberId {
 }
 
 impl MemberId {
-    /// The member's `application_name` and slot name: `m_` and 16 hexadecimal digits, so that case folding or
-    /// truncation never makes two names equal (§2).
+    /// The member's `application_name` and slot name: `m_` followed by 16 hexadecimal digits. In this format,
+    /// PostgreSQL's case folding and truncation cannot make two names equal (§2).
     pub fn application_name(&self) -> String {
         application_name(self.incarnation)
     }
@@ -178,8 +178,8 @@ pub fn application_name(incarnation: Incarnation) -> String {
     format!("m_{incarnation}")
 }
 
-/// A Lease's `resourceVersion`. The module `decide` only tests it for equality; the module `election` also
-/// orders it as a number.
+/// A Lease's `resourceVersion`. The module `decide` compares versions only for equality. The module
+/// `election` also compares them as numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Version(pub String);
@@ -202,7 +202,7 @@ impl Instant {
         Self(self.0.saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// The instant `by` earlier than this one, but never below zero (when the machine started).
+    /// Subtracts `by` from this instant. Saturates at zero, which is when the machine booted.
     #[must_use]
     pub fn before(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))

@@ -1,7 +1,7 @@
 //! The view: everything that one agent knows at one instant. The driver builds it for each decision.
 //!
-//! Unknown is a separate value. A failed probe, an unreadable object or an unmeasured position is never
-//! represented as zero, absent or empty.
+//! "Unknown" always has its own value. A failed probe, an unreadable object or an unmeasured position is
+//! never represented as zero, absent or empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,10 +29,10 @@ pub enum RecordView {
     #[serde(rename_all = "camelCase")]
     Known {
         record: Box<Record>,
-        /// The version that a compare-and-swap on this snapshot must name.
+        /// The `resourceVersion` that a compare-and-swap based on this snapshot must send.
         version: Version,
         lease_uid: String,
-        /// When the agent sent the latest read request that returned this version. Watch events do not count.
+        /// When the agent last sent a read request that returned this version. Watch events are ignored.
         confirmed_at: Instant,
         /// When this agent first saw this version.
         changed_at: Instant,
@@ -46,7 +46,7 @@ pub struct Upstream {
     pub member: MemberId,
     pub boot: Boot,
     pub address: String,
-    /// The epoch that the member leads.
+    /// The epoch in which `member` is the leader.
     pub epoch: Epoch,
 }
 
@@ -60,7 +60,7 @@ pub struct Stopped {
     pub was_standby: bool,
     /// The control file shows a clean shutdown.
     pub clean: bool,
-    /// The end of a cleanly stopped primary's shutdown checkpoint (P23). None otherwise.
+    /// The end of the shutdown checkpoint record. Set only for a primary that stopped cleanly (P23).
     pub end: Option<Position>,
 }
 
@@ -70,24 +70,24 @@ pub struct Stopped {
 pub struct Standby {
     /// The timeline that the server is replaying.
     pub timeline: Timeline,
-    /// The upstream in its configuration. None when `primary_conninfo` is empty.
+    /// The server that `primary_conninfo` points to. `None` if that setting is empty.
     pub upstream: Option<Upstream>,
     /// The walreceiver is streaming.
     pub streaming: bool,
     /// How far the walreceiver has flushed. Unknown (`None`) right after a restart of PostgreSQL (P8).
     pub received: Option<Lsn>,
-    /// When `received` was last seen to grow, which is a sign of life of the upstream.
+    /// When the agent last saw `received` grow. New WAL shows that the upstream is alive.
     pub received_at: Option<Instant>,
     pub replayed: Option<Lsn>,
-    /// The end of the local log, found by reading the WAL files while the server is not streaming (§4 step
-    /// 3). `None` until then.
+    /// The end of the local WAL, or `None` if it has not been measured. The agent measures it by reading the
+    /// WAL files while the server is not streaming (§4 step 3).
     pub end: Option<Position>,
     /// A standby closes its gate just before its promotion (§4 step 6).
     #[serde(default)]
     pub gate: Gate,
-    /// The server accepts connections. A standby may reject them while a transaction with many savepoints is
-    /// open (P29). The agent then reads the standby's state from files and processes, and the standby still
-    /// follows, seals itself and is promoted like any other.
+    /// Whether the server accepts connections. A standby may reject connections while a transaction with many
+    /// savepoints is open (P29). The agent then reads the standby's state from files and processes. The
+    /// standby can still stream, seal itself and be promoted.
     #[serde(default = "answers")]
     pub answers: bool,
 }
@@ -97,7 +97,7 @@ fn answers() -> bool {
 }
 
 impl Standby {
-    /// Whether part of the local log is still to be replayed.
+    /// Whether part of the local WAL has not been replayed yet.
     pub fn has_backlog(&self) -> bool {
         self.end.is_some_and(|end| self.replayed.is_some_and(|replayed| replayed < end.lsn))
     }
@@ -107,14 +107,15 @@ impl Standby {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Gate {
-    /// Only the agent and replication. No client session is left.
+    /// Only the agent and standbys may connect. All client sessions have ended.
     Closed,
-    /// Every client that the user admits.
+    /// All clients that the user's configuration allows may connect.
     #[default]
     Open,
 }
 
-/// The `synchronous_standby_names` that are certainly in effect. `SHOW` reports a new value earlier (P5).
+/// The value of `synchronous_standby_names` that is known to be in effect. `SHOW` does not prove this,
+/// because it reports a new value before that value takes effect (P5).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "names")]
 pub enum Names {
@@ -130,7 +131,7 @@ pub enum Names {
     },
 }
 
-/// A row of `pg_stat_replication` whose role and application name agree (I10).
+/// A row of `pg_stat_replication`. Only rows whose `usename` equals their `application_name` are used (I10).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Walsender {
@@ -154,10 +155,11 @@ pub struct Primary {
     pub names: Names,
     /// The primary's own flush position.
     pub flushed: Lsn,
-    /// A position at or after the first WAL record written since the server became primary. Enough standbys
-    /// must flush it before the gate opens (I13).
+    /// A position at or after the first WAL record that the server wrote after becoming primary. The gate
+    /// opens only after enough standbys have flushed up to this position (I13).
     pub first_record: Lsn,
-    /// The first transaction id that no earlier term used (§4 step 8). `None` until read after this start.
+    /// A transaction id above those of all visible transactions of earlier leaders (§4 step 8). `None` until
+    /// the agent has read it from the running primary.
     pub fence_xid: Option<u64>,
     /// The connected standbys.
     pub walsenders: BTreeMap<Incarnation, Walsender>,
@@ -165,7 +167,7 @@ pub struct Primary {
     pub prepared: BTreeSet<Incarnation>,
     /// Roles, passwords and the first database exist.
     pub provisioned: bool,
-    /// The start of this server's contiguous WAL. `None` if it has not been determined yet.
+    /// The oldest position from which this server still has WAL without gaps. `None` if not determined yet.
     #[serde(default)]
     pub wal_begins: Option<Lsn>,
 }
@@ -178,7 +180,7 @@ pub enum Postgres {
     Unknown { why: String },
     /// There is no usable data directory.
     Absent,
-    /// A long action uses the data directory: initdb, clone, rewind.
+    /// A long-running action (initdb, clone or rewind) is using the data directory.
     Busy { with: String },
     /// PostgreSQL has data but is not running.
     Stopped(Stopped),
@@ -195,12 +197,12 @@ pub enum Postgres {
 #[serde(rename_all = "camelCase")]
 pub struct Peer {
     pub announcement: Announcement,
-    /// When the announcement, the message in which the peer regularly reports its state, arrived.
+    /// When `announcement`, the peer's periodic status message, arrived.
     pub heard_at: Instant,
-    /// The newest `sent_at` of our own announcements in this boot that the peer has echoed back. The peer
-    /// heard us after that instant, so deadlines can safely count from it (§5).
+    /// The send time of our newest announcement that the peer has confirmed in our current life. The peer
+    /// heard from us after this instant, so deadlines can safely start from this instant (§5).
     pub confirmed_at: Option<Instant>,
-    /// Since the last announcement, the connections to the peer were reset and a new one was refused.
+    /// After the peer's last announcement, our connections to the peer were reset and it refused a new one.
     pub refused: bool,
 }
 
@@ -210,12 +212,12 @@ pub struct Peer {
 pub enum Route {
     /// Not read yet.
     Unknown,
-    /// The route points at this boot of this pod.
+    /// The route points at this member's current life.
     Here {
         /// The epoch under which the route was written.
         epoch: Epoch,
     },
-    /// Elsewhere or nowhere.
+    /// The route points elsewhere or nowhere.
     Elsewhere,
 }
 
@@ -229,7 +231,7 @@ pub struct View {
     pub node: String,
     /// The supervisor holds the volume's lock.
     pub holds_volume_lock: bool,
-    /// The pod is terminating, or the member was asked to leave.
+    /// The pod is terminating.
     pub terminating: bool,
     pub settings: Settings,
     pub record: RecordView,
@@ -238,15 +240,17 @@ pub struct View {
     pub postgres: Postgres,
     pub peers: BTreeMap<MemberName, Peer>,
     pub route: Route,
-    /// A swap of this member is under way, or its outcome is unknown until the record is read again.
+    /// This member has sent a swap and does not know the outcome yet. If the response was lost, this stays
+    /// true until the record is read again.
     pub swapping: bool,
-    /// A promotion is under way, and PostgreSQL does not show it yet.
+    /// A promotion is in progress, but PostgreSQL does not report itself as a primary yet.
     #[serde(default)]
     pub promoting: bool,
-    /// When that promotion last made progress. A promotion may have a lot of WAL to replay.
+    /// When the running promotion last made progress. A promotion can take long if it has much WAL to replay.
     #[serde(default)]
     pub promotion_moved_at: Option<Instant>,
-    /// The end of the WAL in a rewound directory, while its server neither accepts connections nor streams.
+    /// Where the WAL ends in a data directory after `pg_rewind`. Set only while PostgreSQL neither accepts
+    /// connections nor streams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewound_wal_end: Option<Lsn>,
 }

@@ -1,5 +1,6 @@
-//! Records, promises and announcements of released versions are read without loss. A cluster is upgraded
-//! member by member, so agents of both versions read the same record and hear each other.
+//! Tests that this version reads the records, promises and announcements of released versions without loss. A
+//! cluster is upgraded one member at a time. So old and new agents read the same record and receive each
+//! other's announcements (status messages).
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -33,7 +34,7 @@ fn promises() {
 fn announcements() {
     for sample in samples("announcements") {
         let mut said: Value = read(&sample);
-        // This field is in the same message but not in `Announcement`: `crates/agent` parses it.
+        // The message also carries `divergedWal`, which `crates/agent` parses. `Announcement` lacks it.
         said.as_object_mut().unwrap().remove("divergedWal");
         assert_kept::<Announcement>(&sample, &said.to_string());
     }

@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// A limit on the connections of one kind. A new connection above the limit evicts the oldest one, so that no
-/// connection is refused.
+/// A limit on the number of connections. When the limit is reached, a new connection is not refused. It
+/// evicts the oldest connection instead.
 ///
-/// Use separate limits for kinds that must not evict each other, such as members and unauthenticated clients.
+/// Use separate limits for groups of connections that must not evict each other, such as members and
+/// unauthenticated clients.
 #[derive(Debug, Clone)]
 pub struct ConnectionLimit(Arc<LimitState>);
 
@@ -75,7 +76,7 @@ impl ConnectionSlot {
     pub async fn evicted(&self) {
         loop {
             self.evicted.notified().await;
-            // Ignore an eviction by an earlier limit if `move_to` has since moved the connection.
+            // Ignore the notification if it came from a limit that the connection has left (`move_to`).
             if !lock(&self.entry).is_counted() {
                 return;
             }

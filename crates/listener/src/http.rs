@@ -21,12 +21,14 @@ use tower::ServiceExt as _;
 
 use crate::{ConnectionLimit, ConnectionSlot, accept};
 
-/// The timeout for a request's header, counted from the connection's start or the previous response. It
-/// exceeds one minute, because most monitoring systems reuse their connection once a minute.
+/// How long to wait for a request's headers, counted from the start of the connection or from the previous
+/// response. Most monitoring systems reuse their connection once a minute, so the timeout must be longer.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Serves forever. At most `limit` connections are idle, and at most `limit` have a request in progress. One
-/// more evicts the oldest connection of its own kind. Handlers can extract [`ConnectInfo`].
+/// Serves HTTP forever. Handlers can extract [`ConnectInfo`].
+///
+/// `limit` applies separately to idle connections and to busy connections, which have a request in progress.
+/// When a group exceeds the limit, its oldest connection is closed.
 pub async fn serve(listener: TcpListener, router: Router, limit: usize) -> Infallible {
     let limits = Limits { idle: ConnectionLimit::new(limit), busy: ConnectionLimit::new(limit) };
     loop {
@@ -62,7 +64,7 @@ async fn serve_connection(
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     tokio::select! {
-        // If a request has arrived, it is answered before the connection is closed.
+        // Poll the connection first, so that an eviction does not drop a request that has already arrived.
         biased;
         ended = server.serve_connection(TokioIo::new(stream), service) => {
             if let Err(error) = ended {
@@ -73,7 +75,7 @@ async fn serve_connection(
     }
 }
 
-/// A connection with a request in progress. Dropping this makes the connection idle.
+/// A guard that is held while a request is in progress. Dropping it marks the connection as idle.
 struct BusyConnection {
     slot: Arc<ConnectionSlot>,
     idle: ConnectionLimit,
@@ -85,7 +87,7 @@ impl Drop for BusyConnection {
     }
 }
 
-/// The body of a response. The connection is busy until all of it is sent.
+/// The body of a response. The connection counts as busy until the whole body is sent.
 struct ResponseBody {
     body: Body,
     _busy: BusyConnection,
@@ -137,7 +139,7 @@ mod tests {
         stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
     }
 
-    /// Sends a request and waits for the response. After that, the server has accepted all older connections.
+    /// Sends a request and waits for the response. On return, the server has accepted all older connections.
     async fn await_response(stream: &mut TcpStream) {
         let me = stream.local_addr().unwrap().to_string();
         let mut read = Vec::new();

@@ -1,8 +1,9 @@
-//! Listeners that keep serving however many idle connections are opened.
+//! TCP listeners that keep serving, no matter how many idle connections clients open.
 //!
-//! Any pod of a Kubernetes cluster may connect to any other, and the kubelet restarts a container whose probe
-//! waits behind idle connections. So a listener here always accepts, and closes its oldest connection when it
-//! has too many ([`ConnectionLimit`]). [`http::serve`] is an HTTP server that does so.
+//! Any pod in a Kubernetes cluster can open idle connections to any other pod. If those connections blocked
+//! the liveness probe, the kubelet would restart the container. So these listeners always accept, and close
+//! their oldest connection when they have too many ([`ConnectionLimit`]). [`http::serve`] is an HTTP server
+//! that works this way.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -23,8 +24,8 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits for the next connection, retrying after any error.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
-        // Let the accepted connections run first. Otherwise a burst of new connections could evict one whose
-        // request has arrived but is not answered yet.
+        // Yield, so that the tasks of accepted connections run first. Otherwise a burst of new connections
+        // could evict a connection whose request has arrived but has not been answered yet.
         tokio::task::yield_now().await;
         match listener.accept().await {
             Ok(accepted) => return accepted,

@@ -1,11 +1,12 @@
 //! Validates the lines that users add to `pg_hba.conf`.
 //!
-//! Admission, the operator and the agent all validate lines with this module. A line must never become two
-//! lines, read another file, or open the Unix socket, which is reserved for the agent. Everything else is
-//! left to PostgreSQL, which reports errors in `pg_hba_file_rules`.
+//! The admission check, the operator and the agent all validate lines with this module. A line must never
+//! become two lines or include another file. It must not grant access to the Unix socket, which is reserved
+//! for the agent. PostgreSQL checks everything else, and reports errors in `pg_hba_file_rules`.
 //!
-//! [`with_password`] protects the superuser from a permissive line, and [`references`] finds options whose
-//! value is in a Secret. `crates/postgres/tests/servers/gate.rs` tests these rules with a real server.
+//! [`with_password`] keeps a permissive line from admitting the superuser without a password. [`references`]
+//! finds options whose value is in a Secret. `crates/postgres/tests/servers/gate.rs` tests these rules with a
+//! real server.
 
 mod secret;
 
@@ -17,7 +18,7 @@ pub const KINDS: [&str; 5] = ["host", "hostssl", "hostnossl", "hostgssenc", "hos
 /// Why a line is refused. `Display` gives the message for the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// The line has a line break, NUL or another control character except tab.
+    /// The line contains a control character other than tab, such as a line break or NUL.
     Control,
     /// The line ends with a backslash, which would join it with the next line.
     Continued,
@@ -25,9 +26,9 @@ pub enum Refused {
     File,
     /// A line for the Unix socket.
     Local,
-    /// The line does not begin with one of [`KINDS`]. This covers `include` and comments.
+    /// The line does not begin with one of [`KINDS`]. For example, it is an `include` or a comment.
     Kind,
-    /// Type, database, user, address and method are needed.
+    /// The line lacks one of the five required fields: type, database, user, address and method.
     TooShort,
     /// A reference to a Secret is in an unsupported option, or is not the option's entire value.
     Reference,
@@ -76,11 +77,13 @@ pub fn check(line: &str) -> Result<(), Refused> {
     }
 }
 
-/// Methods that reject the superuser, or require its password or a certificate from the cluster's authority.
+/// Authentication methods that are safe for the superuser. Each one rejects the login, requires a password,
+/// or requires a certificate from the cluster's authority.
 const STRICT_METHODS: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
 
-/// Returns a line to insert before `line`. The new line requires a password when `superuser` connects from
-/// the same addresses. Returns `None` if `line` is already strict enough, or cannot match the superuser.
+/// Returns an extra line to insert before `line`. The extra line matches the same connections, but only for
+/// `superuser`, and requires a password. Returns `None` if `line` uses one of the `STRICT_METHODS`, or cannot
+/// match the superuser.
 pub fn with_password(line: &str, superuser: &str) -> Option<String> {
     let HbaFields { selectors, method, options } = parts(line)?;
     if !selectors.get(ROLES)?.iter().any(|role| role.may_match(superuser)) {
@@ -140,14 +143,16 @@ struct Word<'a> {
 }
 
 impl Word<'_> {
-    /// Whether this word may match `role`. True for any `+group` or `/regex`: only the server resolves them.
+    /// Whether this word may match `role`. Any `+group` or `/regex` counts as a match, because only the
+    /// server can evaluate it.
     fn may_match(&self, role: &str) -> bool {
         self.text == role
             || self.text.starts_with('/')
             || !self.quoted && (self.text == "all" || self.text.starts_with('+'))
     }
 
-    /// Whether this word is an IP mask rather than a method. No method name has only characters of a mask.
+    /// Whether this word is an IP mask rather than an authentication method. Every method name contains a
+    /// character that cannot occur in a mask.
     fn is_mask(&self) -> bool {
         self.text.chars().all(|c| c.is_ascii_hexdigit() || ".:xX%".contains(c))
     }

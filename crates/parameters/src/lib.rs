@@ -1,17 +1,19 @@
 //! Rules for PostgreSQL's configuration: forbidden parameters, minimum values, supported major versions, and
 //! users' lines of `pg_hba.conf` ([`hba`]).
 //!
-//! The operator owns the parameters on which durability, elections, access and log parsing rely
-//! (`docs/protocol.md` §2 "Settings"). The admission rules (crate `api`) and the agent's configuration writer
-//! (crate `postgres`) share these tables, so that they accept the same input. Neither crate may depend on the
-//! other, so the tables are in a separate crate without dependencies.
+//! Users cannot set parameters that the operator *owns*. Durability, elections, access control and log
+//! parsing depend on these parameters (`docs/protocol.md` §2 "Settings").
+//!
+//! The admission rules (crate `api`) and the agent's configuration writer (crate `postgres`) must accept the
+//! same input, so they share the tables below. Neither crate may depend on the other, so the tables have
+//! their own crate, which has no dependencies.
 
 pub mod hba;
 
-/// The oldest major version of PostgreSQL that members run. The programs of 14 lack options that the agent
-/// needs, such as `initdb --locale-provider`.
+/// The oldest supported major version of PostgreSQL. The programs of PostgreSQL 14 lack options that the
+/// agent needs, such as `initdb --locale-provider`.
 pub const OLDEST_MAJOR: u16 = 15;
-/// The newest major version of PostgreSQL that members run.
+/// The newest supported major version of PostgreSQL.
 pub const NEWEST_MAJOR: u16 = 19;
 
 /// Parameters that users must not set, in lower case and sorted. The admission rules use this list.
@@ -108,8 +110,9 @@ pub const OWNED: &[&str] = &[
 /// The operator also owns every parameter with one of these prefixes. The CRD's validation rules do not check
 /// prefixes, because iterating over all parameters would exceed the API server's cost limit (K23).
 ///
-/// Two prefixes are for PostgreSQL 19. `hosts_file` selects certificates by host. `wal_sender_` covers
-/// `wal_sender_shutdown_timeout`, which would let a clean stop end before the standbys have all WAL (P23).
+/// `hosts_file` and `wal_sender_` are listed because of PostgreSQL 19. There, `hosts_file` selects
+/// certificates by host name. `wal_sender_shutdown_timeout` would let a primary finish a clean shutdown
+/// before its standbys have all WAL (P23).
 pub const OWNED_PREFIXES: &[&str] = &[
     "debug_",
     "hosts_file",
@@ -123,7 +126,7 @@ pub const OWNED_PREFIXES: &[&str] = &[
     "wal_sender_",
 ];
 
-/// Parameters that users may set, with the minimum that replication needs from the first start.
+/// Parameters that users may set, but not below these values. Replication needs them from the first start.
 pub const MINIMUMS: &[(&str, u64)] = &[("max_replication_slots", 20), ("max_wal_senders", 20)];
 
 /// Whether the operator owns a parameter. Names are case-insensitive, as in PostgreSQL.
@@ -134,7 +137,7 @@ pub fn is_owned(name: &str) -> bool {
         || OWNED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Returns the parameter's minimum if it has one and `value` is lower or is not an integer.
+/// Returns the minimum that `value` violates, if the parameter has one. A non-integer counts as too low.
 #[must_use]
 pub fn too_low(name: &str, value: &str) -> Option<u64> {
     let name = name.to_ascii_lowercase();

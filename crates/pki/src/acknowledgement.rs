@@ -1,7 +1,7 @@
-//! The digest with which a member reports the certificates that it uses (K10).
+//! Each member reports a digest of the certificates that it uses. This module computes that digest (K10).
 //!
-//! The operator computes the same digest from what it has published. Equal digests prove that the member uses
-//! all published authorities and certificates. A different or missing digest proves nothing.
+//! The operator computes the same digest from the authorities and certificates that it has published. If the
+//! digests are equal, the member uses all of them. A different or missing digest proves nothing.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use sha2::{Digest, Sha256};
 
 use crate::bundle::{Bundle, Fingerprint};
 
-/// Computes the digest. The map gives the certificate and the CA bundle, both PEM, for each purpose (such as
-/// `peer`). Returns `None` if a bundle cannot be parsed.
+/// `in_use` maps each purpose (such as `peer`) to a certificate and a CA bundle, both in PEM format. Returns
+/// `None` if a bundle cannot be parsed.
 #[must_use]
 pub fn acknowledgement_digest(in_use: &BTreeMap<&str, (&str, &str)>) -> Option<String> {
     let mut digest = Sha256::new();

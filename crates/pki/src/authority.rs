@@ -17,7 +17,7 @@ use thiserror::Error;
 /// Ten years. Replacing an authority should be rare, because every member has to take part.
 pub const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 3652);
 
-/// Certificates are valid from a little before their creation, because the clocks of nodes differ.
+/// A certificate's validity starts this long before its creation, because the clocks of nodes differ.
 pub(crate) const BACKDATED: SignedDuration = SignedDuration::from_mins(10);
 
 #[derive(Debug, Error)]
@@ -36,7 +36,7 @@ pub enum AuthorityError {
     ReadKey(#[source] rcgen::Error),
     #[error("cannot read the authority's certificate")]
     ReadCertificate(#[source] rcgen::Error),
-    /// For example, only one of the two was replaced in the Secret.
+    /// For example, the certificate was replaced in the Secret, but its key was not.
     #[error("the authority's certificate and private key do not belong together")]
     Mismatch(#[source] tls::TlsError),
     #[error("cannot read the authority's validity")]
@@ -59,8 +59,8 @@ impl fmt::Debug for Authority {
 impl Authority {
     /// Creates the authority of `cluster` with a new key (ECDSA P-256).
     ///
-    /// The subject ends with the first eight hex digits of the key's digest. OpenSSL finds an issuer by its
-    /// subject, so an authority and its successor must have different subjects.
+    /// OpenSSL finds an issuer by its subject, so an authority and its successor need different subjects. The
+    /// subject therefore ends with the first eight hex digits of the public key's digest.
     pub fn create(cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
         let key = generate_key()?;
         let digest = Fingerprint::of_der(&key.subject_public_key_info());

@@ -1,11 +1,12 @@
-//! The authorities that a cluster trusts, published as `ca.crt`: normally one, and two during a rotation.
+//! The bundle of certificate authorities that a cluster trusts, published as `ca.crt`. It normally holds one
+//! authority, and holds two during a rotation.
 
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeSet, fmt};
 use thiserror::Error;
 
-/// The SHA-256 digest of a certificate's DER form or of a whole bundle.
+/// The SHA-256 digest of one DER-encoded certificate, or of a whole bundle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint([u8; 32]);
 
@@ -14,7 +15,7 @@ impl Fingerprint {
         Self(Sha256::digest(der).into())
     }
 
-    /// The fingerprint of the first certificate in `pem`, or of the text itself if there is none.
+    /// The fingerprint of the first certificate in `pem`. Hashes the raw text if there is no certificate.
     pub(crate) fn of_pem(pem: &str) -> Self {
         CertificateDer::from_pem_slice(pem.as_bytes())
             .map_or_else(|_| Self::of_der(pem.as_bytes()), |der| Self::of_der(&der))
@@ -90,7 +91,7 @@ impl Bundle {
     /// Returns the bundle with only the certificates in `wanted`.
     ///
     /// # Errors
-    /// No certificate would be left. A cluster must trust at least one authority.
+    /// Fails if no certificate would be left, because a cluster must trust at least one authority.
     pub fn only(&self, wanted: &BTreeSet<Fingerprint>) -> Result<Self, BundleError> {
         let kept =
             self.ders.iter().zip(&self.pems).filter(|(der, _)| wanted.contains(&Fingerprint::of_der(der)));

@@ -20,7 +20,7 @@ pub enum ForeignCertificateError {
     Invalid(#[source] rustls::Error),
 }
 
-/// Verifies the certificate as a client would at the time `at`. Returns a host name for which it is valid.
+/// Verifies the certificate as a client would at time `at`. Returns a host name that the certificate covers.
 pub fn verify_foreign_certificate(
     certificate_pem: &str,
     key_pem: &str,

@@ -1,4 +1,4 @@
-//! The three kinds of certificates that an authority signs. None can be used in place of another.
+//! The certificates that an authority signs: server, peer and client. The kinds are not interchangeable.
 
 use crate::{
     authority::{AuthorityError, common_name},
@@ -8,26 +8,27 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 use std::fmt;
 
-/// A leaf certificate is renewed after two thirds of this, which leaves a month to notice a failed renewal.
+/// 90 days. A leaf certificate is renewed after 60 days, which leaves a month to notice a failed renewal.
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 
-/// The extended key usage that only peer certificates have. OIDs under 2.25 need no registration. This OID
-/// must never change, because members of two versions connect to each other during an upgrade.
+/// The OID of an extended key usage that only peer certificates have. OIDs that start with 2.25 need no
+/// registration. This OID must never change, because old and new agents connect to each other during an
+/// upgrade.
 pub const PEER_USAGE: [u64; 3] = [2, 25, 4_712_036_839_105_528_871];
 
-/// The kind and names of a certificate to issue. The operator stores a digest of this type's `Debug` output,
-/// so renaming a variant or field would make it reissue every certificate.
+/// The kind and names of a certificate to issue. The operator stores a digest of this type's `Debug` output
+/// to detect changes. So renaming a variant or field would make the operator reissue every certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leaf {
-    /// PostgreSQL's server certificate. It proves host names and cannot be used to log in.
+    /// PostgreSQL's server certificate. It is valid for host names and cannot be used to log in.
     Server {
-        /// The subject. Clients verify `names` instead.
+        /// The subject. Clients ignore it and check the host name against `names`.
         common_name: String,
         /// DNS names and IP addresses.
         names: Vec<String>,
     },
-    /// A certificate for both ends of the peer channel, with [`PEER_USAGE`]. It proves that its owner belongs
-    /// to the cluster, but not which member it is (K10).
+    /// A certificate with [`PEER_USAGE`], which agents present at both ends of their connections to each
+    /// other. It proves that its owner belongs to the cluster, but does not identify the member (K10).
     Peer {
         /// The subject.
         name: String,

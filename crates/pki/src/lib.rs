@@ -1,7 +1,8 @@
 //! Each cluster's certificate authority, the certificates that it signs, and their TLS configurations.
 //!
-//! The peer channel accepts only peer certificates of the cluster's own authority (`tls`). A new authority
-//! signs nothing until every member trusts it (`rotation`, K10). Private keys are never printed.
+//! On connections between agents, both ends must present a peer certificate from the cluster's own authority
+//! (module `tls`). A new authority signs nothing until every member trusts it (module `rotation`, K10).
+//! Private keys are never printed.
 //!
 //! Callers pass the time as an argument. Only TLS handshakes read the clock.
 

@@ -1,8 +1,8 @@
 //! The DNS names in the certificates of a cluster.
 //!
-//! A certificate lists the short and long forms of each name, because the form that a client uses must match
-//! exactly. A wildcard covers the pods, so that a new member needs no new certificate. libpq, OpenSSL and
-//! rustls all accept a wildcard for exactly one DNS label.
+//! A client's host name must match a name in the certificate exactly, so a certificate lists the short and
+//! long forms of each name. A wildcard covers the pods, so that a new member needs no new certificate. In
+//! libpq, OpenSSL and rustls, a wildcard matches exactly one DNS label.
 
 /// The names of PostgreSQL's server certificate: every Service in `services`, the pods under the headless
 /// Service `<cluster>-pods`, and `localhost`.
@@ -13,7 +13,8 @@ pub fn server_names(cluster: &str, namespace: &str, services: &[&str]) -> Vec<St
     names
 }
 
-/// Adds the fully qualified names for this Kubernetes cluster domain, unless they are already listed.
+/// For each name that ends in `.svc`, adds `<name>.<domain>` unless it is already listed. `domain` is the
+/// Kubernetes cluster domain.
 pub fn add_domain(names: &mut Vec<String>, domain: &str) {
     let in_domain =
         names.iter().filter_map(|name| Some(format!("{}.svc.{domain}", name.strip_suffix(".svc")?)));
@@ -21,7 +22,8 @@ pub fn add_domain(names: &mut Vec<String>, domain: &str) {
     names.extend(missing);
 }
 
-/// The names of the certificate that members present to each other: the pods under the headless Service.
+/// The names in the certificate that members present to each other. They cover all pods under the headless
+/// Service `<cluster>-pods`.
 pub fn peer_names(cluster: &str, namespace: &str) -> Vec<String> {
     all_forms(&format!("*.{cluster}-pods"), namespace).into()
 }

@@ -1,24 +1,25 @@
 //! Decides the next step when a new certificate authority replaces an old one (K10).
 //!
-//! Members see a changed Secret late, and each at a different time. So the operator publishes the new
-//! authority beside the old one and waits until *every* member trusts both. Only then does the new authority
-//! sign. The old one stays trusted until no certificate that it signed is in use. Each step follows from the
-//! stored objects alone, so an operator that restarts between two steps continues correctly.
+//! Each member sees a changed Secret after a different delay. So the operator publishes the new authority
+//! beside the old one, and waits until *every* member trusts both. Only then does the new authority sign
+//! certificates. The old authority stays trusted until none of its certificates is in use.
+//!
+//! Each step depends only on the stored Kubernetes objects, so the operator can restart between steps.
 
 use crate::bundle::Fingerprint;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotationState {
-    /// The authority that signs.
+    /// The authority that currently signs certificates.
     pub current: Fingerprint,
-    /// Whether the signing authority is past two thirds of its life, or a user requested a new one.
+    /// Whether `current` is past two thirds of its lifetime, or a user has requested a new authority.
     pub renewal_due: bool,
     pub next: Option<Fingerprint>,
     /// The authorities in the published bundle.
     pub bundle: BTreeSet<Fingerprint>,
-    /// The authorities that each member trusts, or `None` if the member has not reported them. The rotation
-    /// waits for such a member.
+    /// The authorities that each member trusts. `None` means that the member has not reported yet, and the
+    /// rotation waits for its report.
     pub members: BTreeMap<String, Option<BTreeSet<Fingerprint>>>,
     /// The authorities whose certificates are still used by a member or stored in a Secret.
     pub in_use: BTreeSet<Fingerprint>,
@@ -27,7 +28,7 @@ pub struct RotationState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RotationStep {
     Idle,
-    /// Create the successor and store it.
+    /// Create and store the successor, the authority that will replace the current one.
     CreateSuccessor,
     /// Publish a bundle with exactly these authorities.
     PublishBundle(BTreeSet<Fingerprint>),

@@ -1,8 +1,8 @@
 //! rustls configurations that trust only the certificate authorities of one cluster (its [`Bundle`]).
 //!
-//! On the peer channel, over which agents talk to each other, both ends need a certificate with the extended
-//! key usage [`PEER_USAGE`]. PostgreSQL's server certificate and the client certificates of roles come from
-//! the same authority, but are refused there.
+//! The *peer channel* is the connection between two agents. Both ends need a certificate with the extended
+//! key usage [`PEER_USAGE`]. The same authority also signs PostgreSQL's server certificate and the client
+//! certificates of roles. Those certificates lack this usage, so the peer channel refuses them.
 
 use crate::{bundle::Bundle, leaf::PEER_USAGE};
 use rustls::{
@@ -47,7 +47,7 @@ pub fn keys_match(certificate_pem: &str, key_pem: &str) -> Result<(), TlsError> 
     identity(certificate_pem, key_pem).map(drop)
 }
 
-/// The accepting end of the peer channel. It requires TLS 1.3 and a peer certificate of this cluster.
+/// The server side of the peer channel. It requires TLS 1.3 and a peer certificate of this cluster.
 pub fn peer_server_config(
     bundle: &Bundle,
     certificate_pem: &str,
@@ -65,8 +65,8 @@ pub fn peer_server_config(
         .map_err(TlsError::Build)
 }
 
-/// The configuration of the connecting end of the peer channel. Callers connect to an IP address, but must
-/// verify the member's host name (K5).
+/// The client side of the peer channel. Callers connect to an IP address, but must pass the member's host
+/// name as the TLS server name (K5).
 pub fn peer_client_config(
     bundle: &Bundle,
     certificate_pem: &str,
@@ -85,7 +85,7 @@ pub fn peer_client_config(
         .map_err(TlsError::Build)
 }
 
-/// Whether the certificate has [`PEER_USAGE`]. The caller has to verify who signed it.
+/// Whether the certificate has [`PEER_USAGE`]. This does not verify the signature; the caller must do that.
 fn is_peer(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(Some(usage)) = parsed.extended_key_usage() else { return false };
@@ -241,7 +241,7 @@ mod tests {
             peer_client_config(&self.bundle, with.certificate_pem(), with.key_pem()).unwrap()
         }
 
-        /// An ordinary client without a certificate, which trusts the cluster's authority.
+        /// An ordinary client that trusts the cluster's authority and has no certificate of its own.
         fn anonymous_client(&self) -> ClientConfig {
             let builder =
                 ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
@@ -283,7 +283,7 @@ mod tests {
     fn a_stranger_is_refused() {
         let (cluster, stranger) = (ClusterPki::new(), ClusterPki::new());
         let (ours, theirs) = (cluster.peer(), stranger.peer());
-        // Another authority has signed a certificate with this cluster's names. Both ends refuse it.
+        // `theirs` has this cluster's names, but comes from another authority. Both ends refuse it.
         assert!(handshake(cluster.peer_client(&theirs), cluster.peer_server(&ours), POD).is_err());
         assert!(handshake(cluster.peer_client(&ours), cluster.peer_server(&theirs), POD).is_err());
     }

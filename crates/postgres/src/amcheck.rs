@@ -1,17 +1,17 @@
 //! Checks the structure of tables and B-tree indexes, as `pg_amcheck` does by default.
 //!
-//! `pg_amcheck` would leave the extension `amcheck` installed in every database, so this module creates it
-//! only inside a transaction that is rolled back. Tested by `tests/servers/checks.rs`.
+//! `pg_amcheck` would leave the extension `amcheck` installed in every database. This module instead creates
+//! the extension inside a transaction and rolls that transaction back. Tested by `tests/servers/checks.rs`.
 
 use std::time::Duration;
 
 use crate::layout::Layout;
 use crate::session::{ConnectError, Session, SqlError};
 
-/// This timeout is only a last resort, because callers cancel a check as soon as it stalls.
+/// Seven days. This timeout is only a last resort, because callers cancel a check as soon as it stalls.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Recreates the extension, because an existing one may have any schema and version.
+/// Drops and recreates `amcheck`, because an existing installation may have any schema and version.
 /// `session_replication_role = replica` keeps users' event triggers from firing.
 const PREPARE: &str =
     "BEGIN READ WRITE; SET LOCAL session_replication_role = replica; SET LOCAL lock_timeout = 0;
@@ -54,7 +54,7 @@ pub async fn list_databases(session: &Session) -> Result<Vec<String>, SqlError> 
 #[derive(Debug)]
 pub struct Amcheck {
     session: Session,
-    /// The backend's process id, with which the caller measures the progress of the check.
+    /// The backend's process id. The caller watches this process to measure the progress of the check.
     pub process: i32,
 }
 

@@ -1,9 +1,9 @@
 //! Suspends archiving before a stop, because a slow `archive_command` can delay a fast stop by minutes (P17).
 //!
-//! This module empties `archive_command` and then terminates the command that is running, because PostgreSQL
-//! would wait for it. The archiver itself is never signaled. No WAL is lost, because a segment stays in
-//! `pg_wal` until it is archived. `archive_mode` is left alone, since changing it needs a restart. Tested by
-//! `tests/servers/planned_stop.rs`.
+//! PostgreSQL waits for a running archive command before it stops. So this module sets `archive_command` to
+//! an empty string and then terminates the running command. The archiver process itself is never signaled. No
+//! WAL is lost, because a segment stays in `pg_wal` until it is archived. `archive_mode` is left alone,
+//! because changing it needs a restart. Tested by `tests/servers/planned_stop.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -36,7 +36,7 @@ pub enum ArchiverError {
 }
 
 /// Empties `archive_command` on a running server and terminates the running command. Does nothing if
-/// archiving is off in `settings`. Archiving resumes at the next start, which renders the settings again.
+/// archiving is off in `settings`. Archiving resumes at the next start, when the agent rewrites the settings.
 pub async fn suspend(
     layout: &Layout,
     session: &Session,
@@ -51,8 +51,8 @@ pub async fn suspend(
     held.protocol.archive = ArchiveMode::Held;
     held.write_protocol(layout).await?;
     reload(layout, session, timeout).await?;
-    // The archiver reloads its settings later than the postmaster and may restart the old command until then.
-    // So repeat until no command runs and the archiver is idle (P13).
+    // The archiver reloads its settings later than the postmaster. Until then, it may run the old command
+    // again. So keep terminating commands until none is running and the archiver is idle (P13).
     loop {
         let archivers = find_archivers(session).await?;
         let mut running = 0;
@@ -72,8 +72,8 @@ pub async fn suspend(
     }
 }
 
-/// Removes the `.done` files of archived segments, so that PostgreSQL archives these segments again before it
-/// removes them. No server may be running.
+/// Removes the `.done` files that mark segments as archived. PostgreSQL will then archive these segments
+/// before it removes them. The server must be stopped.
 pub fn remove_archived_marks(data: &Path) -> Result<(), DurableError> {
     let status = data.join("pg_wal/archive_status");
     let failed = DurableError::at("list", &status);
@@ -96,8 +96,8 @@ pub fn waiting_files(layout: &Layout) -> std::io::Result<BTreeSet<String>> {
         }
         std::io::Result::Ok(files)
     };
-    // A listing may miss a segment that is completed meanwhile, yet show a later one. So list twice: the
-    // second listing is complete up to the newest file of the first.
+    // A segment that is completed during a listing may be missed, even though a later segment is listed. So
+    // list twice. The second listing has no gaps up to the newest file of the first listing.
     let Some(newest) = list()?.pop_last() else { return Ok(BTreeSet::new()) };
     Ok(list()?.into_iter().filter(|file| *file <= newest).collect())
 }

@@ -56,14 +56,14 @@ impl Binaries {
     /// Finds the programs for the major version of the data directory. Without a data directory, uses
     /// `wanted`. Without either, uses the newest supported version.
     ///
-    /// Searches `PATH`, then the directories of Debian, of well-known container images and of the RPM
-    /// packages. Runs `postgres --version` in each.
+    /// Searches `PATH` first, then the directories that Debian, the RPM packages and well-known container
+    /// images use. Runs `postgres --version` in each directory.
     pub fn discover(data: Option<&Path>, wanted: Option<Major>) -> Result<Self, BinariesError> {
         let wanted = data.map(version_of).transpose()?.flatten().or(wanted);
         let places = search_directories();
         let all: Vec<Self> = places.iter().filter_map(|directory| Self::at(directory)).collect();
         let fits = |b: &&Self| SUPPORTED.contains(&b.major) && wanted.is_none_or(|w| w == b.major);
-        // `min_by_key` returns the first of equal versions, so `PATH` wins over the other directories.
+        // If versions are equal, `min_by_key` returns the first, so `PATH` wins over the other directories.
         let newest = all.iter().filter(fits).min_by_key(|b| std::cmp::Reverse(b.major));
         newest.cloned().ok_or_else(|| BinariesError::NotFound {
             wanted,
@@ -84,8 +84,9 @@ impl Binaries {
 
     /// The programs in this directory, if all of [`PROGRAMS`] are there.
     pub fn at(directory: &Path) -> Option<Self> {
-        // `postgres` may be a symlink in a directory that lacks the other programs, so look next to its
-        // target. Debian's `/usr/bin` is rejected here: it has no `postgres`, only client wrappers.
+        // `postgres` may be a symlink in a directory that lacks the other programs, so use the directory of
+        // the symlink's target. Debian's `/usr/bin` is rejected here, because it has only client wrappers and
+        // no `postgres`.
         let postgres = directory.join("postgres").canonicalize().ok()?;
         let directory = postgres.parent()?.to_owned();
         if !PROGRAMS.iter().all(|program| directory.join(program).is_file()) {

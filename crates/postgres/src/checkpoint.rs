@@ -1,7 +1,7 @@
 //! Runs `CHECKPOINT`, however long it takes.
 //!
-//! With many dirty pages on a slow disk, a checkpoint takes minutes. It therefore runs in a separate session
-//! without a timeout, and is abandoned only if it stalls. Tested by `tests/servers/slow.rs`.
+//! With many dirty pages on a slow disk, a checkpoint takes minutes. So `CHECKPOINT` runs in a separate
+//! session without a timeout, and is abandoned only if it stalls. Tested by `tests/servers/slow.rs`.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ pub enum CheckpointError {
     Stalled(#[from] Stalled),
 }
 
-/// Writes a checkpoint. `sample` is called repeatedly to measure progress. Fails if progress stops, although
-/// the checkpoint may still complete later.
+/// Writes a checkpoint, and calls `sample` repeatedly to measure progress. Returns an error if progress
+/// stops. PostgreSQL may still complete the checkpoint after that error.
 pub async fn checkpoint(layout: &Layout, sample: impl FnMut() -> Sample) -> Result<(), CheckpointError> {
     let options = SessionOptions { statement_timeout: Duration::ZERO, ..SessionOptions::default() };
     let session = Session::open_with(layout, CONNECT_TIMEOUT, options).await?.with_timeout(Duration::MAX);

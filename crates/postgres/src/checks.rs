@@ -1,9 +1,9 @@
-//! Runs users' SQL checks, which must return true in a restored database.
+//! Runs users' SQL checks on a restored database. A check is a query that must return true.
 //!
-//! Checks log in as an ordinary role, because SQL in a superuser's session can always regain superuser
-//! rights. While the gate keeps all other clients out, `pg_hba.conf` has one line for this login
-//! (`Hba::checked`). Each check must be a single statement and runs in a read-only transaction. Tested by
-//! `tests/servers/checks.rs`.
+//! Checks log in as an ordinary role. `SET ROLE` in a superuser's session would not be enough, because SQL
+//! there can always regain superuser rights. The gate stays closed to all other clients, and `pg_hba.conf`
+//! gets one extra line for this role (`Hba::checked`). Each check must be a single statement and runs in a
+//! read-only transaction. Tested by `tests/servers/checks.rs`.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::layout::Layout;
 use crate::session::{APPLICATION_NAME, ConnectError, classify_connect_error};
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 
-/// Disables timeouts of the role or database, which are meant for the application. All other settings stay as
-/// the application sees them, in particular `search_path`.
+/// Disables any timeouts that are set on the role or database, because they are meant for the application.
+/// All other settings, in particular `search_path`, keep the values that the application sees.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0";
 
 /// Why a check failed or could not be run.
@@ -37,7 +37,7 @@ pub enum CheckError {
     Stalled(#[from] Stalled),
 }
 
-/// A session of the role that the checks run as.
+/// A session for running checks, logged in as an ordinary role.
 #[derive(Debug)]
 pub struct CheckSession {
     client: Client,
@@ -75,7 +75,7 @@ impl CheckSession {
         // Names are schema-qualified, because objects in the role's `search_path` could shadow them.
         const IDENTIFY: &str =
             "SELECT pg_catalog.pg_backend_pid(), pg_catalog.current_setting('is_superuser')";
-        // PostgreSQL 15 and 16 lack `transaction_timeout` and would refuse a connection with it in `OPTIONS`.
+        // Not in `OPTIONS`: PostgreSQL 15 and 16 lack `transaction_timeout` and would refuse the connection.
         const DISABLE_TRANSACTION_TIMEOUT: &str =
             "SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
                              WHERE name OPERATOR(pg_catalog.=) 'transaction_timeout'";
@@ -115,7 +115,7 @@ impl CheckSession {
     async fn evaluate(&mut self, sql: &str) -> Result<(), CheckError> {
         // An early return drops the transaction, which rolls it back.
         let transaction = self.client.build_transaction().read_only(true).start().await?;
-        // Preparing rejects multiple statements and gives the column types before anything runs.
+        // `prepare` rejects multiple statements, and returns the column types before anything runs.
         let statement = transaction.prepare(sql).await?;
         if !statement.params().is_empty() {
             return Err(CheckError::Refused("a check has no parameters such as $1".to_owned()));

@@ -1,8 +1,10 @@
-//! Options in users' `pg_hba.conf` lines whose value is in a Secret, such as `ldapbindpasswd=$(password)`.
+//! Lets an option in a user's `pg_hba.conf` line take its value from a Secret. The user writes a *reference*
+//! to a key of the Secret, such as `ldapbindpasswd=$(password)`.
 //!
-//! In `pg_hba.conf`, such an option is replaced by `@file`, and the file holds the option with its value.
-//! Only options that accept any text are supported, so that a changed Secret can neither make `pg_hba.conf`
-//! invalid nor leak into an error message. A value must never be able to add options to its line.
+//! In `pg_hba.conf`, each reference is replaced by `@file`, and that file holds the option with its value.
+//! References are allowed only in options that accept any text. So a changed Secret can neither make
+//! `pg_hba.conf` invalid nor leak into an error message. A value must never be able to add options to its
+//! line.
 
 use super::{HbaFields, Refused, Word, original_text, parts};
 
@@ -50,7 +52,8 @@ impl Reference {
         }
     }
 
-    /// The option with the values of its keys, as PostgreSQL reads it from a file.
+    /// Formats `option=value` as the content of the file that PostgreSQL includes. `values` holds the
+    /// Secret's value for each key.
     pub fn with_values(&self, values: &[&str]) -> String {
         let value = if self.option == LIST_OPTION {
             values.iter().copied().map(quote).collect::<Vec<_>>().join(",")
@@ -81,8 +84,9 @@ pub fn references(line: &str) -> Result<Vec<Reference>, Refused> {
     options.iter().flatten().filter_map(|word| Reference::of(word).transpose()).collect()
 }
 
-/// Replaces each reference in the line by `@file`. If `file` returns `None`, the line becomes a `reject`
-/// line, because omitting the line would let its clients fall through to the next matching one.
+/// Replaces each reference in the line by `@path`, where `file` supplies the path. If `file` returns `None`,
+/// the line becomes a `reject` line. Omitting the line instead would let its clients fall through to the next
+/// matching line.
 pub fn resolve(line: &str, file: impl Fn(&Reference) -> Option<String>) -> String {
     if references(line).is_ok_and(|references| references.is_empty()) {
         return line.to_owned();
@@ -157,7 +161,7 @@ mod tests {
         let one = |option| Reference { option, keys: vec!["k".to_owned()] };
         let value = r#"a "b", c\ #d$(k)\"#;
         assert_eq!(one("ldapbindpasswd").with_values(&[value]), r#"ldapbindpasswd="a ""b"", c\ #d$(k)\""#);
-        // Items are quoted twice, because PostgreSQL parses the option first and then the list in it.
+        // List items are quoted twice, because PostgreSQL unquotes the option's value and then each item.
         assert_eq!(one(LIST_OPTION).with_values(&["a,b", "c\"d"]), r#"radiussecrets="""a,b"",""c""""d""""#);
     }
 

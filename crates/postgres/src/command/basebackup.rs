@@ -1,8 +1,10 @@
 //! Clones a running server with `pg_basebackup`.
 //!
 //! The clone is written to a temporary directory, flushed and then renamed, so that a data directory is never
-//! incomplete (I3). `pg_basebackup` must not use the member's application name: it reports flush positions,
-//! so it would count as a synchronous standby (P14). Tested by `tests/servers/lifecycle.rs`, too.
+//! incomplete (I3).
+//!
+//! `pg_basebackup` reports flush positions like a standby. It must not use the member's `application_name`,
+//! or it would count as a synchronous standby (P14). `tests/servers/lifecycle.rs` has further tests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,8 +20,8 @@ use crate::process_work::ProcessWork;
 use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// Until the first byte arrives, the stall timeout (`patience`) is multiplied by this, because the source
-/// shows no progress while it writes a checkpoint and adds up the sizes of the files to send.
+/// Multiplies the stall timeout (`patience`) until the first byte arrives. The source server first writes a
+/// checkpoint and estimates the size of the backup, and shows no progress during that time.
 const STARTUP_PATIENCE_FACTOR: u32 = 12;
 
 #[derive(Debug, thiserror::Error)]
@@ -33,19 +35,19 @@ pub enum CloneError {
 }
 
 impl CloneError {
-    /// Whether the volume ran full. Checking the free space afterwards would not show it, because
-    /// `pg_basebackup` removes its partial copy.
+    /// Whether the clone failed because the volume was full. The free space afterwards does not show this,
+    /// because `pg_basebackup` removes its partial copy.
     pub fn lacks_space(&self) -> bool {
         matches!(self, Self::Run(ProgramError::Failed { stderr, .. }) if stderr.contains("No space left on device"))
     }
 }
 
-/// Copies the data directory of `upstream` to [`Layout::unfinished_data`], with all WAL that it needs to
-/// become consistent. Fails if nothing is copied for `patience`.
+/// Copies the data directory of `upstream` to [`Layout::unfinished_data`], including all WAL that the copy
+/// needs to become consistent. Fails if the copy makes no progress for the duration `patience`.
 ///
-/// The WAL is streamed through the member's slot, which the leader must have created. The slot advances with
-/// the copy and retains the WAL that the standby needs next. The caller writes the settings and
-/// `standby.signal` before the first start.
+/// The WAL is streamed through this member's replication slot, which the leader must have created. The slot
+/// advances during the copy and retains the WAL that the standby needs next. The caller must write the
+/// settings and `standby.signal` before the first start.
 pub async fn fetch_clone(
     binaries: &Binaries,
     layout: &Layout,
@@ -68,12 +70,12 @@ pub async fn fetch_clone(
     let (copied, total) = (AtomicU64::new(0), AtomicU64::new(0));
     let sample = |pid| match (copied.load(Ordering::Relaxed), total.load(Ordering::Relaxed)) {
         (0, _) => Sample { position: Some(0), patience: patience * STARTUP_PATIENCE_FACTOR },
-        // Progress is the CPU time of the main process of `pg_basebackup` alone, because its child process
-        // keeps receiving WAL even if the copy has stalled.
+        // During the copy, measure progress by the CPU time of the main `pg_basebackup` process only. Its
+        // child process keeps receiving WAL even if the copy has stalled.
         (copied, total) if copied < total => {
             Sample { position: run_time(ProcessWork::of_process(pid)), patience }
         }
-        // After the copy, count the child too: the main process waits for it and then flushes everything.
+        // After the copy, the main process waits for the child and then flushes, so count both processes.
         _ => Sample { position: run_time(ProcessWork::of_program(pid)), patience },
     };
     program
@@ -104,8 +106,8 @@ pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
     Ok(())
 }
 
-/// Moves a data directory with diverged WAL aside before a clone replaces it. Returns false if there is none.
-/// Does not overwrite directories that were moved aside earlier (§4 step 10).
+/// Moves a data directory with diverged WAL aside before a clone replaces it. Returns false if there is no
+/// data directory. Never overwrites directories that were moved aside earlier (§4 step 10).
 pub async fn set_data_aside(layout: &Layout) -> Result<bool, DurableError> {
     let (data, base) = (layout.data(), layout.diverged_data());
     durable::run_off_thread(&data.clone(), move || {
@@ -125,8 +127,8 @@ pub async fn set_data_aside(layout: &Layout) -> Result<bool, DurableError> {
 }
 
 /// Removes the table files from data directories that were moved aside, because the leader has the tables.
-/// Keeps the diverged WAL and the control file, which exist nowhere else. This takes minutes for a large
-/// database and can be repeated after an interruption.
+/// Keeps the diverged WAL and the control file, which exist nowhere else. The removal takes minutes for a
+/// large database. If it is interrupted, the function can be called again.
 pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError> {
     let (volume, base) = (layout.volume().to_owned(), layout.diverged_data());
     durable::run_off_thread(&volume.clone(), move || {
@@ -147,7 +149,7 @@ pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError>
 }
 
 /// Removes a data directory that has no diverged WAL. The directory is renamed first, so that a crash never
-/// leaves a half-removed data directory. The next call removes what a crash left under the new name.
+/// leaves a half-removed data directory. After a crash, the next call removes the renamed directory.
 pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
     let (data, replaced) = (layout.data(), layout.replaced_data());
     durable::run_off_thread(&data.clone(), move || {
