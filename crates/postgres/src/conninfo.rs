@@ -1,7 +1,7 @@
 //! Builds the libpq connection strings with which a member streams, clones and rewinds.
 //!
-//! They never contain a password, since members authenticate by certificate. They are tested against libpq by
-//! every integration test that clones or streams.
+//! The strings never contain a password, since members authenticate by certificate. Every integration test
+//! that clones or streams also tests them against libpq.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use ha::Incarnation;
 pub struct ClientTls {
     /// The client certificate (PEM).
     pub certificate: PathBuf,
-    /// The key (PEM). libpq refuses a file that others can read.
+    /// The key (PEM). libpq refuses a key file that other users can read.
     pub key: PathBuf,
     /// The trusted CA certificates (PEM).
     pub authority: PathBuf,
@@ -27,16 +27,17 @@ pub struct UpstreamServer {
     /// The name that the server's certificate must have.
     pub server_name: String,
     pub port: u16,
-    /// The certificate that proves membership.
+    /// The TLS files with which the connecting member proves that it belongs to the cluster.
     pub tls: ClientTls,
 }
 
-/// Decides the application name and the timeouts of a connection (§2, Names in PostgreSQL).
+/// What a connection is for. The purpose determines its `application_name` and its timeouts (§2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionPurpose {
-    /// The member's stream. Its application name counts in `synchronous_standby_names`.
+    /// Streaming replication. `synchronous_standby_names` lists the member by this application name.
     Stream,
-    /// A clone. It reports flush positions too, so it must not have the member's application name (P14).
+    /// Cloning with `pg_basebackup`, which reports flush positions as a standby does. It needs a different
+    /// application name, or its reports would count as the member's acknowledgements (P14).
     Clone,
     Rewind,
 }
@@ -52,11 +53,11 @@ impl ConnectionPurpose {
 }
 
 impl UpstreamServer {
-    /// The connection string with which the member `incarnation` connects to this server.
+    /// The connection string for this server. `incarnation` identifies the connecting member.
     ///
-    /// The member logs in with its certificate, as its own role (`m_…`). A stream detects a lost server
-    /// within 5 s, so that the standby can follow another leader. A clone or rewind waits two minutes,
-    /// because giving up means starting the copy over.
+    /// The member logs in with its certificate, as its own role (`m_…`). A streaming connection detects an
+    /// unreachable server within 5 s, so that the standby can follow another leader. A clone or rewind waits
+    /// two minutes, because giving up means starting the copy over.
     pub fn conninfo(
         &self,
         incarnation: Incarnation,
@@ -93,8 +94,8 @@ impl UpstreamServer {
             set("keepalives_interval", "10");
             set("keepalives_count", "9");
             set("tcp_user_timeout", "120000");
-            // `pg_basebackup` does not answer while it flushes to a slow disk, so it needs a longer timeout
-            // than a standby.
+            // `pg_basebackup` does not answer the server while it flushes to a slow disk. So it needs a
+            // longer `wal_sender_timeout` than a standby does.
             set("options", "-c wal_sender_timeout=10min");
         }
         pairs.join(" ")

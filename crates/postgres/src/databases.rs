@@ -1,10 +1,10 @@
-//! Creates, changes and drops the roles and databases that Kubernetes resources ask for. Every function is
-//! idempotent.
+//! Creates, changes and drops the roles and databases that resources (PostgresRole and PostgresDatabase) ask
+//! for. Every function is idempotent.
 //!
-//! Names can be reused, so the [`registry`] records which resource an object belongs to. An object that is in
-//! the registry but not in the database was dropped by a user and is not created again. Only [`contents`]
-//! runs statements inside users' databases, where an owner could have planted malicious objects. Tested by
-//! `tests/servers/databases.rs`.
+//! A name can be reused, so it does not show which resource a role or database belongs to. The [`registry`]
+//! records that. If a registered role or database no longer exists, a user has dropped it, and it is not
+//! created again. Only [`contents`] runs statements inside users' databases, where a database owner could
+//! have planted malicious objects. Tested by `tests/servers/databases.rs`.
 
 mod contents;
 mod registry;
@@ -38,11 +38,11 @@ impl std::fmt::Display for ObjectKind {
     }
 }
 
-/// The resource that asks for an object.
+/// Identifies the resource that asks for a role or database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
     pub uid: String,
-    /// Whether the resource may take over an object that exists already.
+    /// Whether the resource may adopt (take over) a role or database that already exists.
     pub adopt: bool,
 }
 
@@ -60,7 +60,8 @@ pub struct RoleSpec {
 #[derive(Debug, Clone)]
 pub struct PasswordSpec {
     pub verifier: Verifier,
-    /// Whether the operator generated the password. If so, an adopted role keeps a password that a user set.
+    /// Whether the operator generated the password. When an existing role is adopted, a generated password
+    /// does not replace a password that a user has set.
     pub generated: bool,
 }
 
@@ -70,7 +71,7 @@ pub struct DatabaseSpec {
     pub claim: Claim,
     pub name: String,
     pub owner: String,
-    /// If set, the owner must be the role that the PostgresRole with this UID has created.
+    /// The UID of a PostgresRole. If it is set, `owner` must be the role that belongs to this PostgresRole.
     pub owner_uid: Option<String>,
 }
 
@@ -107,7 +108,8 @@ pub enum DatabasesError {
          spec.extensions, and add it again once its cause is gone, such as too little memory"
     )]
     CrashingExtension(String),
-    /// Another role owns the schema and could plant objects there that an extension's script would use.
+    /// A role other than the superuser owns the extension's schema. That role could plant malicious objects
+    /// there, and the extension's script would use them.
     #[error(
         "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; drop or \
          rename that schema"
@@ -125,8 +127,8 @@ fn describe_sql_error(error: &SqlError) -> String {
     format!("{error}: PostgreSQL says: {}{}", reported.message(), more.collect::<String>())
 }
 
-/// Creates a role, or applies what has changed in its resource. Returns true if the role's password may
-/// differ from the Secret's, because a user has set it by SQL.
+/// Creates a role, or applies what has changed in its resource. Returns true if a user has set the role's
+/// password by SQL. The password may then differ from the one in the role's Secret.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
     in_transaction(session, ensure_role_in_transaction(session, role)).await
 }
@@ -142,7 +144,7 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     let same =
         recorded.as_ref().filter(|recorded| recorded.oid == existing.as_ref().map(|existing| existing.oid));
     let groups = same.map(|recorded| recorded.member_of.clone()).unwrap_or_default();
-    // Apply only what has changed in the resource since the last call, to keep what users changed by SQL.
+    // Apply only what has changed in the resource since the last call. This preserves users' SQL changes.
     let (change_login, change_password) = match (&existing, recorded) {
         (None, Some(_)) => {
             return Err(DatabasesError::Dropped { kind: ObjectKind::Role, name: role.name.clone() });
@@ -164,8 +166,9 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
                 return Err(DatabasesError::Privileged(role.name.clone()));
             }
             let chosen = role.password.as_ref().is_some_and(|password| !password.generated);
-            // Clients may rely on the password of the role being adopted. So replace it only if the user
-            // chose the new one, or if the current one is missing or was set for an earlier resource.
+            // Clients may rely on the password of the role being adopted. So replace it only if:
+            // - the user chose the new password (`chosen`), or
+            // - the current password is missing or came from an earlier resource (`free`).
             let free = existing
                 .password
                 .as_ref()
@@ -210,11 +213,12 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
 
 /// Creates a database, or changes its owner.
 ///
-/// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. If a crash comes
-/// before the OID is recorded, the database is recognized by its intended owner.
+/// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. The new database's
+/// OID is added afterwards. After a crash between these steps, the next call recognizes the database by its
+/// name and the owner in the entry.
 ///
-/// Returns true if the registry lists any grant or unfinished extension for this database. The caller
-/// must then run [`ensure_contents`], even if the resource asks for no contents.
+/// Returns true if the registry lists any grant or unfinished `CREATE EXTENSION` for this database. The
+/// caller must then run [`ensure_contents`], even if the resource asks for no grants or extensions.
 pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Result<bool, DatabasesError> {
     let (kind, uid) = (ObjectKind::Database, &database.claim.uid);
     let mut registry = Registry::read(session).await?;
@@ -228,8 +232,9 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // Grants include default privileges for tables that the owner creates later. To revoke those, we must
-    // name the role that was the owner then, so the registry keeps it even if the database gets a new owner.
+    // Grants include default privileges for tables that the owner creates later. Revoking default privileges
+    // requires the name of the owner at the time of the grant. So the registry keeps that name even if the
+    // database gets a new owner.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())
@@ -267,7 +272,7 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     Ok(!grants.is_empty() || !begun.is_empty())
 }
 
-/// Drops the role that belongs to the resource. Another role of the same name stays.
+/// Drops the role `name`, but only if it belongs to the resource `uid`.
 pub async fn drop_role(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
     in_transaction(session, async {
         let mut registry = Registry::read(session).await?;
@@ -282,8 +287,8 @@ pub async fn drop_role(session: &Session, uid: &str, name: &str) -> Result<(), D
     .await
 }
 
-/// Drops the database that belongs to the resource, and fails if it is in use. Another database of the same
-/// name stays. When this returns, the drop has reached the synchronous standbys.
+/// Drops the database `name`, but only if it belongs to the resource `uid`. Fails if the database is in use.
+/// When this returns, the drop has reached the synchronous standbys.
 pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
     let mut registry = Registry::read(session).await?;
     if let Some(recorded) = registry.of(uid, ObjectKind::Database, name)
@@ -299,8 +304,9 @@ pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(
     .await
 }
 
-/// Makes the commit of this transaction wait for standbys, because it must survive a failover. Turns off
-/// `statement_timeout`, which would end the wait as if a standby had answered; our own timeout still applies.
+/// Makes the current transaction's commit wait for standbys, so that it survives a failover. Turns off
+/// `statement_timeout`, which would end the wait as if a standby had answered. The client-side timeout of
+/// `session` still applies.
 async fn make_commit_wait(session: &Session) -> Result<(), DatabasesError> {
     const WAIT: &str = "SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0";
     Ok(session.batch("make a commit wait for standbys", WAIT).await?)
@@ -322,7 +328,8 @@ impl ExistingDatabase {
             .transpose()
     }
 
-    /// Compares by OID, or by owner if a crash came before the OID was recorded.
+    /// Whether `entry` describes this database. Compares the OIDs. If a crash kept the OID from being
+    /// recorded, compares the owners instead.
     fn matches(&self, entry: &RegistryEntry) -> bool {
         entry.oid.map_or_else(|| entry.owner.as_ref() == Some(&self.owner), |oid| oid == self.oid)
     }
@@ -332,7 +339,8 @@ struct ExistingRole {
     oid: u32,
     login: bool,
     password: Option<String>,
-    /// Whether the role, or a role that it is a member of, has rights that no resource may grant.
+    /// Whether the role has rights that a resource must never grant, such as `SUPERUSER`. Rights of the roles
+    /// that it is a member of count too.
     privileged: bool,
 }
 
@@ -358,7 +366,8 @@ impl ExistingRole {
     }
 }
 
-/// Runs `work` in a transaction. If this future is dropped, the session is discarded, which rolls back.
+/// Runs `work` in a transaction. If this future is dropped, the session is discarded, and PostgreSQL rolls
+/// the transaction back.
 async fn in_transaction<T>(
     session: &Session,
     work: impl Future<Output = Result<T, DatabasesError>>,

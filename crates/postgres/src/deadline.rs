@@ -15,7 +15,7 @@ impl Deadline {
         Self { end: Instant::now() + timeout, timeout }
     }
 
-    /// The whole timeout, for messages.
+    /// The original timeout, for error messages.
     pub(crate) fn timeout(self) -> Duration {
         self.timeout
     }

@@ -1,9 +1,10 @@
 //! Copies the diverged WAL that a rewind would remove, and keeps it until a user deletes it (§4 step 10).
 //!
-//! It copies the files that the leader's history lacks: the segments from the fork on, and the segments and
-//! history files of later timelines. Each copy is a directory whose size is limited, so that it never fills
-//! the volume. Its manifest lists the files that did not fit. The directory gets its final name only at
-//! the end, so `keep_aside` can be repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
+//! The *fork* is the last position that this member's WAL shares with the leader's. This module copies the
+//! segments from the fork onward, and the segments and history files of later timelines. Each set of copied
+//! files gets its own directory, with a size limit so that it never fills the volume. A manifest in the
+//! directory lists the files that did not fit. The directory gets its final name only after all files are
+//! written, so `keep_aside` can be repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
 
 mod copy;
 
@@ -31,31 +32,29 @@ pub struct LogFile {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The last position that this WAL shares with the leader's; `None` if it was unknown.
+    /// The last position that the member's WAL shared with the leader's; `None` if it was unknown.
     pub fork: Option<Position>,
     /// The files that were copied.
     pub files: Vec<LogFile>,
-    /// Diverged files that exceeded the limit. If there are any, this copy is incomplete.
+    /// Diverged files that were not copied because of the size limit.
     pub left_out: Vec<LogFile>,
-    /// The limit for the total size of all copies, in bytes, when this one was made.
+    /// The limit for the total size of all copies, in bytes. This is the value that applied at `kept_at`.
     pub limit: u64,
-    /// The Unix time of the copy, in seconds.
+    /// When the files were copied, as Unix time in seconds.
     pub kept_at: u64,
 }
 
 impl Manifest {
-    /// Whether all diverged WAL is here.
     pub fn is_complete(&self) -> bool {
         self.left_out.is_empty()
     }
 }
 
-/// The origin of a kept directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeptContents {
     /// WAL that was copied before a rewind.
     Log(Manifest),
-    /// The WAL and the control file of a data directory that a clone has replaced.
+    /// The WAL and the control file of a data directory that was replaced by a clone.
     Replaced,
     /// The manifest is missing or damaged.
     Unknown { why: String },
@@ -72,9 +71,9 @@ pub struct KeptDirectory {
 
 /// Copies the diverged WAL of a stopped server. Call it before every rewind. `None` if no WAL has diverged.
 ///
-/// `fork` is the last position that the leader's history shares with this WAL. If it is unknown, the newest
-/// segments are copied. `limit` caps the total bytes of all copies on this volume; a copy also takes at most
-/// half of the free space. The same content is not copied twice.
+/// `fork` is the last position that the leader's history shares with the server's WAL. If `fork` is `None`,
+/// the newest segments are copied. `limit` caps the total bytes of all copies on this volume. In addition, a
+/// new copy takes at most half of the free space. The same content is not copied twice.
 pub async fn keep_aside(
     layout: &Layout,
     segment: SegmentSize,

@@ -32,7 +32,8 @@ pub(crate) fn parent_directory(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("."))
 }
 
-/// Replaces a file: writes and flushes a temporary file beside it, renames that, and flushes the directory.
+/// Replaces the file at `path`. Writes and flushes a temporary file in the same directory, renames it to
+/// `path`, and flushes the directory.
 ///
 /// After a crash, the file has the old or the new content. The next call overwrites a leftover temporary
 /// file.
@@ -45,7 +46,7 @@ fn replace(path: &Path, content: &[u8], mode: u32, durably: bool) -> Result<(), 
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".tmp");
     let temporary = directory.join(name);
-    // Remove a leftover first, because it may have another mode or owner.
+    // Remove any leftover temporary file first, because it may have a different mode or owner.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(DurableError::at("remove the leftover", &temporary)(error));
@@ -71,7 +72,7 @@ fn replace(path: &Path, content: &[u8], mode: u32, durably: bool) -> Result<(), 
     Ok(())
 }
 
-/// As [`write`], but does nothing if the file has this content already. True if it wrote.
+/// Like [`write`], but does nothing if the file already has this content. Returns true if it wrote.
 pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, DurableError> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);
@@ -79,9 +80,9 @@ pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, 
     write(path, content, mode).map(|()| true)
 }
 
-/// As [`write_if_changed`], but without flushing. Readers still see only complete files, but after a crash of
-/// the machine the file may be old, new or empty. Use this only for files that are rendered again before
-/// every start (decision 15).
+/// Like [`write_if_changed`], but without flushing. Readers still see only complete files, but after a crash
+/// of the machine the file may be old, new or empty. Use this only for files that the agent writes again
+/// before every start of PostgreSQL (`docs/decisions/0015`).
 pub(crate) fn replace_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, DurableError> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);
@@ -96,7 +97,7 @@ pub fn sync_directory(path: &Path) -> Result<(), DurableError> {
         .map_err(DurableError::at("fsync the directory", path))
 }
 
-/// Removes a file durably. True if there was one.
+/// Removes a file durably. Returns true if the file existed.
 pub fn remove(path: &Path) -> Result<bool, DurableError> {
     finish_removal("remove", path, fs::remove_file(path))
 }
@@ -111,7 +112,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), DurableError> {
     Ok(())
 }
 
-/// Removes a directory with its content durably. True if there was one.
+/// Durably removes a directory and its content. Returns true if the directory existed.
 pub fn remove_tree(path: &Path) -> Result<bool, DurableError> {
     finish_removal("remove the directory", path, fs::remove_dir_all(path))
 }
@@ -126,7 +127,8 @@ fn finish_removal(step: &'static str, path: &Path, removed: io::Result<()>) -> R
     Ok(true)
 }
 
-/// Lists the names and paths of the entries whose type is `wanted`. A missing directory counts as empty.
+/// Lists the name and path of each directory entry whose file type passes the filter `wanted`. A missing
+/// directory counts as empty.
 pub(crate) fn list_entries(
     path: &Path,
     wanted: fn(&fs::FileType) -> bool,
@@ -145,16 +147,18 @@ pub(crate) fn list_entries(
     Ok(found)
 }
 
-/// Orders the calls of [`run_in_order`]. Tokio's mutex is fair, so waiters get it in the order in which they
-/// asked.
+/// Orders the calls of [`run_in_order`]. Tokio's mutex is fair: waiting tasks get the lock in the order of
+/// their arrival.
 static ORDER: LazyLock<Arc<Mutex<()>>> = LazyLock::new(Arc::default);
 
-/// Runs work on small files of the data directory (settings, signal files, markers, histories) on a blocking
-/// thread. Calls run one after the other, in the order in which they were made.
+/// Runs `work` on a blocking thread. Use this to change the small files of a data directory: configuration,
+/// signal, marker and timeline history files. Calls run one after the other, in the order in which they were
+/// made.
 ///
 /// A thread cannot be canceled, so a write continues after the agent has canceled the action that started it.
-/// Without the ordering, that write could overwrite what the next action has written (I2, I7, I13). Work that
-/// has not started when its caller is canceled never runs. Do not use this for long work.
+/// Without the ordering, that write could overwrite what the next action has written (I2, I7, I13). If the
+/// caller is canceled while it waits for its turn, `work` never runs. Do not use this for slow work, because
+/// all later calls have to wait.
 pub async fn run_in_order<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
@@ -168,7 +172,7 @@ pub async fn run_in_order<T: Send + 'static>(
     .map_err(io::Error::other)
 }
 
-/// As [`run_in_order`], for work that fails with [`DurableError`].
+/// Like [`run_in_order`], for work that fails with [`DurableError`].
 pub(crate) async fn run_file_work_in_order<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, DurableError> + Send + 'static,

@@ -1,7 +1,8 @@
-//! Stores a typed value as JSON in a durable file, such as the member's promise or the marker of a rewind.
+//! Stores a typed value as JSON in a durable file. Examples are the member's promise and the marker file of
+//! an unfinished rewind.
 //!
-//! [`DurableFile::store`] returns only when the value would survive a power failure. A damaged file is an
-//! error and never counts as a missing one (I3).
+//! [`DurableFile::store`] returns only when the value would survive a power failure. Loading a damaged file
+//! is an error: the file is never treated as missing (I3).
 
 use std::io;
 use std::marker::PhantomData;
@@ -78,7 +79,7 @@ impl<T: Serialize + DeserializeOwned> DurableFile<T> {
             .map_err(|source| DurableFileError::Store { path: self.path.clone(), source })
     }
 
-    /// Removes the file durably. True if there was one.
+    /// Removes the file durably. Returns true if the file existed.
     pub fn remove(&self) -> Result<bool, DurableFileError> {
         durable::remove(&self.path)
             .map_err(|source| DurableFileError::Store { path: self.path.clone(), source })

@@ -1,14 +1,17 @@
 //! Builds the environment variables of PostgreSQL and of its programs.
 //!
 //! A server inherits the container's variables, so that `COPY … FROM PROGRAM`, libraries and extensions see
-//! what the image and the pod template set. Three kinds of variables are removed: the agent's own, those that
-//! would redirect a replication connection, and those that would translate messages that the agent parses.
+//! what the image and the pod template set. Three kinds of variables are removed:
+//! - the agent's own variables
+//! - libpq variables, which could redirect the replication connection
+//! - locale variables, which would change the language of messages that the agent parses
+//!
 //! Tested by `tests/servers/stock.rs`.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// `PATH` if the container does not set it.
+/// The default for `PATH`, used if the container does not set that variable.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The environment for a server, or for a program that has to behave as the server would. `container` holds
@@ -32,8 +35,8 @@ pub fn server_environment(
     environment
 }
 
-/// The environment for a program whose output the agent reads: English, UTC, and no home directory, where
-/// libpq would look for keys and passwords.
+/// The environment for a program whose output the agent parses. It selects English messages and UTC. `HOME`
+/// points to a missing directory, so that libpq finds no keys or passwords there.
 pub(crate) fn tool_environment(
     container: impl IntoIterator<Item = (OsString, OsString)>,
     program: &Path,
@@ -55,16 +58,17 @@ fn is_left_out(name: &OsStr) -> bool {
         || redirects_libpq(name)
 }
 
-/// Whether the name looks like a variable of libpq or the server (`PGOPTIONS`, `PGSSLMODE`, `PGDATA`), which
-/// would also affect the replication connection to the leader. `PGPASSFILE` and `PGSERVICEFILE` are allowed,
-/// because their files affect only the connections that they list, such as `postgres_fdw`'s.
+/// Whether the name looks like a variable of libpq or the server (`PGOPTIONS`, `PGSSLMODE`, `PGDATA`). Such
+/// variables could affect the replication connection to the leader. `PGPASSFILE` and `PGSERVICEFILE` are
+/// exceptions. They name files that affect only the connections listed in them, such as `postgres_fdw`
+/// connections.
 fn redirects_libpq(name: &str) -> bool {
     let Some(rest) = name.strip_prefix("PG") else { return false };
     let is_one_word = !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_uppercase());
     (is_one_word || rest == "CONNECT_TIMEOUT") && !["PASSFILE", "SERVICEFILE"].contains(&rest)
 }
 
-/// Appends a directory to a `PATH` that does not contain it yet.
+/// Appends `directory` to the search path `path`, unless it is already listed.
 fn with_directory(path: OsString, directory: Option<&Path>) -> OsString {
     let Some(directory) = directory else { return path };
     if std::env::split_paths(&path).any(|there| there == directory) {

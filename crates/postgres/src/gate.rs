@@ -47,9 +47,9 @@ pub async fn close(
     end_clients(layout, session, deadline).await
 }
 
-/// Applies changes of `settings.hba` when the gate is already closed. Unlike [`close`], this spares
-/// connections that are still authenticating, because a closed gate admits them only for replication.
-/// `settings.hba.gate` must be `Closed`.
+/// Applies changes of `settings.hba` when the gate is already closed. Unlike [`close`], this does not
+/// terminate connections that are still authenticating. They are checked against the closed gate, so they can
+/// only log in for replication. `settings.hba.gate` must be `Closed`.
 pub async fn keep_closed(
     layout: &Layout,
     session: &Session,
@@ -82,8 +82,8 @@ async fn write_closed_gate(
 
 /// Opens the gate. `settings.hba.gate` must be `Open`.
 ///
-/// Unlike [`close`], this neither terminates sessions nor waits for them: the closed gate has admitted no
-/// client. Such a wait could also take forever, because clients keep reconnecting.
+/// Unlike [`close`], this does not terminate sessions or wait for them to end, because the closed gate has
+/// admitted no client. Waiting could also take forever, because clients keep reconnecting.
 pub async fn open(
     layout: &Layout,
     session: &Session,
@@ -98,7 +98,8 @@ pub async fn open(
     Ok(())
 }
 
-/// Updates the list of members that may stream, and reloads if it has changed. The gate stays as it is.
+/// Updates the list of members that may stream, and reloads the configuration if the list has changed. Does
+/// not open or close the gate.
 pub async fn admit_members(
     layout: &Layout,
     session: &Session,
@@ -113,12 +114,13 @@ pub async fn admit_members(
 
 const WHAT: &str = "end client sessions";
 
-/// Lists the sessions that are logged in, and terminates those of clients. The agent's own sessions and
-/// physical walsenders stay. Logical walsenders count as clients, because they can run any statement.
-/// PostgreSQL 18 and later list sessions that are still authenticating as `starting`; these are skipped.
+/// Lists all logged-in sessions, and terminates the client sessions among them. The agent's own sessions and
+/// physical walsenders are not terminated. Logical walsenders count as clients, because they can run any
+/// statement. The query skips the state `starting`, which PostgreSQL 18 and later show while a session is
+/// still authenticating.
 ///
-/// This reads the function behind `pg_stat_activity`, because the view also looks up names and takes much
-/// longer to plan.
+/// The query calls `pg_stat_get_activity` directly. The view `pg_stat_activity` would also look up role and
+/// database names, and takes much longer to plan.
 const SESSIONS: &str = "\
 SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsender' AND datid IS NOT NULL)
                   AND pid <> pg_backend_pid()
@@ -127,14 +129,15 @@ SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsen
                  THEN pg_terminate_backend(pid) END
   FROM pg_stat_get_activity(NULL) WHERE state IS DISTINCT FROM 'starting'";
 
-/// Terminates all client sessions after the reload. A backend uses the `pg_hba.conf` that was in effect when
-/// it was forked, so only the processes that exist when this function begins can still authenticate with the
-/// old file. Later processes are ignored, because the new file rejects their clients, and new ones may keep
-/// arriving.
+/// Terminates all client sessions. Call this after the server has reloaded the closed `pg_hba.conf`.
+///
+/// A backend uses the `pg_hba.conf` that was in effect when it was forked. So a backend that exists when this
+/// function begins may still authenticate with the old file, and must be terminated too. Backends that are
+/// forked later are ignored: the new file rejects their clients, and waiting for them might never end.
 ///
 /// A process counts as authenticating if it has a socket and PostgreSQL does not list it as logged in. An
-/// unlisted process without a socket is a background worker without a database. Process titles are not used,
-/// because users can turn `update_process_title` off.
+/// unlisted process that has no socket is a background worker that is not connected to a database. Process
+/// titles are not used, because users can turn `update_process_title` off.
 async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> Result<(), GateError> {
     let mut forked_before_reload: Option<BTreeSet<i32>> = None;
     loop {
@@ -166,7 +169,7 @@ async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> 
 #[derive(Default)]
 struct Sessions {
     admitted: BTreeSet<i32>,
-    /// The client sessions among them, which were told to terminate.
+    /// The client sessions in `admitted`. They have been told to terminate.
     clients: BTreeSet<i32>,
 }
 

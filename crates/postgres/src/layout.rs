@@ -1,4 +1,4 @@
-//! Defines the paths and modes of a member's files. None of them depends on user input.
+//! Defines the paths and permissions of a member's files. No path or permission depends on user input.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -36,7 +36,8 @@ impl Layout {
         &self.volume
     }
 
-    /// The data directory (PGDATA). It is a subdirectory because the kubelet changes the mount point's mode.
+    /// The data directory (PGDATA). It is a subdirectory of the volume, because the kubelet changes the
+    /// permissions of the mount point.
     pub fn data(&self) -> PathBuf {
         self.volume.join("pgdata")
     }
@@ -46,18 +47,18 @@ impl Layout {
         self.volume.join("pgdata.new")
     }
 
-    /// A data directory that a clone has replaced and that is being removed.
+    /// When a clone replaces the data directory, the old directory is moved here and then removed.
     pub fn replaced_data(&self) -> PathBuf {
         self.volume.join("pgdata.old")
     }
 
-    /// What is left of a data directory that had diverged WAL and was replaced by a clone. It is kept until a
-    /// user deletes it (§4 step 10).
+    /// If a clone replaces a data directory with diverged WAL, the old WAL and control file are kept here.
+    /// They stay until a user deletes them (§4 step 10).
     pub fn diverged_data(&self) -> PathBuf {
         self.volume.join("pgdata.diverged")
     }
 
-    /// The diverged WAL that rewinds have removed, with one directory for each rewind.
+    /// Copies of the diverged WAL that rewinds have removed. Each rewind has its own subdirectory.
     pub fn diverged_wal(&self) -> PathBuf {
         self.volume.join("diverged")
     }
@@ -66,7 +67,7 @@ impl Layout {
         self.data().join("pg_wal")
     }
 
-    /// The agent's own files: the promise, the last record and markers.
+    /// The directory for the agent's own files: the promise, the last known record, and marker files.
     pub fn state_directory(&self) -> PathBuf {
         self.volume.join("matriarch")
     }
@@ -76,7 +77,7 @@ impl Layout {
         self.state_directory().join("promise.json")
     }
 
-    /// Exists while a rewind is unfinished. The data directory must not be started then (P22).
+    /// A file that exists while a rewind is unfinished. PostgreSQL must not be started while it exists (P22).
     pub fn rewind_marker(&self) -> PathBuf {
         self.state_directory().join("rewinding.json")
     }
@@ -98,13 +99,14 @@ impl Layout {
         self.run.join(format!(".s.PGSQL.{}", self.port))
     }
 
-    /// Whether there is a complete data directory. `initdb` and clones move it here with one rename.
+    /// Whether there is a complete data directory. A new directory from `initdb` or a clone gets its final
+    /// path by one rename, so a partial directory never counts.
     pub fn has_data(&self) -> bool {
         self.data().join("PG_VERSION").exists()
     }
 
-    /// Creates the state directory, and sets it and the data directory to mode 0700. The pod's `fsGroup` adds
-    /// group permissions, with which PostgreSQL refuses to start.
+    /// Creates the state directory, and sets the state and data directories to mode 0700. The pod's `fsGroup`
+    /// adds group permissions to the data directory, and PostgreSQL would refuse to start with them.
     pub fn prepare(&self) -> Result<(), DurableError> {
         private_directory(&self.state_directory())?;
         if self.data().exists() {

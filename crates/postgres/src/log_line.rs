@@ -1,7 +1,8 @@
 //! Parses the lines of PostgreSQL's log, so that the agent can forward them to its own log.
 //!
-//! The text of an SQL statement cannot forge a log line, because users control no field of the prefix, and
-//! PostgreSQL indents continuation lines with a tab. Tested by `tests/servers/settings.rs`, too.
+//! A user cannot forge a log line with the text of an SQL statement. No field of `log_line_prefix` is under
+//! the user's control, and PostgreSQL indents every further line of a message with a tab. Also tested by
+//! `tests/servers/settings.rs`.
 
 /// `log_line_prefix`: `pg`, time, process id, the session's log line number, backend type and SQLSTATE.
 pub const LINE_PREFIX: &str = "pg|%n|%p|%l|%b|%e|";
@@ -11,12 +12,12 @@ pub const LINE_PREFIX: &str = "pg|%n|%p|%l|%b|%e|";
 pub enum LogLine<'a> {
     /// The first line of a message.
     Message {
-        /// Unix time in seconds with milliseconds, as printed.
+        /// Unix time in seconds, as PostgreSQL prints it: `1700000000.123`.
         time: &'a str,
         pid: u32,
-        /// Such as `client backend` or `walreceiver`.
+        /// The backend type, such as `client backend` or `walreceiver`.
         backend: &'a str,
-        /// SQLSTATE; `00000` without an error.
+        /// `00000` if the message is not an error.
         sqlstate: &'a str,
         /// `LOG`, `ERROR`, `FATAL`, `DETAIL`, `HINT`, `STATEMENT`, …
         severity: &'a str,
@@ -24,8 +25,8 @@ pub enum LogLine<'a> {
     },
     /// Another line of the previous message.
     Continuation(&'a str),
-    /// A line that is not in this format: from a shell, a library, or the postmaster before it has read its
-    /// settings.
+    /// A line without [`LINE_PREFIX`]. It comes from a shell, from a library, or from a postmaster that has
+    /// not read its settings yet.
     Other(&'a str),
 }
 

@@ -12,7 +12,8 @@ use crate::program::{PgProgram, ProgramError};
 use crate::session::{Session, SqlError, column};
 use crate::settings::{SettingError, UserParameters};
 
-/// The parameters whose new value needs a restart. Open `session` after reloading the configuration.
+/// The parameters whose new value needs a restart. The caller must reload the configuration before it opens
+/// `session`.
 pub async fn pending_restart(session: &Session) -> Result<BTreeSet<String>, SqlError> {
     const WHAT: &str = "list parameters that wait for a restart";
     let query = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";
@@ -30,14 +31,15 @@ pub async fn in_use(session: &Session, names: &[&str]) -> Result<BTreeMap<String
     Ok(values)
 }
 
-/// A role, database or subscription whose low `synchronous_commit` lets a failover lose commits (P15).
+/// A role, database or subscription that sets `synchronous_commit` to a value below `on`. A failover can lose
+/// its commits (P15).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LoweredDurability {
     /// `None` if the setting applies to every role.
     pub role: Option<String>,
     /// `None` if the setting applies to every database.
     pub database: Option<String>,
-    /// The subscription in that database, if the setting belongs to one.
+    /// The name of a subscription in `database`, if the setting belongs to a subscription.
     pub subscription: Option<String>,
     /// The value of `synchronous_commit`, such as `off`, `local` or `remote_write`.
     pub value: String,
@@ -58,8 +60,8 @@ impl std::fmt::Display for LoweredDurability {
     }
 }
 
-/// Finds roles, databases and subscriptions that lower `synchronous_commit` (P15). Sessions and functions can
-/// also lower it at any time, which this does not detect.
+/// Finds roles, databases and subscriptions that lower `synchronous_commit` (P15). It does not detect
+/// sessions or SQL functions that lower the setting, although they can do so at any time.
 pub async fn lowered_synchronous_commit(session: &Session) -> Result<Vec<LoweredDurability>, SqlError> {
     const WHAT: &str = "find lowered durability";
     const QUERY: &str = "\
@@ -99,15 +101,16 @@ pub enum ValidateError {
 /// How thoroughly PostgreSQL checks the parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ValidationExtent {
-    /// It only reads the file. A missing library is found at the next start.
+    /// PostgreSQL only parses the configuration file. A missing library goes unnoticed until the next start.
     File,
-    /// It also loads the libraries. No server may be running on the data directory, and no stale
-    /// `postmaster.pid` may be left.
+    /// PostgreSQL also loads `shared_preload_libraries`. The server must be stopped, and the data directory
+    /// must not contain a stale `postmaster.pid`.
     Libraries,
 }
 
 impl ValidationExtent {
-    /// The parameter for `postgres -C`. PostgreSQL has to load the libraries to compute `shared_memory_size`.
+    /// The parameter that `postgres -C` is asked to print. Asking for `shared_memory_size` forces PostgreSQL
+    /// to load the libraries, because the value depends on them.
     fn parameter_to_print(self) -> &'static str {
         match self {
             Self::File => "max_connections",

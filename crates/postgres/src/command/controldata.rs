@@ -61,27 +61,28 @@ pub struct ControlData {
     pub checkpoint: Lsn,
     /// The position from which recovery starts.
     pub redo: Lsn,
-    /// The timeline of the latest checkpoint. After a promotion it changes only with the first checkpoint
-    /// (P22). [`ControlData::reached`] shows whether a promotion has completed.
+    /// The timeline of the latest checkpoint. After a promotion, this stays the old timeline until the first
+    /// checkpoint (P22). To see whether a promotion has completed, use [`ControlData::reached`].
     pub timeline: Timeline,
     /// The position up to which a standby must recover to be consistent.
     pub minimum_recovery_end: Option<Position>,
-    /// Whether this is a copy of a running server that recovery has not made consistent yet.
+    /// Whether the directory was copied from a running server, and recovery has not made it consistent yet.
     pub backup_pending: bool,
     pub segment: SegmentSize,
     pub checksums: bool,
     pub wal_log_hints: bool,
-    /// The minimum values of parameters on a standby, by name. They are the last primary's values (P19).
+    /// Parameters that must not be lower on a standby than on its primary, such as `max_connections`. Maps
+    /// each name to the value that the last primary used (P19).
     pub standby_floors: BTreeMap<String, u64>,
 }
 
 impl ControlData {
-    /// The timeline to which the next start recovers.
+    /// The timeline that the server will be on after its next start.
     ///
-    /// A promotion is complete once its end-of-recovery record is written. The minimum recovery end then has
+    /// A promotion is complete once its end-of-recovery record is written. `minimum_recovery_end` then has
     /// the new timeline, but the latest checkpoint may have the old one for minutes. So this returns the
-    /// higher of the two, as PostgreSQL's crash recovery does. `tests/servers/planted_files.rs` tests a crash
-    /// before and after that record.
+    /// higher of the two timelines, which is also what PostgreSQL's crash recovery uses.
+    /// `tests/servers/planted_files.rs` tests a crash before and after that record.
     pub fn reached(&self) -> Timeline {
         self.minimum_recovery_end.map_or(self.timeline, |minimum| minimum.timeline.max(self.timeline))
     }

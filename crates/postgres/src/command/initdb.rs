@@ -11,7 +11,7 @@ use crate::layout::Layout;
 use crate::program::{PgProgram, ProgramError};
 use crate::settings::{self, SUPERUSER};
 
-/// The collation provider and its locale. A locale of `None` is derived from [`Initdb::locale`].
+/// The collation provider and its locale. If the locale is `None`, it is derived from [`Initdb::locale`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LocaleProvider {
     #[default]
@@ -69,8 +69,8 @@ pub enum InitdbError {
 }
 
 impl Initdb {
-    /// Creates the data directory. The superuser has no password, and only logins over the Unix socket are
-    /// possible until the settings are written.
+    /// Creates the data directory. The superuser has no password. Until the agent writes the configuration
+    /// files, logins are possible only over the Unix socket.
     pub async fn run(
         &self,
         binaries: &Binaries,
@@ -109,8 +109,8 @@ impl Initdb {
             program = program.arg("--no-data-checksums");
         }
         if binaries.major() >= crate::Major(16) {
-            // On a node with huge pages, a container without a huge page limit can map such a page, but is
-            // killed when it writes to the page.
+            // If the node has huge pages but the container has no resource limit for them, a process can
+            // still map a huge page. The process is then killed when it writes to the page.
             program = program.option("--set", "huge_pages=off");
         }
         if let Some(mib) = self.wal_segment_mib {

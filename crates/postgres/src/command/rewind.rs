@@ -1,9 +1,9 @@
 //! Rewinds a diverged data directory with `pg_rewind`, so that it can follow the leader.
 //!
 //! A half-rewound directory must never be started: it would serve diverged rows or never become consistent
-//! (P22). So a durable marker file exists from before `pg_rewind` starts until its result is flushed. The
-//! caller decides whether a rewind is allowed (I12). Tested by `tests/servers/lifecycle.rs` and
-//! `tests/servers/facts/rewind.rs`, too.
+//! (P22). So a durable marker file is written before `pg_rewind` starts, and removed only after the rewound
+//! files are flushed. The caller decides whether a rewind is allowed (I12). Also tested by
+//! `tests/servers/lifecycle.rs` and `tests/servers/facts/rewind.rs`.
 
 use std::time::Duration;
 
@@ -26,29 +26,29 @@ use crate::tablespaces;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
-    /// The server to which the directory is rewound.
+    /// The name and address of the source server of the rewind.
     pub source: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rewound {
-    /// The directory had diverged and can follow the source now.
+    /// The directory had diverged and can now follow the source server.
     From {
         /// The point of divergence, if `pg_rewind` reported it.
         diverged: Option<(Timeline, Lsn)>,
     },
-    /// `pg_rewind` found no divergence. This is reliable only if the source's control file already showed its
-    /// new timeline (P22).
+    /// `pg_rewind` found no divergence. If the source server was just promoted, this result is reliable only
+    /// once its control file shows the new timeline (P22).
     NotRequired,
 }
 
-/// Why a rewind failed. The marker file stays and keeps the directory from being started, unless the error is
-/// [`RewindError::Untouched`].
+/// Why a rewind failed. After every error except [`RewindError::Untouched`], the marker file remains, so the
+/// directory cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum RewindError {
     #[error("cannot write or remove the marker of a rewind")]
     Marker(#[from] DurableFileError),
-    /// `standby.signal` could not be removed. `pg_rewind` cannot recover a directory that has this file.
+    /// `standby.signal` could not be removed. While this file exists, `pg_rewind` cannot run crash recovery.
     #[error("cannot prepare the directory for a rewind")]
     Prepare(#[from] DurableError),
     /// `pg_rewind` failed, and may have changed the directory.
@@ -74,9 +74,10 @@ pub enum RecoveryError {
 
 const CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The last message that `pg_rewind --progress` prints before it modifies the directory (`pg_rewind.c`: "the
-/// point of no return"; checked on 15, 17 and 18). Up to that point it only connects, finds the last common
-/// checkpoint, lists files and reads WAL. It may also run crash recovery, as any start would.
+/// The last message that `pg_rewind --progress` prints before it modifies the directory ("the point of no
+/// return" in `pg_rewind.c`; checked on PostgreSQL 15, 17 and 18). Until then, `pg_rewind` only connects,
+/// finds the last common checkpoint, lists files and reads WAL. It may also run crash recovery, as any server
+/// start would.
 const POINT_OF_NO_RETURN: &str = "need to copy ";
 
 pub fn marker(layout: &Layout) -> DurableFile<Marker> {
@@ -88,12 +89,12 @@ pub fn is_dirty(layout: &Layout) -> bool {
     layout.rewind_marker().exists()
 }
 
-/// Rewinds the directory of a stopped server to `upstream`. Fails if the program makes no progress for
-/// `patience`.
+/// Rewinds the data directory of a stopped server, with `upstream` as the source. Fails if `pg_rewind` makes
+/// no progress for the duration `patience`.
 ///
-/// If the server was not stopped cleanly, `pg_rewind` first recovers the directory in single-user mode.
-/// Afterwards the caller writes the settings and `standby.signal`. The member must not report WAL positions
-/// until recovery has reached a consistent state.
+/// If the server was not stopped cleanly, `pg_rewind` first recovers the directory in single-user mode. After
+/// the rewind, the caller must write the configuration files and `standby.signal`. The member must not report
+/// WAL positions until recovery has reached a consistent state.
 pub async fn rewind(
     binaries: &Binaries,
     layout: &Layout,
@@ -116,8 +117,8 @@ pub async fn rewind(
 
     let mut found = Rewound::From { diverged: None };
     let mut touched = false;
-    // Progress is measured as CPU time, including that of the single-user server that `pg_rewind` starts for
-    // crash recovery.
+    // Progress is measured as the CPU time of `pg_rewind` and its children. The children include the
+    // single-user server that runs crash recovery.
     let sample = |pid| Sample::of_program(pid, patience);
     let ran = PgProgram::new(binaries.program("pg_rewind"))
         .option("--target-pgdata", layout.data())
@@ -148,11 +149,11 @@ pub async fn rewind(
     }
 }
 
-/// Replays the rest of the WAL of a standby that was stopped before it had replayed everything (P30). Call
-/// this before every rewind: `pg_rewind` ignores WAL that was not replayed and misses a divergence in it.
-/// Fails if there is no progress for `patience`.
+/// Replays any WAL that a stopped standby has not replayed yet. Call this before every rewind: `pg_rewind`
+/// ignores unreplayed WAL, so it would miss a divergence there (P30). Fails if there is no progress for the
+/// duration `patience`.
 ///
-/// If this is interrupted, the directory can still be started as a standby.
+/// If the replay is interrupted, the directory can still be started as a standby.
 pub async fn finish_recovery(
     binaries: &Binaries,
     layout: &Layout,
@@ -171,7 +172,8 @@ pub async fn finish_recovery(
     let signal = layout.standby_signal();
     durable::run_file_work_in_order(&signal.clone(), move || durable::remove(&signal)).await?;
     let sample = |pid| Sample::of_program(pid, patience);
-    // Without `standby.signal` and with an empty stdin, the server replays all WAL, checkpoints and exits.
+    // Without `standby.signal` and with an empty stdin, the server replays all WAL, writes a checkpoint and
+    // exits.
     PgProgram::new(binaries.program("postgres"))
         .arg("--single")
         .option("-D", layout.data())
@@ -225,8 +227,8 @@ mod tests {
         }
     }
 
-    /// Rewinds with a fake `pg_rewind` that runs these shell commands and fails. Returns the error and
-    /// whether the directory is dirty afterwards.
+    /// Rewinds with a fake `pg_rewind` that runs the shell `commands` and fails. Returns the error, and
+    /// whether the marker file remains.
     async fn failing_rewind(commands: &str) -> (RewindError, bool) {
         let volume = tempfile::tempdir().unwrap();
         let layout = Layout::new(volume.path());

@@ -1,7 +1,7 @@
 //! Finds records and the end of local WAL with `pg_waldump`.
 //!
 //! PostgreSQL's SQL functions do not reliably show where local WAL ends, so the files have to be read (P8). A
-//! failure of `pg_waldump` must never be mistaken for the end of WAL. Tested by `tests/servers/seal.rs`, too.
+//! failure of `pg_waldump` must never be mistaken for the end of WAL. Also tested by `tests/servers/seal.rs`.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -18,9 +18,9 @@ use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 use crate::wal::SegmentSize;
 
-/// `pg_waldump` starts to read this many bytes before the wanted record, so that it can validate that record
-/// against an earlier one. Otherwise it could mistake stale content of a recycled segment for WAL. If no
-/// record starts within these bytes, reading starts even earlier.
+/// How many bytes before the wanted WAL record `pg_waldump` starts to read. The program can then validate the
+/// wanted record against the previous record. Without that check, it could mistake stale content of a
+/// recycled segment for WAL. If no record starts within these bytes, the read is repeated from further back.
 const RUN_UP: u64 = 16 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +32,7 @@ pub enum WalReadError {
     Files(#[source] std::io::Error),
     #[error("there is no shutdown checkpoint at {at}")]
     NoShutdownCheckpoint {
-        /// The position in the control file.
+        /// The position of the latest checkpoint, according to the control file.
         at: Lsn,
     },
     #[error("the server was not shut down cleanly as a primary: {0:?}")]
@@ -42,7 +42,7 @@ pub enum WalReadError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalRecord {
     pub start: Lsn,
-    /// The position after its last byte, as replay reports it.
+    /// The position after the record's last byte. This equals PostgreSQL's replay position after the record.
     pub end: Lsn,
     /// The resource manager, such as `XLOG`.
     pub manager: String,
@@ -75,7 +75,8 @@ impl WalReader {
         self.segment
     }
 
-    /// Finds the first record that starts at or after `position`, on its timeline. `None` if WAL ends there.
+    /// Finds the first record that starts at or after `position`, on the same timeline. `None` if there is no
+    /// such record.
     pub async fn record_at_or_after(
         &self,
         position: Position,
@@ -114,7 +115,7 @@ impl WalReader {
                 let line = String::from_utf8_lossy(&line);
                 let Some(record) = parse_record(&line, self.segment) else { continue };
                 if record.start >= position.lsn {
-                    // The rest does not matter. The program is killed when `child` is dropped.
+                    // The remaining output is not needed. `pg_waldump` is killed when `child` is dropped.
                     return Ok((Some(record), after_another));
                 }
                 after_another = true;
@@ -134,7 +135,7 @@ impl WalReader {
         })
     }
 
-    /// Finds the end of WAL on the timeline of `position`, which must be a record boundary.
+    /// Finds the end of WAL on `position.timeline`. `position.lsn` must be a record boundary.
     pub async fn end_after(&self, position: Position, timeout: Duration) -> Result<Lsn, WalReadError> {
         let mut from = self.run_up(position.lsn);
         loop {
@@ -152,8 +153,9 @@ impl WalReader {
         Lsn(position.0.saturating_sub(RUN_UP).max(self.segment.start(position).0))
     }
 
-    /// Returns an earlier position to read from: the start of the segment of `from`, or of the previous
-    /// segment if `from` is already at a start. `None` if this timeline has no WAL before `from`.
+    /// Returns an earlier position to read from: the start of the segment that contains `from`. If `from` is
+    /// itself a segment start, returns the start of the previous segment. `None` if this timeline has no WAL
+    /// before `from`.
     fn earlier(&self, timeline: Timeline, from: Lsn) -> Result<Option<Lsn>, WalReadError> {
         let start = self.segment.start(from);
         if start < from {
@@ -165,8 +167,8 @@ impl WalReader {
         Ok(there.then_some(before))
     }
 
-    /// Finds the end of WAL quickly, by starting to read at the segment of the last received position. `None`
-    /// if no record starts in that segment before `received`.
+    /// Finds the end of WAL quickly. Reading starts at the segment that contains `received`, the last
+    /// position that the standby has received. `None` if no record starts in that segment before `received`.
     pub async fn end_near(&self, received: Position, timeout: Duration) -> Result<Option<Lsn>, WalReadError> {
         let from = self.segment.start(received.lsn);
         let read = self.range(received.timeline, from, timeout).await?;
@@ -190,16 +192,16 @@ impl WalReader {
         Ok(None)
     }
 
-    /// The start of the first record at or after `from`, and the end of the last valid one. `None` if there
-    /// is no record.
+    /// Returns the start of the first record at or after `from`, and the end of the last valid record. `None`
+    /// if there is no record.
     async fn range(
         &self,
         timeline: Timeline,
         from: Lsn,
         timeout: Duration,
     ) -> Result<Option<(Lsn, Lsn)>, WalReadError> {
-        // With `--stats`, `pg_waldump` prints only a summary, so it is as fast as the disk. The range can
-        // have any length, so the timeout applies only to time without progress.
+        // With `--stats`, `pg_waldump` prints only a summary, so it is as fast as the disk. There may be any
+        // amount of WAL to read, so `timeout` limits only the time without progress.
         let Some(program) = self.program(timeline, from, Some("--stats"))? else { return Ok(None) };
         let finished = program.run_to_any_end(|pid| Sample::of_program(pid, timeout), |_| {}).await?;
         if !finished.status.success() && !is_end_of_log(&finished.stderr) {
@@ -209,7 +211,8 @@ impl WalReader {
         Ok(parse_range(&String::from_utf8_lossy(&finished.stdout)))
     }
 
-    /// Builds the command that reads all consecutive files, starting at `from`. `None` if there are none.
+    /// Builds the `pg_waldump` command that reads all consecutive segment files, starting at `from`. `None`
+    /// if there are no such files.
     fn program(
         &self,
         timeline: Timeline,
@@ -227,13 +230,13 @@ impl WalReader {
         if let Some(flag) = flag {
             program = program.arg(flag);
         }
-        // Name the first file. Otherwise `pg_waldump` reads the segment size from an arbitrary file, and
-        // fails if that file is preallocated and still empty.
+        // Pass the name of the first file. Otherwise `pg_waldump` reads the segment size from an arbitrary
+        // file, and fails if that file is preallocated and still empty.
         Ok(Some(program.arg(first).arg(last)))
     }
 
-    /// Finds the consecutive files that start with the segment of `from`. `None` if that segment is missing,
-    /// or is preallocated and still empty.
+    /// Finds consecutive segment files, beginning with the segment that contains `from`. `None` if that
+    /// segment is missing, or is preallocated and still empty.
     ///
     /// `pg_waldump` must be told where the files end. Otherwise it would wait five seconds for the next file
     /// whenever WAL ends at a segment boundary, and that would delay an election.
@@ -267,8 +270,8 @@ impl WalReader {
         }
     }
 
-    /// The end of WAL of a primary that was stopped cleanly: the *end* of its shutdown checkpoint record. The
-    /// control file has only its start (P23).
+    /// Finds the end of WAL after a primary's clean shutdown. This is the *end* of the shutdown checkpoint
+    /// record, whereas the control file has only the record's *start* (P23).
     pub async fn shutdown_end(
         &self,
         control: &ControlData,
@@ -289,8 +292,8 @@ impl WalReader {
         }
     }
 
-    /// Whether the WAL between `replayed` and `received` is only the beginning of a record (P9). The receive
-    /// position can then stay above the replay position forever.
+    /// Whether the WAL between `replayed` and `received` is only the first part of one record. A partial
+    /// record cannot be replayed, so the receive position can stay above the replay position forever (P9).
     ///
     /// False if the record is complete, or if the file cannot be read.
     pub fn is_partial_record(&self, timeline: Timeline, replayed: Lsn, received: Lsn) -> bool {
@@ -308,7 +311,8 @@ impl WalReader {
         read.is_ok() && length >= 24 && self.segment.record_end(start, length) > received
     }
 
-    /// Lists the later timelines on which WAL may continue: those with files at or after `position`.
+    /// Lists the timelines on which WAL may continue after `position`. Each is higher than
+    /// `position.timeline` and has a segment file at or after `position.lsn`.
     pub fn later_timelines(&self, position: Position) -> std::io::Result<BTreeSet<Timeline>> {
         let first = self.segment.segment(position.lsn);
         let segments = self.list_segments()?.into_iter();
@@ -325,7 +329,7 @@ impl WalReader {
     }
 }
 
-/// Whether this stderr of `pg_waldump` means that it has read all valid records.
+/// Whether the error output means that `pg_waldump` has read all valid records.
 fn is_end_of_log(stderr_text: &str) -> bool {
     [
         "could not find a valid record after",
@@ -340,8 +344,8 @@ fn is_end_of_log(stderr_text: &str) -> bool {
         && !stderr_text.contains("Permission denied")
 }
 
-/// Parses `WAL statistics between 0/15000B8 and 0/1B358A8:`, which has the start of the first record and the
-/// end of the last one.
+/// Parses `WAL statistics between 0/15000B8 and 0/1B358A8:`. The two positions are the start of the first
+/// record and the end of the last record.
 fn parse_range(text: &str) -> Option<(Lsn, Lsn)> {
     let range = text.lines().find_map(|line| line.strip_prefix("WAL statistics between "))?;
     let (start, end) = range.trim_end_matches(':').split_once(" and ")?;

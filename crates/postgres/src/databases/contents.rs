@@ -1,9 +1,12 @@
 //! Creates extensions and grants rights in a database whose owner is not trusted.
 //!
-//! The session belongs to the superuser, so it must never run the owner's code. `GRANT` runs no user code. An
-//! extension that PostgreSQL marks as `trusted` is created with the owner's rights. Any other extension's
-//! script runs as the superuser and may use any object in its schema. That schema must therefore belong to
-//! the superuser; this is not checked if the resource (the PostgresDatabase) names the schema.
+//! The session is logged in as the superuser, so it must never run the owner's code:
+//! - `GRANT` runs no user code.
+//! - An extension that PostgreSQL marks as `trusted` is created with the owner's rights.
+//! - The script of any other extension runs as the superuser and may use any object in the extension's
+//!   schema. So the superuser must own that schema. This check is skipped if the resource (the
+//!   PostgresDatabase) names the schema.
+//!
 //! Tested by `tests/servers/databases.rs`.
 
 use std::collections::BTreeMap;
@@ -15,9 +18,9 @@ use crate::roles::role_exists;
 use crate::session::{Session, column};
 use crate::settings::SUPERUSER;
 
-/// The schema for extensions that PostgreSQL does not trust.
+/// The default schema for extensions that are not marked as `trusted`.
 const EXTENSIONS: &str = "extensions";
-/// The schema for trusted extensions, and the only one whose tables the grants cover.
+/// The default schema for trusted extensions. A resource's grants cover only the tables in this schema.
 const PUBLIC: &str = "public";
 
 /// In `GRANT`, this name means all roles, even if it is quoted. No real role can have it.
@@ -29,11 +32,11 @@ pub(super) const MAX_CRASHES: u8 = 3;
 /// What a resource wants to have inside a database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatabaseContents {
-    /// The extensions, with dependencies first.
+    /// The extensions, each listed after the extensions that it depends on.
     pub extensions: Vec<Extension>,
     /// Whether to refuse extensions that only a superuser can create.
     pub trusted_only: bool,
-    /// Rights of roles on the tables of the schema `public`.
+    /// For each role name, the role's rights on the tables in the schema `public`.
     pub grants: BTreeMap<String, Access>,
 }
 
@@ -49,7 +52,7 @@ pub struct Extension {
     pub schema: Option<String>,
 }
 
-/// The rights on tables that a role is given.
+/// A role's rights on tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Access {
@@ -57,7 +60,7 @@ pub enum Access {
     Write,
 }
 
-/// Creates missing extensions, and applies the changes to the resource's grants since the last call.
+/// Creates missing extensions, and applies any grants that have changed in the resource since the last call.
 /// `session` must be connected to the database that [`super::ensure_database`] has created for `uid`.
 pub async fn ensure_contents(
     session: &Session,
@@ -87,9 +90,9 @@ pub async fn ensure_contents(
     in_transaction(session, update_grants(session, uid, database, &contents.grants)).await
 }
 
-/// Updates the counts of unfinished attempts to create extensions. They are stored in the `Registry`, inside
-/// PostgreSQL, so that they survive a failover. Otherwise each new leader would try again and crash in the
-/// same way.
+/// Applies `change` to the number of unfinished `CREATE EXTENSION` attempts per extension, and returns the
+/// new counts. The counts are stored in the `Registry`, inside PostgreSQL, so that they survive a failover.
+/// Otherwise each new leader would retry an extension that crashes PostgreSQL.
 async fn count_attempts(
     session: &Session,
     uid: &str,
@@ -110,7 +113,7 @@ async fn count_attempts(
     .await
 }
 
-/// The statement that creates an extension; `None` if it exists.
+/// The statement that creates an extension; `None` if the extension is already installed.
 async fn creation_statement(
     session: &Session,
     extension: &Extension,
@@ -132,7 +135,7 @@ async fn creation_statement(
     if trusted_only && !trusted {
         return Err(DatabasesError::UntrustedExtension(name.clone()));
     }
-    // Some extensions have a fixed schema.
+    // Some extensions can only be installed in one fixed schema.
     let fixed: Option<String> = column(WHAT, row, 2)?;
     let owner: String = column(WHAT, row, 3)?;
     let schema = match (extension.schema.as_deref(), &fixed) {
@@ -152,7 +155,7 @@ async fn creation_statement(
     let schema_clause = schema_clause.map(|schema| format!(" SCHEMA {schema}")).unwrap_or_default();
     let make = format!("CREATE EXTENSION IF NOT EXISTS {}{schema_clause}", quote_identifier(name)?);
     Ok(Some(if trusted {
-        // With `SET LOCAL`, the session is the superuser again after the transaction, even if that fails.
+        // With `SET LOCAL`, the session is the superuser again after a commit or a rollback.
         format!("SET LOCAL ROLE {}; {make}", quote_identifier(&owner)?)
     } else {
         make
@@ -170,7 +173,8 @@ async fn ensure_superuser_schema(session: &Session, name: &str) -> Result<(), Da
         Some(owner) => Err(DatabasesError::ForeignSchema { schema: name.to_owned(), owner }),
         None => {
             let schema = quote_identifier(name)?;
-            // An extension with a fixed schema grants the rights on that schema in its own script.
+            // Grant `USAGE` only on `EXTENSIONS`. Any other schema is an extension's fixed schema, and the
+            // extension's own script grants the rights on it.
             let make = if name == EXTENSIONS {
                 format!("CREATE SCHEMA {schema}; GRANT USAGE ON SCHEMA {schema} TO PUBLIC")
             } else {
@@ -233,8 +237,9 @@ fn grant_statements(owner: &str, role: &str, access: Access) -> Result<Vec<Strin
     ])
 }
 
-/// Statements that revoke all rights of a role, except on the objects that it owns and must still access. The
-/// pseudo-role `public` (all roles) keeps `USAGE` on the schema, which PostgreSQL grants by default.
+/// Statements that revoke the rights of `role` in the schema `public`. The role keeps its rights on objects
+/// that it owns, because it must still access them. The pseudo-role `public` (all roles) keeps `USAGE` on the
+/// schema, which PostgreSQL grants by default.
 async fn revoke_statements(
     session: &Session,
     owner: Option<&str>,
@@ -273,7 +278,7 @@ async fn revoke_statements(
     Ok(statements)
 }
 
-/// The beginning of a statement about tables that the owner creates later.
+/// The prefix for a `GRANT` or `REVOKE` on tables and sequences that `owner` creates later.
 fn default_privileges_of(owner: &str) -> Result<String, DatabasesError> {
     Ok(format!("ALTER DEFAULT PRIVILEGES FOR ROLE {} IN SCHEMA {PUBLIC}", quote_identifier(owner)?))
 }

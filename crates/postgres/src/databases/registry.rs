@@ -1,10 +1,13 @@
 //! Records which role or database belongs to which resource (PostgresRole or PostgresDatabase). This registry
-//! is JSON in the comment on a `NOLOGIN` role.
+//! is stored as JSON in the SQL comment (`COMMENT ON ROLE`) of a `NOLOGIN` role.
 //!
-//! A role's comment is replicated, and can change in the same transaction as the objects that it lists. Other
-//! places do not fit: those objects' own comments belong to users, and a table would show up in users' dumps.
-//! `pg_dumpall` copies the comment to other clusters, so the registry includes its own cluster's system
-//! identifier. Every role can read the comment, so nothing in it may allow guessing passwords offline.
+//! Such a comment is replicated, and can change in the same transaction as the objects that it lists. The
+//! comments on those objects cannot be used, because they belong to users. A table would show up in users'
+//! dumps.
+//!
+//! `pg_dumpall` copies the comment to other clusters. To recognize such a copy, the registry stores its own
+//! cluster's system identifier. Every role can read the comment, so it must contain nothing that helps to
+//! guess passwords offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +21,7 @@ use crate::session::{Session, SqlError, column};
 /// The role whose comment holds the registry.
 pub(crate) const REGISTRY_ROLE: &str = "matriarch_resources";
 
-/// The roles and databases that belong to resources, by the resource's UID.
+/// Maps each resource's UID to the role or database that belongs to it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Registry {
     system: String,
@@ -41,19 +44,19 @@ pub(super) struct RegistryEntry {
     /// that starts a login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) password: Option<String>,
-    /// The memberships that were granted for the resource.
+    /// The roles that were granted to this role because the resource asked for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The role that owned the database when `grants` were applied. It is recorded because the grants also
-    /// cover the tables that this role creates later. While `grants` is empty, this field holds the owner
-    /// that the resource asks for.
+    /// The role that owned the database when `grants` were applied. The grants include default privileges for
+    /// this role's future tables, and revoking them requires the role's name. While `grants` is empty, this
+    /// field holds the owner that the resource asks for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
     /// The rights that were granted on the tables of the database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) grants: BTreeMap<String, Access>,
-    /// For each extension, how many times in a row its creation began but never ended, probably because
-    /// PostgreSQL crashed.
+    /// For each extension, the number of consecutive `CREATE EXTENSION` attempts that never finished. An
+    /// unfinished attempt probably means that PostgreSQL crashed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) begun: BTreeMap<String, u8>,
 }
@@ -89,19 +92,20 @@ impl Registry {
         Ok(Self { system, objects: objects.unwrap_or_default(), role_exists })
     }
 
-    /// The entry of a resource if its object has this kind and name.
+    /// Returns the entry of the resource `uid`, if the entry has the given `kind` and `name`.
     pub(super) fn of(&self, uid: &str, kind: ObjectKind, name: &str) -> Option<&RegistryEntry> {
         self.objects.get(uid).filter(|entry| entry.kind == kind && entry.name == name)
     }
 
-    /// Whether the role's present password was set for a resource rather than by SQL.
+    /// Whether `stored`, the current password of the role `oid`, came from a resource rather than from SQL.
     pub(super) fn is_password_from_resource(&self, oid: u32, stored: &str) -> bool {
         let salt = Verifier::parse(stored).map(|verifier| verifier.salt_text());
         let of_role = |entry: &&RegistryEntry| entry.kind == ObjectKind::Role && entry.oid == Some(oid);
         salt.is_some() && self.objects.values().filter(of_role).any(|entry| entry.password == salt)
     }
 
-    /// Records that the object belongs to this resource and to no other. Writes only if that is a change.
+    /// Records that the object in `entry` belongs to the resource `uid` and to no other resource. Writes the
+    /// registry only if it has changed.
     pub(super) async fn claim(
         &mut self,
         session: &Session,
@@ -119,9 +123,9 @@ impl Registry {
         self.write(session).await
     }
 
-    /// Records that the resource has no object. Writes even if the entry is already gone, because the commit
-    /// that removed it may not have reached a standby. A standby that acknowledges the new write also has the
-    /// earlier commit.
+    /// Removes the entry of the resource `uid`. Writes the registry even if the entry is already gone,
+    /// because the earlier commit that removed it may not have reached a standby. A standby that acknowledges
+    /// the new write also has the earlier commit.
     pub(super) async fn forget(&mut self, session: &Session, uid: &str) -> Result<(), DatabasesError> {
         self.objects.remove(uid);
         if self.role_exists { self.write(session).await } else { Ok(()) }

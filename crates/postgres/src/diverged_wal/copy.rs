@@ -1,8 +1,8 @@
 //! Copies diverged WAL into a directory of its own, and lists such directories. WAL has diverged if it lies
 //! after the fork, the position where the leader's history branches off from this member's.
 //!
-//! A copy is written to a hidden directory. Each file is flushed, the manifest (the list of files) is written
-//! last, and one rename completes the copy. So a directory with its final name is always complete.
+//! The files are first copied to a hidden directory and flushed. The manifest (the list of files) is written
+//! last, and then the directory is renamed. So a directory with its final name is never half written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, FileType};
@@ -45,7 +45,7 @@ pub(super) fn keep(
     private_directory(&base)?;
     durable::remove_tree(&base.join(HIDDEN))?;
     let before = list(layout)?;
-    // The directory is named after the fork or, if that is unknown, after the oldest segment.
+    // Name the directory after the fork. If the fork is unknown, use the position of the oldest segment.
     let (timeline, lsn) = fork.map_or(first, |fork| (fork.timeline, fork.lsn));
     let name = format!("{:08X}-{:016X}", timeline.0, lsn.0);
     for kept in before.iter().filter(|kept| kept.name.starts_with(&name)) {
@@ -131,7 +131,8 @@ fn diverged(wal: &Path, size: SegmentSize, fork: Option<Position>) -> Result<Vec
     Ok(found)
 }
 
-/// Whether the first page header has the WAL address `start`. False for a recycled or preallocated file.
+/// Whether the segment file holds WAL for the position `start`, according to its first page header. False for
+/// a recycled or preallocated file.
 fn is_written(path: &Path, start: Lsn) -> io::Result<bool> {
     let mut header = [0; 16];
     match File::open(path)?.read_exact(&mut header) {
@@ -155,7 +156,8 @@ fn histories(wal: &Path, fork: Option<Position>) -> Result<Vec<LogFile>, Durable
     Ok(found)
 }
 
-/// Whether an earlier copy has each of these segments with the same content, or lists it as left out.
+/// Whether the earlier copy in the directory `kept` accounts for all `segments`. Each segment must either be
+/// in `kept` with the same content, or be listed in `manifest.left_out`.
 fn covers(kept: &Path, manifest: &Manifest, wal: &Path, segments: &[Segment]) -> Result<bool, DurableError> {
     let names: BTreeSet<&str> = manifest.files.iter().map(|f| f.name.as_str()).collect();
     let left_out: BTreeSet<&str> = manifest.left_out.iter().map(|f| f.name.as_str()).collect();
@@ -265,7 +267,7 @@ mod tests {
         );
         assert!(manifest.is_complete() && kept.path.join(names[3]).exists());
         assert_eq!(keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap().name, kept.name);
-        // More WAL leads to a second copy, and the first one stays.
+        // After more WAL is written, `keep` makes a second copy and leaves the first copy in place.
         write_segment(&layout, 2, 5, 5);
         let second = keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap();
         assert_eq!(second.name, "00000001-0000000000300100.2");
