@@ -1,8 +1,8 @@
-//! Counts the agent's requests to the API server. Notes when the API server refuses this pod's token, which
-//! may mean that the pod was deleted (K11). Reports each successful write to the crash tests, so that they
-//! can kill the agent right after it.
-//!
-//! A refused token is not renewed here, but in [`kubernetes::client`].
+//! Observes the agent's requests to the API server:
+//! - Counts every request in the metrics.
+//! - Shows in the agent's status whether the pod's token is refused, which may mean that the pod was deleted
+//!   (K11). [`kubernetes::client`] renews the token.
+//! - Notifies the crash tests after each successful write, so that they can kill the agent at that point.
 
 use kubernetes::client::{ApiRequest, RequestObserver};
 use postgres::steps::{self, StepKind};

@@ -1,8 +1,8 @@
-//! PostgreSQL's `archive_command`: asks the agent beside it to archive one file, and waits for the answer.
+//! PostgreSQL's `archive_command`: asks this pod's agent to archive one file, and waits for the answer.
 //!
-//! Only the agent knows who the leader is and which files are archived. During an outage of the backup store
-//! the command waits instead of failing, because each failure would add lines to PostgreSQL's log. The agent
-//! ends this program before it stops PostgreSQL (`postgres::archiver`).
+//! The agent does the work, because only it knows the leader and which files are already archived. During an
+//! outage of the backup store, the command waits instead of failing, because each failure would add lines to
+//! PostgreSQL's log. The agent terminates the command before it stops PostgreSQL (`postgres::archiver`).
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 
-/// The agent's answer when PostgreSQL may remove the file.
+/// The agent sends this answer when PostgreSQL may remove the file from `pg_wal`.
 pub(crate) const DONE: &str = "done";
 /// The command tries to connect for about 30 s, because the agent may be restarting.
 const CONNECT_ATTEMPTS: u32 = 60;
@@ -28,10 +28,10 @@ pub struct ArchiveCommand {
     pub file: String,
 }
 
-/// Returns when PostgreSQL may remove the file.
+/// Asks the agent to archive `command.file`, and blocks until PostgreSQL may remove that file.
 ///
 /// # Errors
-/// The agent is unreachable, or ended before it answered. PostgreSQL then retries.
+/// The agent is unreachable, or it exited before answering. PostgreSQL then retries.
 pub fn archive(command: &ArchiveCommand) -> anyhow::Result<()> {
     let mut agent = connect(command)?;
     writeln!(agent, "{}", command.file).context("cannot ask the agent")?;

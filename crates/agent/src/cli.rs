@@ -28,7 +28,7 @@ pub enum AgentMode {
     /// PostgreSQL's `archive_command`.
     #[command(hide = true)]
     Archive(archive_command::ArchiveCommand),
-    /// Prints the record as this member last saw it, as a Lease that can replace the cluster's deleted Lease.
+    /// Prints this member's copy of the record as a Lease manifest, which can replace a deleted Lease.
     Record(Box<AgentConfig>),
 }
 
@@ -39,7 +39,7 @@ impl AgentCli {
                 telemetry::init()?;
                 install::install(&install)
             }
-            // The supervisor does not use `telemetry`, because writing its log must never block.
+            // The supervisor must never block, so it does not use `telemetry`, whose log writes can block.
             AgentMode::Supervise(config) => supervisor::run(config).context("cannot supervise"),
             AgentMode::Run(config) => {
                 telemetry::init()?;

@@ -1,7 +1,7 @@
 //! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
-//! Instants of different machines are never compared. If a request extends a deadline, as the renewal of a
-//! lease does, the new deadline counts from *before* the request was sent.
+//! Instants from different machines are never compared. Some requests extend a deadline, for example a lease
+//! renewal. The new deadline then counts from an instant taken *before* the request was sent.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! The command line of the agent: its identity from the downward API, and paths.
+//! The agent's and the supervisor's flags: the pod's identity (from the downward API), paths and addresses.
 //!
-//! Settings that the cluster's user chooses are not here. They arrive in a ConfigMap.
+//! The user's settings for the cluster are not flags. They arrive in a ConfigMap.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -79,12 +79,12 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// The directory beside PGDATA that holds the lock, the promise and the saved settings.
+    /// The directory beside PGDATA for the volume's lock file, the promise and the last settings received.
     pub fn state(&self) -> PathBuf {
         self.volume.join("matriarch")
     }
 
-    /// The lock that PID 1 holds for its lifetime.
+    /// The volume's lock file. The supervisor holds the lock for as long as it runs.
     pub fn lock(&self) -> PathBuf {
         self.state().join("lock")
     }
@@ -113,18 +113,20 @@ pub struct SupervisorConfig {
     /// The pod's terminationGracePeriodSeconds.
     #[arg(long, env = "MATRIARCH_TERMINATION_GRACE_SECONDS", default_value_t = 1800)]
     pub grace_seconds: u64,
-    /// How long to wait for the volume's lock before the agent is started without it.
+    /// How long the supervisor waits for the volume's lock. After this time, it starts the agent anyway.
     #[arg(long, env = "MATRIARCH_LOCK_WAIT_SECONDS", default_value_t = 30)]
     pub lock_wait_seconds: u64,
-    /// Runs this instead of `/proc/self/exe run` as the agent.
+    /// The program to run as the agent, instead of `/proc/self/exe run`.
     #[arg(long, env = "MATRIARCH_AGENT_PROGRAM", hide = true)]
     pub agent_program: Option<PathBuf>,
 }
 
 impl SupervisorConfig {
-    /// Returns two delays: from the pod's SIGTERM until the supervisor orders a fast shutdown of PostgreSQL,
-    /// and from then until it sends SIGKILL. Their sum is below the grace period, after which the kubelet
-    /// kills the supervisor.
+    /// Returns the supervisor's two delays during pod termination:
+    /// 1. from SIGTERM until it orders a fast shutdown of PostgreSQL;
+    /// 2. from that order until it sends SIGKILL.
+    ///
+    /// Their sum is less than the grace period, after which the kubelet kills the supervisor.
     pub fn termination_delays(&self) -> (Duration, Duration) {
         let grace = Duration::from_secs(self.grace_seconds);
         let margin = (grace / 2).min(Duration::from_secs(30));

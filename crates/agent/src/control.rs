@@ -1,8 +1,8 @@
-//! The messages between supervisor and agent: one JSON object in each packet of a `SOCK_SEQPACKET` pair.
+//! The messages between supervisor and agent. Each is one JSON packet on a `SOCK_SEQPACKET` socket pair.
 //!
-//! The agent's end of the pair is its standard input, so no descriptor has to be passed by number. The agent
-//! sends requests ([`ToSupervisor`]). The supervisor reports facts ([`ToAgent`]), because only it knows which
-//! processes run. Its first packet, [`ToAgent::Hello`], tells a restarted agent the current state.
+//! The agent's socket is its standard input, so the agent needs no descriptor number. The agent sends
+//! requests ([`ToSupervisor`]). Only the supervisor knows which processes run, so it reports their state
+//! ([`ToAgent`]). The first report, [`ToAgent::Hello`], brings a restarted agent up to date.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub const MAX_PACKET: usize = 64 * 1024;
 pub struct PostmasterCommand {
     pub program: PathBuf,
     pub args: Vec<String>,
-    /// PGDATA. The supervisor recognizes leftover PostgreSQL processes by this working directory.
+    /// The working directory, PGDATA. The supervisor uses it to recognize leftover PostgreSQL processes.
     pub cwd: PathBuf,
 }
 
@@ -36,7 +36,7 @@ pub struct PostmasterCommand {
 pub enum PostmasterSignal {
     /// Reload the configuration (SIGHUP).
     Reload,
-    /// Fast shutdown (SIGINT). This is never used for fencing (§5).
+    /// Fast shutdown (SIGINT). Fencing never uses this signal, but kills every PostgreSQL process (§5).
     Fast,
 }
 
@@ -64,27 +64,27 @@ pub enum ToSupervisor {
     Heartbeat {
         /// Counts from 1 in each agent process.
         seq: u64,
-        /// When the heartbeat was sent, on the shared boot-time clock. So a heartbeat that the supervisor
-        /// reads late does not count as fresh.
+        /// When the agent sent the heartbeat, on `CLOCK_BOOTTIME`, which both processes share. This timestamp
+        /// keeps an old heartbeat from looking fresh when the supervisor reads it late.
         at: Instant,
     },
     /// Start PostgreSQL. The answer is `Started` or `Refused`.
     Start(PostmasterCommand),
     /// Send SIGKILL to every PostgreSQL process. The answer is `AllGone`, even if no process ran.
     Kill {
-        /// Increases with each request. The answer repeats it, so that an older `AllGone` can be ignored.
+        /// Increases with each `Kill`. `AllGone` repeats it, so that the agent can ignore outdated answers.
         nonce: u64,
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// In asynchronous mode, the leader may be primary only for a limited time, its lease. This reports when
-    /// the lease began: just before the agent sent its last renewal. The supervisor passes the time on to a
-    /// restarted agent, because PostgreSQL may still be primary under this lease.
+    /// Reports when the leader's lease began, which is just before the agent sent its last renewal. With
+    /// asynchronous replication, the leader may run a primary only while this time-limited lease lasts. The
+    /// supervisor passes the time to a restarted agent, because PostgreSQL may still be running as primary.
     LeaseFrom {
-        /// A time on the boot-time clock, which all agent processes share.
+        /// A time on `CLOCK_BOOTTIME`, so that it stays valid for a restarted agent.
         at: Instant,
     },
-    /// The switchover is done: kill the remaining processes and end the container.
+    /// The agent is ready for the pod to end: kill the remaining processes and end the container.
     Finished,
 }
 
@@ -102,7 +102,7 @@ pub enum ToAgent {
         postmaster: Option<u32>,
         /// Whether the processes of a former postmaster are still being killed.
         ending: bool,
-        /// Whether SIGTERM has already arrived.
+        /// Whether the supervisor has already received SIGTERM, which means that the pod is terminating.
         terminating: bool,
         /// The time in the last [`ToSupervisor::LeaseFrom`] from an earlier agent process.
         lease_from: Option<Instant>,
@@ -128,6 +128,6 @@ pub enum ToAgent {
         /// The nonce of the last `Kill`, or 0 if there was none.
         nonce: u64,
     },
-    /// SIGTERM has arrived: switch over, stop PostgreSQL, and send `Finished`.
+    /// The supervisor received SIGTERM. The agent must switch over, stop PostgreSQL, and send `Finished`.
     Terminating,
 }

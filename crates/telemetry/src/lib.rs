@@ -1,7 +1,7 @@
 //! Logs, metrics and error reports of every binary.
 //!
-//! A process logs one JSON object per line, or compact lines if standard error is a terminal. A log line that
-//! cannot be written never fails the caller.
+//! A process logs one JSON object per line. If standard error is a terminal, it logs compact text instead. A
+//! failure to write a log line is never returned to the caller.
 
 mod log;
 pub mod metrics;

@@ -1,17 +1,17 @@
 //! Structured logs on standard error.
 //!
-//! The filter comes from `MATRIARCH_LOG`, then `RUST_LOG` (syntax of [`tracing_subscriber::EnvFilter`]), then
-//! the default. If a filter cannot be parsed, the process prints a warning and tries the next one, because a
+//! The log filter comes from `MATRIARCH_LOG`, or else from `RUST_LOG`, or else is the default. Filters use
+//! the syntax of [`tracing_subscriber::EnvFilter`]. An invalid filter is skipped with a warning, because a
 //! typo in an environment variable must not stop a database.
 
 use std::io::IsTerminal;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-/// The environment variables with the filter. The first valid one applies.
+/// The environment variables that may hold a filter. The first valid filter applies.
 const FILTER_VARIABLES: [&str; 2] = ["MATRIARCH_LOG", "RUST_LOG"];
 
-/// The filter if no variable is set. It limits libraries to warnings and errors.
+/// Applies if no variable holds a valid filter. The listed libraries log only warnings and errors.
 const DEFAULT_FILTER: &str = "info,kube=warn,hyper=warn,rustls=warn,tower=warn";
 
 /// Installs the process's log subscriber. Call it once, first thing in `main`.

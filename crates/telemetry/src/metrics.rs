@@ -1,7 +1,7 @@
-//! The registry of a process's metrics and its text form for `/metrics`.
+//! Holds a process's metrics and renders them as text for `/metrics`.
 //!
-//! Names are `matriarch_<noun>_<unit>[_total]`. Labels have a fixed set of values, such as reasons and kinds,
-//! and never names of objects, so that the number of series stays small.
+//! Metric names have the form `matriarch_<noun>_<unit>[_total]`. To keep the number of series small, each
+//! label has a fixed set of values, such as reasons or kinds. Object names are never label values.
 
 use prometheus_client::{
     encoding::text::encode,

@@ -4,8 +4,9 @@ use std::error::Error;
 
 /// Returns the error and its sources as `outermost: cause: root cause`.
 ///
-/// A source whose text is already in the line is left out, because some libraries, such as kube, include the
-/// source in `Display`. Call this once, where the error is handled, and log the result in the field `error`.
+/// Some libraries, such as kube, already print an error's source in its `Display`. So a source is skipped if
+/// the line already contains its text. Call this function once, where the error is handled, and log the
+/// result in the field `error`.
 pub fn report(error: &dyn Error) -> String {
     let mut line = error.to_string();
     let mut next = error.source();

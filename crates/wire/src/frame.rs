@@ -1,4 +1,4 @@
-//! The framing of the peer channel: each message is a four-byte big-endian length, followed by JSON.
+//! Frames the messages that agents send and receive: a four-byte big-endian length, followed by JSON.
 
 use std::io;
 

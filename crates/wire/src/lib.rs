@@ -1,8 +1,9 @@
-//! The wire format of the peer channel, and the client with which the operator asks a member a question.
+//! The wire format of the peer channel, the TLS connections on which agents exchange state announcements.
 //!
-//! Agents announce their state to each other on this channel. The crate `ha` defines the announcements, and
-//! `pki` decides which certificates are trusted. No message is longer than [`frame::MAX_FRAME`], and every
-//! wait has a timeout. `crates/agent/tests/peers.rs` tests this crate with real connections.
+//! This crate also has the client that the operator uses to query a member on that channel. The crate `ha`
+//! defines the announcements, and `pki` decides which certificates are trusted. No message is longer than
+//! [`frame::MAX_FRAME`], and every wait has a timeout. `crates/agent/tests/peers.rs` tests this crate with
+//! real connections.
 
 pub mod frame;
 mod member_client;

@@ -1,5 +1,5 @@
-//! The client that asks one member for its copy of the record, after the Lease was deleted. It accepts an
-//! answer only from a member of the cluster (K10).
+//! The operator's client for asking a member for its copy of the record, after the Lease was deleted. The
+//! client accepts an answer only if the server's certificate proves membership of the cluster (K10).
 //!
 //! The client connects to an IP address, without DNS (K5). It uses the member's host name only to verify the
 //! member's certificate.
@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use crate::frame;
 use crate::question::{LostRecordReply, Question};
 
-/// The longest time from the start of the connection to the answer.
+/// The timeout for a whole request, from connecting to receiving the answer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -32,15 +32,15 @@ pub enum MemberClientError {
     Identity(#[source] TlsError),
 }
 
-/// Why a member did not answer. The messages continue a sentence that begins with the member's name.
+/// Why a member did not answer. Each message is worded to follow the member's name: "pg-0 cannot be reached".
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     #[error("cannot be reached")]
     Connect(#[source] io::Error),
     #[error("does not prove that it is a member")]
     Handshake(#[source] io::Error),
-    /// The member sent something other than an answer, or closed the connection because it does not know the
-    /// question or does not trust the client.
+    /// The member sent an invalid answer or closed the connection. A member closes the connection if it does
+    /// not know the question or does not trust the client.
     #[error("does not answer the question")]
     Answer(#[source] io::Error),
     #[error("does not answer in time")]
@@ -53,11 +53,11 @@ pub struct MemberClient {
 }
 
 impl MemberClient {
-    /// Creates a client that presents this peer certificate and trusts the authorities in `bundle`. All
-    /// arguments are PEM.
+    /// Creates a client that authenticates with `certificate` and `key`, and trusts the certificate
+    /// authorities in `bundle`. All arguments are PEM.
     ///
     /// # Errors
-    /// A certificate or the key cannot be read, or they do not belong together.
+    /// A certificate or the key cannot be parsed, or `key` does not match `certificate`.
     pub fn new(bundle: &str, certificate: &str, key: &str) -> Result<Self, MemberClientError> {
         let bundle = Bundle::from_pem(bundle).map_err(MemberClientError::Bundle)?;
         let mut client =
@@ -66,8 +66,8 @@ impl MemberClient {
         Ok(Self { client: Arc::new(client) })
     }
 
-    /// Asks the member with this host name at this address. If the address now belongs to another member of
-    /// the cluster, that member answers. The answer names the member that gave it.
+    /// Sends `question` to the member `host` at the address `at`. If the address now belongs to another
+    /// member of the cluster, that member answers instead. The answer names the member that gave it.
     ///
     /// # Errors
     /// The member did not answer. The caller can conclude nothing about the member's copy of the record.

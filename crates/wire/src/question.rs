@@ -1,9 +1,8 @@
-//! A question to an agent, and its answer. A client sends the question on the peer channel, which otherwise
-//! carries the members' announcements of their state.
+//! The questions that a client can ask an agent, and their answers. Questions use the peer channel, the same
+//! port on which agents announce their state to each other.
 //!
-//! The client and the agent may be of different versions. So the form of an existing answer never changes,
-//! and a new kind of answer needs a new question. An agent that does not know a question closes the
-//! connection.
+//! The client and the agent may run different versions. So the format of an existing answer never changes,
+//! and a new kind of answer needs a new question. An unknown question makes the agent disconnect.
 
 use ha::Kept;
 use serde::{Deserialize, Serialize};
@@ -26,8 +25,8 @@ impl Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LostRecordReply {
-    /// The member's copy of the record. `None` if the member cannot confirm the loss, because it still finds
-    /// the record, is writing the record, or has a stalled main loop.
+    /// The member's copy of the record. `None` if the member cannot confirm that the Lease is gone. That
+    /// happens if the member still finds the Lease, is writing the Lease, or has a stalled main loop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Kept>,
 }

@@ -1,5 +1,5 @@
-//! Checks that this version can read the messages of released versions, because during an upgrade the
-//! operator queries agents of another version.
+//! Checks that this version can read the messages of released versions. During an upgrade, the operator and
+//! the agents that it queries run different versions.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

@@ -1,5 +1,6 @@
-//! Tests the roles and databases that resources (PostgresRoles and PostgresDatabases) ask for. They are
-//! created once, existing ones are adopted only if that is allowed, and changes that users make by SQL stay.
+//! Tests the roles and databases that PostgresRole and PostgresDatabase resources declare. Each object is
+//! created only once. An existing object is adopted only if its resource allows adoption. Changes that users
+//! make by SQL are kept.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ async fn logs_in(member: &PgMember, password: &str) -> bool {
     member.login("shop", "shop", Some(password)).await.is_ok()
 }
 
-/// Creates the role `shop` for the resource `r`, and its database `shop` for the resource `d`.
+/// Creates the role `shop` for the resource with UID `r`, and the database `shop` for the one with UID `d`.
 async fn create_shop(session: &Session) {
     ensure_role(session, &role("r", false, "first")).await.unwrap();
     ensure_database(session, &database("d", false)).await.unwrap();
@@ -135,7 +136,7 @@ each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {
     assert!(matches!(refused, Err(DatabasesError::Exists { .. })), "{refused:?}");
     assert!(logs_in(&one, "by SQL").await, "nothing has changed");
 
-    // Adoption with a generated password keeps the one that clients use. A later change is applied.
+    // An adopted role keeps its password if the resource's was generated. A later new password is applied.
     assert!(ensure_role(&session, &role("r", true, "first")).await.unwrap());
     assert!(logs_in(&one, "by SQL").await);
     assert!(!ensure_role(&session, &role("r", true, "chosen")).await.unwrap());
@@ -144,7 +145,7 @@ each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {
     let owner = "SELECT datdba::regrole::text FROM pg_database WHERE datname = 'shop'";
     assert_eq!(session.get::<String>(owner).await, "shop");
 
-    // A recreated resource may replace the password that its predecessor applied.
+    // A recreated resource (`r2`) may replace the password that the earlier resource (`r`) applied.
     assert!(!ensure_role(&session, &role("r2", true, "again")).await.unwrap());
     assert!(logs_in(&one, "again").await);
     let refused = ensure_role(&session, &role("r", false, "chosen")).await;
@@ -166,7 +167,7 @@ each_major!(what_was_dropped_or_renamed_by_sql_is_not_made_again, async |lab| {
     assert!(matches!(refused, Err(DatabasesError::Dropped { .. })), "{refused:?}");
     let refused = ensure_database(&session, &database("d", true)).await;
     assert!(matches!(refused, Err(DatabasesError::Dropped { .. })), "{refused:?}");
-    // Another resource may have the name.
+    // A different resource may reuse the name `shop`.
     ensure_role(&session, &role("r2", false, "first")).await.unwrap();
     ensure_database(&session, &database("d2", false)).await.unwrap();
 });
@@ -251,7 +252,7 @@ each_major!(extensions_and_rights_are_given_and_rights_taken_again, async |lab| 
     wanted.grants = [("reader".to_owned(), Access::Write)].into();
     apply_contents(&one, &wanted).await.unwrap();
     assert_eq!(rights().await, "before t t, later t t");
-    // The registry remembers the grants, so they are revoked when the resource no longer lists any.
+    // The registry records the grants, so that they can be revoked when the resource no longer lists any.
     assert!(ensure_database(&session, &database("d", false)).await.unwrap());
     wanted.grants.clear();
     apply_contents(&one, &wanted).await.unwrap();
@@ -271,7 +272,8 @@ each_major!(a_foreign_schema_and_an_unknown_extension_are_refused, async |lab| {
 });
 
 each_major!(an_untrusted_extension_refuses_a_fixed_schema_of_the_databases_owner, async |lab| {
-    // The images have no such extension, and older versions cannot load one from another directory.
+    // No extension in the images is both untrusted and tied to a schema, so the test writes its own.
+    // Only PostgreSQL 18 and later can load an extension from another directory.
     if lab.binaries.major() < postgres::Major(18) {
         return;
     }
@@ -450,7 +452,7 @@ each_major!(an_extension_that_crashes_the_server_is_not_retried_forever, async |
     let mut shop = with_reader(&one).await;
     let wanted = with_extension("pg_trgm");
     for _ in 0..3 {
-        // `CREATE EXTENSION` waits for this lock until the test crashes its backend.
+        // Block `CREATE EXTENSION` with this lock, so that `crash` can kill the waiting backend.
         shop.sql("BEGIN; LOCK TABLE pg_extension IN SHARE MODE").await;
         let session = one.session().await;
         let crash = async {

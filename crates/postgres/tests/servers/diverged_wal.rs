@@ -1,4 +1,4 @@
-//! Tests that the WAL which a rewind discards is copied aside and stays readable.
+//! Tests that diverged WAL is copied aside before a rewind discards it, and that the copy stays readable.
 
 use ha::{Lsn, Position, Timeline};
 use postgres::command::rewind::Rewound;
@@ -44,7 +44,7 @@ each_major!(the_diverged_log_survives_the_rewind, async |lab| {
     one.start_standby(Some(two.upstream())).await;
     one.wait_replayed(two.flushed().await).await;
 
-    // The copy is listed, and every lost record can be read from it.
+    // `list_kept` finds the copied WAL, and `pg_waldump` can read every discarded WAL record from it.
     assert_eq!(diverged_wal::list_kept(&one.layout).await.unwrap(), std::slice::from_ref(&kept));
     let mut last = Lsn(0);
     let program = PgProgram::new(lab.binaries.program("pg_waldump"))

@@ -1,5 +1,5 @@
-//! Tests who may log in. A closed gate keeps out all clients, including those that were still authenticating
-//! (P21, P25).
+//! Tests who may log in. Closing the gate disconnects all clients, even those that are still authenticating,
+//! and refuses new clients (P21, P25).
 
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ each_major!(p21_sessions_of_a_standby_end_before_it_could_let_them_write, async 
     let mut two = PgMember::standby_of(&mut one, 2).await;
     // Closing the gate must work even if process titles do not show which clients are authenticating.
     two.configure(user_parameters(&[("update_process_title", "off")], &[])).await;
-    // Start a background worker without a database. `pg_stat_activity` does not list it, so closing the gate
-    // could mistake it for a client that is still authenticating.
+    // Start a background worker that connects to no database. `pg_stat_activity` does not list such a worker,
+    // so `gate::close` could mistake it for a client that is still authenticating.
     session.sql("CREATE EXTENSION pg_prewarm").await;
     two.wait_replayed(one.flushed().await).await;
     let start_worker = "SELECT autoprewarm_start_worker()";
@@ -36,7 +36,7 @@ each_major!(p21_sessions_of_a_standby_end_before_it_could_let_them_write, async 
     let over_socket = two.client().await;
     let over_tcp = connect_as_superuser(&two).await.unwrap();
     over_tcp.batch_execute("BEGIN; SELECT 1").await.unwrap();
-    // A logical walsender, which can run any statement.
+    // A logical replication connection. It counts as a client, because it can run any statement.
     let mut logical = tokio::net::UnixStream::connect(two.layout.socket()).await.unwrap();
     let in_a_database = b"user\0postgres\0database\0postgres\0replication\0database\0\0";
     logical.write_all(&startup_packet(in_a_database)).await.unwrap();
@@ -104,7 +104,7 @@ each_major!(no_user_line_admits_the_superuser_without_its_password, async |lab| 
         login(&one, "postgres", None).await.expect_err(line);
         assert_eq!(login(&one, "postgres", Some("wrong")).await, Err("28P01".to_owned()), "{line}");
     }
-    // A user's line that rejects the superuser still applies.
+    // A user-defined `pg_hba.conf` line that rejects the superuser still applies.
     let lines = ["host all postgres 127.0.0.0/8 reject", "host all all 127.0.0.0/8 trust"];
     one.settings.hba.user_lines = lines.map(|line| HbaLine::new(line).unwrap()).into();
     gate::admit_members(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
@@ -128,7 +128,7 @@ each_major!(a_superuser_that_is_kept_off_the_network_logs_in_through_the_socket,
     }
     // The Unix socket needs no password, so psql in the pod works.
     one.commit("SELECT 1").await;
-    // Members are not superusers, so they can still clone and stream.
+    // Members do not log in as the superuser, so they can still clone and stream over the network.
     PgMember::standby_of(&mut one, 2).await;
 });
 

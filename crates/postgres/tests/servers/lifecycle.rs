@@ -41,7 +41,7 @@ each_major!(a_clone_streams_and_acknowledges_under_its_own_name, async |lab| {
     assert_eq!(seen.upstream_host.as_deref(), Some("pg.test"));
     assert_eq!(two.count("t").await, 1);
 
-    // An active slot is never dropped, even if its member is not among those to keep.
+    // An active slot is never dropped, even if the set of members to keep is empty.
     let nobody = std::collections::BTreeSet::new();
     let outcome = slots::drop_slots_except(&session, &nobody).await.unwrap();
     assert_eq!((outcome.in_use.len(), outcome.dropped.len()), (1, 0), "{outcome:?}");
@@ -100,7 +100,7 @@ each_major!(p11_p22_a_chosen_timeline_is_reached_and_the_old_primary_rewinds_to_
     let history = History::load(&wal, Timeline(7)).unwrap().unwrap();
     assert_eq!(history.fork_of(Timeline(1)), Some(end.lsn), "{history:?}");
 
-    // The other standby's WAL is a prefix of the winner's, so it needs only a reload to follow.
+    // The WAL of `other` is a prefix of the WAL of `winner`, so a reload is enough for `other` to follow.
     winner.admit(other.incarnation).await;
     winner.admit(one.incarnation).await;
     let other_end = other.find_end_of_wal().await;
@@ -131,8 +131,8 @@ each_major!(p11_p22_a_chosen_timeline_is_reached_and_the_old_primary_rewinds_to_
     assert!(fence > 3, "{fence}");
 });
 
-// The agent's watchdog stops a server whose postmaster does not answer. It must not stop one that has only
-// run out of connections (`crates/agent/src/driver/postmaster_watchdog.rs`).
+// The agent's watchdog stops a server whose postmaster does not answer. The watchdog must not stop a server
+// that has merely run out of connections (`crates/agent/src/driver/postmaster_watchdog.rs`).
 each_major!(a_frozen_postmaster_is_silent_and_a_full_one_answers, async |lab| {
     const SOON: Duration = Duration::from_millis(500);
     let mut one = PgMember::primary(&lab, 1).await;

@@ -1,5 +1,5 @@
-//! Tests this crate, and the PostgreSQL behavior that the protocol relies on (P1–P30), on real servers of
-//! each installed major version.
+//! Tests this crate on real servers of each installed major version. Also tests the PostgreSQL behavior that
+//! the protocol relies on (P1–P30).
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests and their helpers fail by panicking")]
 

@@ -40,6 +40,6 @@ CREATE ROLE app REPLICATION LOGIN; CREATE TABLE public.owned (x int); ALTER TABL
     assert_eq!(roles::member_roles(&session).await.unwrap(), set(&[kept, two.incarnation, owner]));
     let app = "SELECT count(*) FROM pg_roles WHERE rolname = 'app'";
     assert_eq!(session.get::<i64>(app).await, 1);
-    // The standby whose slot and role are in use still streams.
+    // `two` still streams, because its slot and role were in use and were not dropped.
     two.wait_replayed(one.flushed().await).await;
 });

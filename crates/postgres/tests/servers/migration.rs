@@ -1,4 +1,4 @@
-//! Tests the exact commands of `docs/migrate.md`, which move a database from a stock server into a member.
+//! Tests the exact commands of `docs/migrate.md`, which move a database from plain PostgreSQL into a member.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -9,11 +9,11 @@ use postgres::passwords::{self, Account};
 use crate::common::{PgLab, PgMember, TIMEOUT, any_of, each_major};
 use crate::stock::Stock;
 
-/// The test runs this page's `sh` blocks in order. They expect connection strings in `$OLD` and `$NEW`.
+/// The test runs this page's `sh` blocks in order. The blocks expect connection strings in `$OLD` and `$NEW`.
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("migration/source.sql");
 
-/// Runs shell scripts against both servers, with the client programs of their major version.
+/// Runs shell scripts against the old and the new server, with client programs of the same major version.
 struct MigrationShell {
     lab: Arc<PgLab>,
     directory: PathBuf,
@@ -22,7 +22,7 @@ struct MigrationShell {
 }
 
 impl MigrationShell {
-    /// Runs a script and returns its output. It must succeed without warnings.
+    /// Runs a script and returns its output. The script must succeed without warnings.
     async fn run(&self, script: &str) -> String {
         let programs = self.lab.binaries.program("psql");
         let run = tokio::process::Command::new("/bin/sh")
@@ -45,7 +45,7 @@ impl MigrationShell {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// As `run`, but drops psql's backslash commands from the output, because they contain a random key.
+    /// Like `run`, but drops psql's backslash commands from the output, because they contain a random key.
     async fn dump(&self, script: &str) -> Vec<String> {
         let text = self.run(script).await;
         text.lines().filter(|line| !line.starts_with('\\')).map(str::to_owned).collect()

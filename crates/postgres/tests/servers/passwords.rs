@@ -41,7 +41,7 @@ each_major!(a_password_that_was_changed_by_sql_outlives_a_failover, async |lab| 
     assert!(logs_in(&two, "by SQL").await && !logs_in(&two, "first").await);
     assert_eq!(difference(&session, "first").await, Some(Difference::Changed));
 
-    // The current leader applies a changed Secret exactly once.
+    // A changed password in the Secret is applied exactly once.
     assert!(provision(&session, "second").await);
     assert!(!provision(&session, "second").await);
     assert!(logs_in(&two, "second").await && !logs_in(&two, "by SQL").await);
@@ -64,8 +64,8 @@ each_major!(a_secret_can_adopt_a_password_that_was_set_by_sql, async |lab| {
 each_major!(a_role_without_a_marker_keeps_its_password, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    // A marker role stores the password that was last applied from the Secret. Simulate an older release,
-    // which created no marker role.
+    // The agent stores the last password that it applied from the Secret in an extra role, the marker role.
+    // Simulate a cluster from an older release, which created no marker role.
     let released = "CREATE ROLE app LOGIN PASSWORD 'by SQL'";
     session.sql(released).await;
     session.sql("CREATE DATABASE shop OWNER app").await;
@@ -119,7 +119,8 @@ each_major!(a_marker_from_a_dump_of_another_cluster_is_ignored, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     provision(&session, "first").await;
-    // Simulate restoring a `pg_dumpall` of another cluster, which includes its roles' verifiers.
+    // Simulate restoring another cluster's `pg_dumpall`. The dump overwrites the password of `app` and of its
+    // marker role, the extra role that stores the last password applied from the Secret.
     let restore = format!(
         "ALTER ROLE matriarch_app_secret PASSWORD '{}'; ALTER ROLE app PASSWORD '{}'",
         Verifier::new("theirs").as_str(),

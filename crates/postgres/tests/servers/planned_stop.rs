@@ -14,7 +14,7 @@ use crate::common::{
     wait_gone, wait_until,
 };
 
-/// Shorter than `wal_sender_timeout` (5 s), which is how long a frozen standby delays a stop.
+/// A frozen standby delays a stop by `wal_sender_timeout` (5 s). This timeout is shorter than that delay.
 const SOON: Duration = Duration::from_secs(4);
 
 each_major!(p17_a_frozen_standby_holds_a_fast_stop_up, async |lab| {
@@ -52,8 +52,8 @@ async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     FrozenCluster { one, two, three, good, frozen }
 }
 
-// The agent's stop relies on the behavior that the next test shows. The agent watches the walsenders and the
-// control file, and then kills the remaining processes (`crates/agent/src/driver/act/stop.rs`).
+// The agent relies on this behavior when it stops a primary. It watches the walsenders and the control file,
+// and then kills the remaining processes (`crates/agent/src/driver/act/stop.rs`).
 each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended, async |lab| {
     let FrozenCluster { mut one, mut two, good, frozen, three: _three } =
         frozen(&lab, "CREATE TABLE public.t (x int)").await;
@@ -65,7 +65,7 @@ each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended,
         lab.binaries.major() >= postgres::Major(18),
         "since 18, the checkpointer waits for all walsenders"
     );
-    // The control file is updated first. The good walsender ends later, when `two` has flushed all WAL.
+    // The walsender for `two` exits only after the control file is updated and `two` has flushed all WAL.
     let control = one.control().await;
     assert_eq!(control.state, ClusterState::ShutDown);
     assert!(is_alive(frozen) && !one.ends_within(Duration::ZERO).await, "nobody waits for the frozen one");
@@ -82,8 +82,8 @@ each_major!(p17_a_walsender_in_the_middle_of_a_write_holds_up_the_shutdown_check
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert_ne!(one.control().await.state, ClusterState::ShutDown, "the checkpoint did not wait");
     assert!(is_alive(good), "its standby would lack the last record");
-    // Terminate the frozen standby's walsender, which would otherwise wait for `wal_sender_timeout`. One
-    // signal is not enough while it is blocked in a write.
+    // Terminate the frozen standby's walsender, which would otherwise wait for `wal_sender_timeout`. Repeat
+    // the signal, because one is not enough while the walsender is blocked in a write.
     let start = Instant::now();
     while is_alive(frozen) {
         assert!(start.elapsed() < SOON, "it does not end\n{}", one.log());
@@ -124,7 +124,7 @@ each_major!(p17_a_slow_archive_command_holds_a_stop_up_unless_it_is_held, async 
     one.request_stop(ShutdownMode::Fast);
     assert!(one.ends_within(SOON).await, "the command holds the stop up\n{}", one.log());
 
-    // Without the suspension, the stop waits for the segment that is still to be archived.
+    // The restart resumes archiving. Without `suspend`, the stop waits for the unarchived segment.
     one.start_primary().await;
     let session = one.session().await;
     wait_for_archive_command(&session).await;

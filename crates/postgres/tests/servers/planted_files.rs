@@ -1,5 +1,5 @@
-//! Tests the timeline history files that are written ("planted") before a promotion to steer it to a chosen
-//! timeline: when standbys need them afterwards, and when they may be removed (P11).
+//! Tests planted files: timeline history files that the agent writes before a promotion, so that PostgreSQL
+//! chooses a given timeline. Shows when standbys need these files, and when the files may be removed (P11).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::common::{PgLab, PgMember, ShutdownMode, each_major, wait_until};
 
 const TARGET: Timeline = Timeline(4);
 
-/// Returns two standbys that have all WAL of a stopped primary, the end of that WAL, and the timelines that
-/// were planted on the first standby for a promotion to [`TARGET`].
+/// Stops a primary, and plants history files on its first standby for a promotion to [`TARGET`]. Returns both
+/// standbys (each has all WAL), the end of the WAL, and the planted timelines.
 async fn planted(lab: &Arc<PgLab>) -> (PgMember, PgMember, Position, Vec<Timeline>) {
     let (mut one, mut two) = PgMember::pair(lab).await;
     let mut three = PgMember::standby_of(&mut one, 3).await;
@@ -47,7 +47,7 @@ async fn wait_for_log(member: &PgMember, text: &str) {
 each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let (mut two, mut three, end, _) = planted(&lab).await;
     two.promote(TARGET).await;
-    // Hide an intermediate history file. The standby needs it although the newest file lists all ancestors.
+    // Hide timeline 2's history file. A standby needs it, even though the newest file lists all ancestors.
     let between = two.layout.wal().join(file_name(Timeline(2)));
     let aside = lab.path().join("aside");
     std::fs::rename(&between, &aside).unwrap();
@@ -82,8 +82,9 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // After the log message below, PostgreSQL fetches the history file of timeline 3 only once more: right
-    // before it writes that of the new timeline. The `restore_command` pauses the promotion at that point.
+    // After the log message below, PostgreSQL fetches the history file of timeline 3 only once more. That
+    // fetch comes right before PostgreSQL writes the new timeline's history file. The `restore_command`
+    // sleeps during that fetch, which pauses the promotion.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

@@ -1,5 +1,5 @@
-//! Tests sealing and promoting a restarted standby that accepts no connections, because a transaction with
-//! more than 64 subtransactions is open (P29).
+//! Tests sealing and promoting a standby that accepts no connections. A standby is in this state if it
+//! restarts while a transaction with more than 64 subtransactions is open (P29).
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promo
     assert!(matches!(two.observe().await, Observation::Starting { .. }), "{:?}", two.observe().await);
     two.stop(ShutdownMode::Immediate).await;
 
-    // Restart without an upstream, as after a seal. The transaction never ends, because the primary is gone.
+    // Restart `two` without an upstream, as after a seal. `two` then never sees the open transaction end.
     let flushed = one.flushed().await;
     one.kill().await;
     drop(open);
@@ -59,7 +59,7 @@ each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promo
         request.signal().unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // The agent may repeat the request just after the promotion has begun.
+    // The agent may repeat the signal after the promotion has begun. No `promote` file may remain.
     request.signal().unwrap();
     assert!(!layout.data().join("promote").exists(), "the request outlives the promotion");
     assert_eq!(two.count("t").await, 1, "the open transaction's rows are not there");

@@ -1,4 +1,4 @@
-//! Tests users' SQL scripts: which statements work, how errors are reported, and that their text is hidden.
+//! Tests users' SQL scripts: which statements work, how errors are reported, and that no script text leaks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,7 @@ each_major!(a_script_makes_what_users_expect_and_each_role_owns_what_it_makes, a
 /// The example manifest for users.
 const EXAMPLE: &str = include_str!("../../../../examples/init-sql/cluster.yaml");
 
-/// Returns the text of this key of the example's ConfigMap or Secret.
+/// Returns the value of `key` from the ConfigMap or Secret in [`EXAMPLE`].
 fn example(key: &str) -> String {
     let (_, text) = EXAMPLE.split_once(&format!("\n  {key}: |\n")).unwrap();
     let lines = text.lines().take_while(|line| line.is_empty() || line.starts_with("    "));
@@ -132,7 +132,7 @@ each_major!(nothing_of_a_script_is_shown_to_anybody, async |lab| {
     let kept = "SELECT count(*) FROM public.pg_stat_statements WHERE query ~ 'hunter' AND query !~ 'count'";
     assert_eq!(app.get::<i64>(kept).await, 0);
 
-    // The postmaster normally logs the statement of a crashed process.
+    // The postmaster normally logs the statement of a crashed backend, which would leak the script.
     let session = ScriptSession::open(&one.layout, "app", TIMEOUT).await.unwrap();
     let process = session.process();
     let script = Script::parse("SELECT pg_sleep(60), 'hunter2'", Contents::Secret).unwrap();

@@ -47,7 +47,7 @@ each_major!(p08_everything_acknowledged_is_below_the_reported_end, async |lab| {
         let session = two.session().await;
         assert!(seal::has_no_walreceiver(&two.layout, &session, "pg").await.unwrap());
         assert_eq!(two.find_end_of_wal().await, end, "the end does not move");
-        // Stream again to release the waiting commit.
+        // Resume streaming, because the last commit of `load` still waits for `two`.
         two.follow(&one).await;
         two.wait_streaming().await;
         two.wait_replayed(one.flushed().await).await;
@@ -67,7 +67,7 @@ each_major!(p13_a_replay_conflict_does_not_keep_the_stream_alive, async |lab| {
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t AS SELECT generate_series(1, 1000) AS x").await.unwrap();
     two.wait_replayed(one.flushed().await).await;
-    // This reader's lock blocks the replay of the primary's exclusive lock.
+    // A lock on the standby blocks the replay of the exclusive lock that the primary takes next.
     let reader = two.client().await;
     reader.batch_execute("BEGIN; LOCK TABLE public.t IN ACCESS SHARE MODE").await.unwrap();
     client
@@ -112,8 +112,8 @@ each_major!(p08_a_killed_standby_still_reports_what_it_had_acknowledged, async |
     drop(session);
     two.kill().await;
     one.kill().await;
-    // After a restart, the receive position does not show the end of WAL: it is the start of a segment if the
-    // upstream sends nothing, and missing if there is no upstream.
+    // After a restart, the receive position does not show the end of WAL. If the upstream sends nothing, the
+    // position is the start of a segment. Without an upstream, there is no receive position.
     two.start_standby(Some(one.upstream())).await;
     let asked =
         two.wait_for("request", |o| matches!(o, Observation::Standby(s) if s.received.is_some())).await;
@@ -135,7 +135,7 @@ each_major!(a_paused_replay_is_resumed_by_the_seal, async |lab| {
     session.rows("pause", "SELECT pg_wal_replay_pause()", &[]).await.unwrap();
     one.commit("CREATE TABLE public.t AS SELECT 1 AS x").await;
     let acknowledged = one.flushed().await;
-    // The seal must not wait for the authentication timeout of a client that sends nothing.
+    // Connect a client that sends nothing. The seal must not wait for this client's authentication timeout.
     let _silent = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
     let start = Instant::now();
     assert!(two.seal().await.lsn >= acknowledged);
@@ -148,7 +148,8 @@ each_major!(p23_a_clean_stop_ends_where_the_standby_ends, async |lab| {
     one.sql("CREATE TABLE public.t AS SELECT 1 AS x").await;
     one.stop(ShutdownMode::Fast).await;
     let control = one.control().await;
-    // Imitate preallocated segments. `shutdown_end` must not let `pg_waldump` pick one, or it fails.
+    // Imitate preallocated, empty segments. `pg_waldump` fails if it reads the segment size from one of them,
+    // so `shutdown_end` must tell it which file to read.
     for number in 0..64 {
         let ahead = one.layout.wal().join(format!("{:08X}{:016X}", 0xFF, number));
         std::fs::write(ahead, [0; 8192]).unwrap();
@@ -183,7 +184,7 @@ each_major!(p19_a_standby_with_too_low_values_restarts_with_those_of_its_log, as
     let control = two.control().await;
     let floors = postgres::settings::floors(&control, &two.settings.user.effective(), lab.binaries.major());
     assert_eq!(floors, BTreeMap::from(higher.clone()));
-    // The floors are the minimum values that the WAL requires. The standby needs every one of them to start.
+    // `floors` holds the minimum parameter values that the WAL requires. Omitting any one fails the start.
     for (name, value) in higher {
         two.settings.protocol.floors = floors.clone();
         two.settings.protocol.floors.remove(&name);
@@ -236,7 +237,7 @@ each_major!(p08_a_log_that_ends_with_its_segment_is_measured_at_once, async |lab
     one.kill().await;
     let start = Instant::now();
     let end = two.seal().await;
-    // Without an exact end position, `pg_waldump` would wait five seconds for the next segment.
+    // Unless the seal tells `pg_waldump` where the files end, it waits five seconds for the next segment.
     assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
     assert!(end.lsn >= written, "{end} < {written}");
 });

@@ -1,5 +1,5 @@
-//! Tests that users can neither shadow the catalog in the agent's sessions nor see password verifiers in the
-//! agent's SQL statements.
+//! Tests that users cannot shadow catalog tables in the agent's sessions, and cannot see password verifiers
+//! in the agent's SQL statements.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use postgres::scram::Verifier;
 
 use crate::common::{PgMember, TestQueries, each_major, wait_until};
 
-/// Whether `pg_stat_activity`, which members of `pg_monitor` can read, shows another session's verifier.
+/// Whether `pg_stat_activity` shows another session's verifier. Any role in `pg_monitor` could read it there.
 async fn sees_a_verifier(monitor: &Session) -> bool {
     const SHOWN: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                          WHERE query LIKE '%SCRAM-SHA-256$%' AND pid <> pg_backend_pid())";
@@ -21,7 +21,7 @@ each_major!(a_temporary_table_does_not_stand_in_for_one_of_the_catalogs, async |
     const MEANT: &str = "SELECT 'pg_roles'::regclass = 'pg_catalog.pg_roles'::regclass";
     let one = PgMember::primary(&lab, 1).await;
     for session in [one.session().await, one.session_in("postgres").await] {
-        // A user's function or event trigger could create a table that shadows the catalog in this session.
+        // A user's function or event trigger could create a table like this one in the agent's session.
         session.sql("CREATE TEMPORARY TABLE pg_roles (rolname name)").await;
         assert!(session.get::<bool>(MEANT).await);
     }

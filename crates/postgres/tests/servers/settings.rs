@@ -79,7 +79,7 @@ each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
     let make = "CREATE ROLE fast LOGIN; CREATE ROLE \"Od d\"; CREATE ROLE good; CREATE ROLE quorum";
     session.sql(make).await;
     session.sql("CREATE DATABASE loose").await;
-    // An ordinary role may change this setting for itself.
+    // An ordinary role may change `synchronous_commit` for itself.
     let own = "SET ROLE fast; ALTER ROLE fast SET synchronous_commit = off; RESET ROLE";
     session.sql(own).await;
     for lower in [
@@ -92,7 +92,8 @@ each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
     ] {
         session.sql(lower).await;
     }
-    // By default, a subscription confirms changes to its publisher while a failover could still lose them.
+    // A subscription has `synchronous_commit = off` by default. So it confirms changes to its publisher while
+    // a failover could still lose them.
     let subscribe = "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
     session.sql(subscribe).await;
     let found = parameters::lowered_synchronous_commit(&session).await.unwrap();
@@ -108,7 +109,7 @@ each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
             "subscription \"copy\" in database \"postgres\": synchronous_commit = off",
         ]
     );
-    // With a lowered setting, a commit succeeds although no standby has flushed it.
+    // With `synchronous_commit = off`, a commit succeeds although no standby has flushed it.
     session.sql("ALTER ROLE ALL RESET synchronous_commit; CREATE TABLE public.t (x int)").await;
     let client = one.client().await;
     let acknowledged = client.batch_execute("SET synchronous_commit = off; INSERT INTO public.t VALUES (1)");

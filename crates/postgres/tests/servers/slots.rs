@@ -1,4 +1,4 @@
-//! Tests that slots retain WAL only up to a limit, and hold back VACUUM only while they are in use.
+//! Tests that slots retain WAL only up to a limit, and that an unused slot can be kept from blocking VACUUM.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ async fn slot_of(session: &Session, member: Incarnation) -> Slot {
     all.into_iter().find(|slot| slot.member == member).unwrap_or_else(|| panic!("{member} has no slot"))
 }
 
-/// The oldest transaction whose rows the slot protects.
+/// The `xmin` of the member's slot. VACUUM keeps the rows that this transaction or a later one deleted.
 async fn xmin_of(session: &Session, member: &PgMember) -> String {
     let query = "SELECT xmin::text FROM pg_replication_slots WHERE slot_name = $1::text::name";
     let name = ha::types::application_name(member.incarnation);
@@ -58,8 +58,8 @@ each_major!(wal_stays_within_its_limit_while_a_standby_is_away, async |lab| {
         most = most.max(wal_bytes(&one.layout).unwrap());
     }
     println!("{} MiB of WAL at the most", most / MIB);
-    // Only checkpoints remove WAL, and the test does not wait for them. So allow the retention limit plus the
-    // WAL of one checkpoint interval.
+    // Only checkpoints remove WAL, and the test does not wait for them. So the bound of half the volume
+    // allows for the retention limit plus the WAL of one checkpoint interval.
     assert!(most < VOLUME / 2, "{} MiB", most / MIB);
 
     session.sql("CHECKPOINT").await;
@@ -89,7 +89,7 @@ each_major!(
         let refused = release_xmin(&one.layout, three.incarnation, TIMEOUT).await;
         assert!(matches!(refused, Err(ReplicationConnectionError::Refused(_))), "in use: {refused:?}");
 
-        // Stop `three` and switch over, so that the slot of `three` on `one` is unused but keeps its `xmin`.
+        // Stop `three` and switch over. On `one`, the slot for `three` is then unused but keeps its `xmin`.
         three.stop(ShutdownMode::Fast).await;
         switch_over(&mut one, &mut two).await;
 
@@ -140,7 +140,7 @@ each_major!(nobody_makes_a_logical_slot_unless_a_plugin_is_allowed, async |lab| 
     }
     one.session().await.rows("decode", MAKE, &[]).await.unwrap();
 
-    // A switchover leaves the logical slot on neither server, so the user has to create it again.
+    // After a switchover, neither server has a valid logical slot, so the user has to create it again.
     switch_over(&mut one, &mut two).await;
     for member in [&one, &two] {
         let session = member.session().await;

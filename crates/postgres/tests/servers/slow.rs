@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 
 use crate::common::{PATIENCE, PgLab, PgMember, TIMEOUT, each_major, send_signal, wait_for_child};
 
-/// Writes a few megabytes of WAL in small records, which are slow to replay. With large records, replay could
-/// finish on a busy machine before the throttle pauses it.
+/// Writes a few megabytes of WAL in small records, which are slow to replay. Tests slow replay further with a
+/// [`Throttle`]. On a busy machine, large records could all be replayed before the throttle takes effect.
 const WRITE_WAL: &str =
     "CREATE TABLE public.log (x int); INSERT INTO public.log SELECT generate_series(1, 300000)";
 
@@ -48,7 +48,7 @@ each_major!(a_recovery_that_moves_is_waited_for_and_a_frozen_one_is_not, async |
     assert!(run_unless_stalled(one.wait_for("an answer", answers), server_progress(&one)).await.is_err());
 });
 
-// `tests/agent` shows that the agent waits for a checkpoint that makes progress.
+// `tests/agent` covers the opposite case: the agent waits for a slow checkpoint that makes progress.
 each_major!(a_frozen_checkpoint_is_given_up, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     checkpoint(&one.layout, server_progress(&one)).await.unwrap();
@@ -127,8 +127,8 @@ each_major!(a_clone_from_a_frozen_source_is_given_up, async |lab| {
                 break row.get(0);
             }
         };
-        // Progress reports come only once per second. Slow the source down, so that the clone cannot finish
-        // before the first one.
+        // `pg_basebackup` reports progress only once per second. Slow the source's walsender down, so that
+        // the clone cannot finish before the first report.
         let throttle = Throttle::process(source, 64 << 20);
         begins.await.unwrap();
         drop(throttle);

@@ -1,5 +1,5 @@
-//! Tests that a new value of `synchronous_standby_names` counts as in effect only once a commit is seen
-//! waiting for a standby (P4, P5, §4 step 7a).
+//! Tests changes of `synchronous_standby_names`. The agent treats a new value as effective only after it has
+//! seen a commit wait for a standby (P4, P5, §4 step 7a).
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ each_major!(p05_a_value_that_show_displays_is_not_in_force_while_the_checkpointe
     let session = one.session().await;
     let short = Duration::from_millis(700);
     let result = apply_standby_names(&one.layout, &session, &one.settings, &Names::Alone, short).await;
-    // The timeout may also expire during a statement. Either error means that no commit was seen waiting.
+    // `short` may also expire during an SQL statement. Either error means that no commit was seen waiting.
     assert!(
         matches!(result, Err(NamesError::NotInForce { .. } | NamesError::Sql(SqlError::Timeout { .. }))),
         "{result:?}"
@@ -47,7 +47,7 @@ each_major!(i7_real_names_follow_the_proof_and_release_the_right_commits, async 
     assert_eq!(ended, 1);
     let client = one.client().await;
     tokio::time::timeout(TIMEOUT, client.execute(INSERT, &[])).await.expect("acknowledged").unwrap();
-    // List only a standby that is not connected. Commits must wait, which they would not with an empty list.
+    // Name only a disconnected standby. A commit must wait, which proves that the setting is not empty.
     let absent = PgMember::new(&lab, 9);
     one.set_names(any_of(&[&absent])).await;
     let waits = tokio::time::timeout(Duration::from_millis(500), client.execute(INSERT, &[])).await;

@@ -78,7 +78,7 @@ const MAY_DIFFER: &[(&str, &[&str])] = &[
 type NamedValues = BTreeMap<String, String>;
 
 const SETTINGS: &str = "SELECT name, coalesce(setting, '') FROM pg_settings";
-/// Leaves out OIDs and transaction ids, which differ between servers.
+/// Lists the databases without their OIDs and transaction ids, which differ between servers.
 const DATABASES: &str = "SELECT datname::text, \
      (to_jsonb(d) - '{oid,datfrozenxid,datminmxid}'::text[])::text FROM pg_database AS d";
 const COLLATIONS: &str = "SELECT collname || ' ' || collencoding, (to_jsonb(c) - 'oid')::text \
@@ -129,7 +129,7 @@ impl Stock {
         Self { client: connect_when_ready(&run).await, run, _server: server }
     }
 
-    /// The directory of its socket.
+    /// The directory of the server's Unix socket.
     pub(crate) fn socket(&self) -> &Path {
         &self.run
     }
@@ -158,7 +158,7 @@ async fn member(lab: &Arc<PgLab>, initdb: &Initdb) -> PgMember {
     member
 }
 
-/// Compares a new member with a server of plain `initdb` with these options.
+/// Compares a new member with a stock server, which plain `initdb` creates with `options`.
 async fn assert_equals_stock(lab: &Arc<PgLab>, initdb: &Initdb, options: &[&str]) {
     let member = member(lab, initdb).await;
     let stock = Stock::start(lab, options).await;

@@ -1,11 +1,12 @@
-//! Tests that `CREATE TABLESPACE`, which would crash standbys, is refused unless the cluster already has one.
+//! Tests that `CREATE TABLESPACE` is refused, because it would crash standbys. The exception is a cluster
+//! that already has a tablespace.
 
 use postgres::session::SqlError;
 use postgres::tablespaces;
 
 use crate::common::{PgMember, ShutdownMode, TestQueries, each_major};
 
-/// Runs `CREATE TABLESPACE` in a directory beside the data. The error is PostgreSQL's message.
+/// Creates a tablespace beside the data directory. The error is PostgreSQL's message.
 async fn make_tablespace(member: &PgMember, name: &str) -> Result<(), String> {
     let location = member.layout.volume().join(name);
     std::fs::create_dir(&location).unwrap();

@@ -1,4 +1,4 @@
-//! Tests how a commit that waits for standbys behaves, and what releases it (P1–P6, P10, P15, P16).
+//! Tests commits that wait for standbys: how they behave, and what ends their wait (P1–P6, P10, P15, P16).
 
 use std::future::poll_fn;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tests what the WAL positions that PostgreSQL reports mean (P8, P9, P23).
+//! Tests the meaning of the WAL positions that PostgreSQL reports (P8, P9, P23).
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x text)").await.unwrap();
     two.override_setting(LONG_RETRY_INTERVAL).await;
-    // Break the stream once: the startup process sleeps only at a second failure within the retry interval.
+    // The startup process sleeps only if streaming fails twice within the retry interval. Fail it once now.
     let first = two.process("walreceiver").await;
     send_signal(first, Signal::TERM);
     wait_gone(first, TIMEOUT).await;
@@ -23,8 +23,8 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     client.batch_execute("INSERT INTO public.t VALUES ('x')").await.unwrap();
     two.wait_replayed(one.flushed().await).await;
 
-    // New WAL and the walreceiver's exit each wake the startup process. Freeze it while both happen, so that
-    // it wakes only once. It then sees the exit first, and sleeps without reading the new WAL.
+    // Both new WAL and the walreceiver's exit wake the startup process. Freeze the process during both
+    // events, so that it wakes only once. It then sees the exit first, and sleeps without reading the WAL.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let much = "INSERT INTO public.t SELECT repeat('x', 1000) FROM generate_series(1, 1000)";
@@ -52,7 +52,7 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     assert!(seen.received >= Some(acknowledged), "{seen:?}, acknowledged {acknowledged}");
     let unread = acknowledged.0 - seen.replayed.unwrap().0;
     assert!(unread > 1_000_000, "{unread} bytes unread");
-    // The WAL is on disk, and the startup process replays it at the next wake-up.
+    // The unread WAL is on disk, so the startup process replays it as soon as a signal wakes the process.
     send_signal(startup, Signal::HUP);
     two.wait_replayed(acknowledged).await;
 });

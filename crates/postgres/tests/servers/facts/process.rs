@@ -1,4 +1,4 @@
-//! Tests how PostgreSQL's processes and signal files behave, and what a start needs (P7, P24–P26).
+//! Tests orphaned backends, `standby.signal`, reloads, and user IDs without a passwd entry (P7, P24–P26).
 
 use std::process::Command;
 use std::time::Duration;
@@ -45,7 +45,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     let (_one, mut two) = PgMember::pair(&lab).await;
     let end = two.seal().await;
     two.kill().await;
-    // Simulate a crash during promotion: the signal file is gone, but the new timeline has no WAL yet.
+    // Simulate a crash during promotion: `standby.signal` is gone, but the new timeline has no WAL yet.
     let history = History::first().child(Timeline(2), end.lsn);
     let file = two.layout.wal().join(file_name(Timeline(2)));
     std::fs::write(&file, history.render()).unwrap();
@@ -54,7 +54,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     let Observation::Primary(seen) = two.observe().await else { panic!("no primary") };
     assert_eq!(seen.timeline, Timeline(1), "it writes on the old leader's timeline");
     two.kill().await;
-    // The agent prevents this: it creates the signal file before every start, unless the member may lead.
+    // As a guard, the agent creates `standby.signal` before every start, unless the member may lead.
     std::fs::remove_file(&file).unwrap();
     standby_mode::prepare_standby_start(&two.layout).await.unwrap();
     two.start_standby(None).await;

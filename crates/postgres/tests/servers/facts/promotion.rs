@@ -1,5 +1,4 @@
-//! Tests which timeline a promotion chooses, how long it takes, and what it does to open sessions (P11, P17,
-//! P18, P21).
+//! Tests promotions: the choice of timeline, the duration, and the effect on sessions (P11, P17, P18, P21).
 
 use std::time::{Duration, Instant};
 
@@ -69,15 +68,15 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
         times.push(start.elapsed());
     }
     println!("promoted in {times:?}");
-    // The promotion calls `restore_command` for the new timeline's history and for the last segment.
+    // A promotion calls `restore_command` for the new timeline's history file and for the last WAL segment.
     assert!(times[0] >= Duration::from_millis(700), "{times:?}");
     assert!(times[1] < times[0], "{times:?}");
 });
 
 each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |lab| {
     let (_one, two) = PgMember::pair(&lab).await;
-    // Stop the startup process, so that the promotion cannot finish before all clients wait for it.
-    // `pg_promote` polls every 100 ms, so spread the clients' calls over that interval.
+    // Freeze the startup process, so that the promotion cannot finish before all clients are waiting.
+    // `pg_promote` polls every 100 ms. Start 8 clients 13 ms apart, so that their polls cover that interval.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let session = two.session().await;
@@ -98,9 +97,9 @@ each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |l
     for waiter in waiters {
         noticed.push(tokio::time::timeout(TIMEOUT, waiter).await.expect("an answer").unwrap());
     }
-    // If `pg_promote` were woken when recovery ends, all clients would return at once. A delay shows that it
-    // polls. Measure from the end of recovery, not between the clients' answers: on PostgreSQL 19, an earlier
-    // signal during the promotion wakes all clients, and from then on they poll in step.
+    // If the end of recovery woke `pg_promote`, all clients would return at once. So a delay proves polling.
+    // Measure the delay from the end of recovery, because the clients may return together even if they poll.
+    // On PostgreSQL 19, a signal early in the promotion wakes all clients, and then they poll in step.
     let log = two.log();
     let complete = log.lines().find(|line| line.contains("archive recovery complete")).expect("it says so");
     let ended: f64 = complete.split('|').nth(1).unwrap().parse().unwrap();

@@ -38,8 +38,8 @@ each_major!(p12_a_standby_ahead_of_the_fork_does_not_follow, async |lab| {
     two.promote(Timeline(2)).await;
     two.admit(one.incarnation).await;
     one.try_start_standby_of(&two).await;
-    // The server either fails to start, or keeps reconnecting without receiving anything. It may briefly show
-    // the state `streaming`, so check the timelines instead.
+    // `one` either fails to start, or keeps reconnecting without receiving anything. It may briefly report
+    // the state `streaming`, so check its timelines rather than its state.
     let ended = one.ends_within(Duration::from_secs(2)).await;
     if !ended {
         let seen = one.observe_standby().await;
@@ -100,8 +100,9 @@ each_major!(p22_before_its_first_checkpoint_a_promoted_source_is_not_recognised_
     assert_eq!(one.count("t").await, 1, "the unacknowledged row is gone");
 });
 
-// A recovery that is stopped halfway leaves a control file that shows less WAL than there is. `pg_rewind`
-// trusts the control file and sees no divergence, so the server would try forever to stream from its leader.
+// If recovery is stopped halfway, the control file shows less WAL than the directory holds. `pg_rewind`
+// trusts the control file and misses the divergence. So without `finish_recovery`, the server would try
+// forever to stream from its leader.
 each_major!(p30_a_recovery_that_was_stopped_half_way_is_finished_before_a_rewind, async |lab| {
     let (mut one, mut two) = PgMember::pair(&lab).await;
     let log = "CREATE TABLE public.t (x int); INSERT INTO public.t SELECT generate_series(1, 300000)";
@@ -133,7 +134,7 @@ each_major!(p30_a_recovery_that_was_stopped_half_way_is_finished_before_a_rewind
     assert_eq!(one.count("t").await, 300_000, "what its leader never had is gone");
 });
 
-/// As [`diverged`], but the standby is promoted and ready to be the source of a rewind.
+/// Like [`diverged`], but the standby is promoted and ready to be the source of a rewind.
 async fn ready_to_rewind(lab: &Arc<PgLab>) -> (PgMember, PgMember) {
     let (one, mut two) = diverged(lab).await;
     two.promote(Timeline(2)).await;
@@ -143,8 +144,8 @@ async fn ready_to_rewind(lab: &Arc<PgLab>) -> (PgMember, PgMember) {
     (one, two)
 }
 
-/// Plain `pg_rewind`, without the preparation and the marker file for an unfinished rewind that
-/// [`postgres::command::rewind::rewind`] adds.
+/// Builds a plain `pg_rewind` command. Unlike [`postgres::command::rewind::rewind`], it neither prepares the
+/// data directory nor writes the marker file that indicates an unfinished rewind.
 fn plain_rewind(one: &PgMember, two: &PgMember) -> PgProgram {
     PgProgram::new(one.lab.binaries.program("pg_rewind"))
         .option("--target-pgdata", one.layout.data())
@@ -155,14 +156,14 @@ fn plain_rewind(one: &PgMember, two: &PgMember) -> PgProgram {
         .arg("--progress")
 }
 
-/// Asserts that `pg_rewind` fails with this message.
+/// Asserts that `pg_rewind` fails, and that its stderr contains `why`.
 async fn assert_rewind_fails(one: &PgMember, two: &PgMember, why: &str) {
     let refused = plain_rewind(one, two).run(COPY_TIMEOUT, |_| {}).await;
     let Err(ProgramError::Failed { stderr, .. }) = refused else { panic!("{refused:?}") };
     assert!(stderr.contains(why), "{stderr}");
 }
 
-/// Runs `pg_rewind` and kills it as soon as `then` returns true for its output so far.
+/// Runs `pg_rewind`, and kills it as soon as the predicate `then` accepts the output so far.
 async fn kill_rewind_when(one: &PgMember, two: &PgMember, then: impl Fn(&str) -> bool) {
     let output = std::sync::Mutex::new(String::new());
     let program = plain_rewind(one, two);
@@ -180,9 +181,11 @@ async fn kill_rewind_when(one: &PgMember, two: &PgMember, then: impl Fn(&str) ->
     wait_until_unused(&one.layout.data()).await;
 }
 
-// If `pg_rewind` is killed before it changes anything, the server starts and serves its diverged rows. If it
-// is killed late, the server accepts no connections. In between, either can happen, or the catalog is
-// unreadable. So no server may start on the directory of an interrupted rewind (P22).
+// No server may start on the directory of an interrupted rewind (P22). What such a server does depends on
+// when `pg_rewind` was killed:
+// - Before any change: the server starts and serves its diverged rows.
+// - Late: the server accepts no connections.
+// - In between: either of the above, or the catalog is unreadable.
 each_major!(p22_a_rewind_that_was_killed_leaves_a_server_with_its_own_rows_or_none_at_all, async |lab| {
     let (mut one, two) = ready_to_rewind(&lab).await;
     // Kill `pg_rewind` before it changes anything. The server then starts as if no rewind were needed.
@@ -193,7 +196,7 @@ each_major!(p22_a_rewind_that_was_killed_leaves_a_server_with_its_own_rows_or_no
     remove_stale_files(&one.layout).unwrap();
     std::fs::remove_file(one.layout.standby_signal()).unwrap();
 
-    // Kill `pg_rewind` halfway. By then it has truncated every file that it copies whole, including WAL.
+    // Kill `pg_rewind` halfway. By then it has truncated all files that it copies in full, including the WAL.
     let session = two.session().await;
     let much = "CREATE TABLE public.much AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 30000)";
     session.sql(much).await;
@@ -203,7 +206,7 @@ each_major!(p22_a_rewind_that_was_killed_leaves_a_server_with_its_own_rows_or_no
     kill_rewind_when(&one, &two, |_| file.metadata().is_ok_and(|file| file.len() > 5_000_000)).await;
     assert_eq!(one.control().await.timeline, Timeline(1), "the control file comes last");
     one.try_start_standby().await;
-    // The server either exits or waits forever for the WAL with its last checkpoint.
+    // The server either exits, or waits forever for the WAL that contains its last checkpoint.
     if !one.ends_within(Duration::from_secs(2)).await {
         let seen = one.observe().await;
         assert!(matches!(seen, Observation::Starting { .. }), "{seen:?}");
@@ -221,7 +224,7 @@ each_major!(p22_a_rewind_needs_the_targets_log_back_to_the_common_checkpoint, as
     one.stop(ShutdownMode::Fast).await;
     let control = one.control().await;
     assert!(control.redo.0 >= fork.0 + control.segment.bytes(), "{control:?}");
-    // Remove the segment, as a checkpoint does if `wal_keep_size` is too small.
+    // Remove the segment in which the timelines fork, as a checkpoint does if `wal_keep_size` is too small.
     let segment = one.layout.wal().join(control.segment.file_name(Timeline(1), fork));
     let aside = lab.path().join("aside");
     std::fs::rename(&segment, &aside).unwrap();
@@ -264,7 +267,7 @@ each_major!(p22_a_rewind_needs_checksums_or_logged_hints_and_no_crashed_standby,
     .await;
     recover_single_user("on").run(COPY_TIMEOUT, |_| {}).await.unwrap();
 
-    // P22 requires a target without `standby.signal`, but after a clean stop `pg_rewind` accepts the file.
+    // After a clean stop, `pg_rewind` needs no crash recovery, so it accepts a target with `standby.signal`.
     std::fs::write(one.layout.standby_signal(), "").unwrap();
     plain_rewind(&one, &two).run(COPY_TIMEOUT, |_| {}).await.unwrap();
 });
@@ -278,7 +281,7 @@ each_major!(the_files_of_a_rewound_directory_show_which_wal_it_needs_next, async
     remove_stale_files(&one.layout).unwrap();
     one.rewind_to(&two).await.unwrap();
     let consistent = one.control().await.minimum_recovery_end.unwrap();
-    // `far` imitates a busy source, where the consistent point lies many segments after the last copied one.
+    // `far` imitates a rewind from a busy source: recovery becomes consistent long after the copied WAL ends.
     let far = ha::Position { lsn: ha::Lsn(consistent.lsn.0 + (1 << 30)), ..consistent };
     for position in [consistent, far] {
         let end = one.reader().await.end_around(position, TIMEOUT).await.unwrap().unwrap();

@@ -44,14 +44,14 @@ async fn commit_waiting_for_absent_standby(lab: &Arc<PgLab>) -> (PgMember, PgMem
 
 each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| {
     let (one, two, waiting) = commit_waiting_for_absent_standby(&lab).await;
-    // Clone under the member's synchronous standby name, which our own clones never use.
+    // Clone with the `application_name` of the synchronous standby `two`. The agent's clones never use it.
     let info = one.upstream().conninfo(two.incarnation, ConnectionPurpose::Stream, None);
     PgProgram::new(lab.binaries.program("pg_basebackup"))
         .option("--dbname", info)
         .option("--pgdata", lab.path().join("copy"))
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
-        // The clone must run long enough to report a flush position: half of `wal_sender_timeout`.
+        // Slow the clone down. It reports a flush position only after half of `wal_sender_timeout`.
         .arg("--max-rate=6M")
         .arg("--no-password")
         .run(TIMEOUT * 3, |_| {})
