@@ -1,9 +1,10 @@
 //! The agent's main loop: gathers this member's state, asks the protocol what to do, and starts that work.
 //!
 //! Every iteration decides from the current state alone, so there is no to-do list. An iteration must never
-//! block. Acts (operations on PostgreSQL and its data directory), swaps (compare-and-swap writes of the
-//! record), and calls to the API server therefore run as background tasks, at most one of each kind. A stop
-//! preempts other acts.
+//! block, so three kinds of work run as background tasks, at most one of each kind at a time:
+//! - acts: operations on PostgreSQL and its data directory. Stopping PostgreSQL preempts any other act.
+//! - swaps: compare-and-swap writes of the record.
+//! - other calls to the API server.
 //!
 //! The rules of the protocol are in [`ha::decide`], not here. Each act checks its own preconditions again
 //! just before its irreversible step.
@@ -96,8 +97,8 @@ use wakeups::Wakeups;
 
 const MAX_ITERATION_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs the main loop. Returns after it has told the supervisor that the pod may end, or with an error that
-/// requires a restart of the agent.
+/// Runs the main loop. Returns `Ok` after telling the supervisor that the pod may end. After an error, the
+/// agent must restart.
 pub async fn run(
     config: AgentConfig,
     api_server: Origin,
@@ -154,8 +155,8 @@ impl Driver {
         }
     }
 
-    /// Waits until PostgreSQL has been probed after the last act, because an older result does not show what
-    /// the act changed. Meanwhile the peer channel repeats the last announcement.
+    /// Waits for a probe of PostgreSQL that is newer than the last act, because older probes do not show the
+    /// act's changes. Meanwhile, the peers keep receiving the state that this member last announced.
     async fn wait_for_new_probe(&mut self) {
         let last_act_ended_at = self.context.last_act_ended_at();
         let _ = tokio::time::timeout(
@@ -165,7 +166,7 @@ impl Driver {
         .await;
     }
 
-    /// Returns `None` until the cluster's settings, which every decision needs, have been read.
+    /// Returns `None` until the cluster's settings have been read, because every decision needs them.
     fn run_iteration(&mut self, now: Instant) -> Option<IterationOutcome> {
         let wanted = self.context.cluster_config.get().settings?;
         let pods: BTreeSet<String> = wanted.members.keys().cloned().collect();
@@ -190,8 +191,8 @@ impl Driver {
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
         // To rebuild a lost record, the operator asks each member for the newest record that it knows. A swap
-        // would outdate the answer, so this member answers only while the record is missing and no swap runs.
-        // Once a record exists again, this call withdraws the answer before any swap starts below.
+        // would make the answer stale, so this member answers only while the record is missing and no swap
+        // runs. Once a record exists again, this call withdraws the answer, before `start_swap` below.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -205,9 +206,9 @@ impl Driver {
         let closed = self.context.server_facts.get().gate == Gate::Closed;
         if announcement.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view)
         {
-            // Keep a standby with a closed gate out of the read Service. Exempt the successor in a
-            // switchover: it is about to become primary, and removing it first would delay the write Service
-            // (K4).
+            // Announce a standby with a closed gate as `Starting`, to keep it out of the read Service. The
+            // successor in a switchover is exempt. kube-proxy applies changes at most once a second, so
+            // updating the read Service now would delay pointing the write Service at the successor (K4).
             announcement.condition = Condition::Starting;
         }
         self.context.channel.announce(announcement.clone());
@@ -280,12 +281,12 @@ impl Driver {
             Some(SlotAct::Protocol(ServerActionKind::Stop) | SlotAct::Upkeep(Upkeep::Restart))
         );
         match self.probe.get().postgres {
-            // Hide `Stopped` while the act that stops PostgreSQL runs: no other act can start until it ends.
+            // Report `Stopped` only after the act that stops PostgreSQL ends. Until then no act can start.
             Postgres::Stopped(_) if stopping => Postgres::Unknown { why: "it is being stopped".to_owned() },
             Postgres::Standby(_) | Postgres::Primary(_) | Postgres::Starting if gone => {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
             }
-            // The probe may predate the stop request. `Starting` also stands for a server that is stopping.
+            // The probe may predate the stop request. A server that is stopping is reported as `Starting`.
             Postgres::Standby(_) | Postgres::Primary(_) if self.context.server_facts.get().stopping => {
                 Postgres::Starting
             }
@@ -295,7 +296,7 @@ impl Driver {
         }
     }
 
-    /// Restores the last good parameters when PostgreSQL keeps exiting, because new ones may be the cause.
+    /// Restores the last good parameters if PostgreSQL keeps exiting, because new values may be the cause.
     fn watch_for_crash_loop(&mut self, is_ready: bool, now: Instant) {
         if is_ready || self.act_slot.busy_with().is_some() {
             self.crash_loop.forget_exits();
@@ -416,8 +417,9 @@ impl Driver {
     fn keep_token(&mut self, fence: FenceToken) {
         self.log.won(&fence);
         self.memory.won(fence);
-        // In asynchronous mode, the leader holds a time-limited lease (not the Lease object). The supervisor
-        // keeps its start time, or a restarted agent would not know its expiry and would restart PostgreSQL.
+        // In asynchronous mode, the leader holds a time-limited lease (not the Lease object). Store the
+        // lease's start time in the supervisor. Otherwise a restarted agent could not tell when the lease
+        // expires, and would have to restart PostgreSQL.
         if let Some(from) = self.memory.lease_from()
             && let Err(error) = self.context.postmaster.keep_lease(from)
         {

@@ -1,9 +1,11 @@
 //! Acts are operations on PostgreSQL: each module carries out one protocol action or maintenance task.
 //!
-//! Every act checks its precondition again just before its irreversible step, and flushes a change of the
-//! promise file before anything depends on that change. An act may be cancelled at any await, so before it
-//! changes something in PostgreSQL, it marks the matching fact in [`super::server_facts`] as unknown.
-//! Repeating a successful act changes nothing.
+//! Every act follows these rules:
+//! - It checks its precondition again just before its irreversible step.
+//! - It flushes each change of the promise file before anything depends on that change.
+//! - It may be cancelled at any await. So before it changes something in PostgreSQL, it marks the matching
+//!   fact in [`super::server_facts`] as unknown.
+//! - It is idempotent: repeating a successful act changes nothing.
 
 pub(super) mod checkpoint_before_stop;
 mod checks;

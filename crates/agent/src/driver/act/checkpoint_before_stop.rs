@@ -1,6 +1,6 @@
 //! Writes checkpoints before a planned stop, while clients are still served.
 //!
-//! PostgreSQL serves no clients during the shutdown checkpoint. Earlier checkpoints leave it less to write.
+//! PostgreSQL serves no clients during the shutdown checkpoint, and earlier checkpoints shorten that outage.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use crate::driver::context::Context;
 const SHORT_CHECKPOINT: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Repeats checkpoints until one is short. Gives up when one takes more than half as long as the previous
-/// one: clients then dirty pages about as fast as the disk writes them, so more would not help.
+/// Repeats checkpoints until one is short. Gives up if a checkpoint takes more than half as long as the last.
+/// Clients are then dirtying pages about as fast as the disk writes them, so more checkpoints would not help.
 pub(crate) async fn write_until_short(context: &Context) -> Result<(), CheckpointError> {
     let mut last = Duration::MAX;
     loop {

@@ -1,6 +1,7 @@
 //! Runs `spec.bootstrap.restore.checks`: SQL conditions that restored data must meet before clients connect.
 //!
-//! `postgres::checks` runs them during the first start, with the gate closed, as the database's owner.
+//! The checks run during PostgreSQL's first start, while the gate is closed. They log in as the database's
+//! owner (see `postgres::checks`).
 
 use std::time::Duration;
 

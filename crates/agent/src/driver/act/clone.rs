@@ -1,8 +1,8 @@
 //! Clones the leader's data onto an empty volume, or replaces a data directory that cannot follow the leader.
 //!
-//! A copy is installed only if it is complete and has the record's system identifier. If the volume has room,
-//! the old directory stays until the copy is installed, so that this member can start from it if the leader
-//! is lost meanwhile. WAL that the leader may lack is set aside, never removed (§4 step 10).
+//! A new copy is installed only if it is complete and has the record's system identifier. If the volume has
+//! room, the old directory stays until then. So if the leader is lost during the clone, this member can still
+//! start from the old directory. WAL that the leader may lack is set aside, never removed (§4 step 10).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use super::clone_from_backup::find_source;
 use super::record_checks::{ensure_may_be_copied, ensure_still_leads};
 use crate::driver::context::Context;
 
-/// A clone fails after this long without progress. The whole copy may take a day.
+/// A clone fails after this long without progress. There is no total limit, because a clone may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for reading a new copy's control file. It is long because the disk may still be flushing the copy,
 /// and a timeout would discard the copy.
 pub(super) const COPY_CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// With this much of the volume free, the old directory and the new copy usually both fit.
+/// If this percentage of the volume is free, the old directory and the new copy usually both fit.
 const FREE_PERCENT_FOR_TWO_COPIES: u64 = 50;
 
 pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) -> anyhow::Result<()> {
@@ -38,14 +38,14 @@ pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
         Bootstrap::Member => false,
     };
     ensure!(empty, "this volume is not empty");
-    // Remove any leftover data directory. The promise shows that it was never complete, so nothing is lost.
+    // Remove any leftover data directory. According to the promise it was never complete, so nothing is lost.
     remove_replaced(&context.layout).await?;
     fetch_copy(context, &record, from).await?;
     let identifier = check_system_identifier(context, &record).await?;
     install_copy(context, &record, identifier).await
 }
 
-/// Replaces the data directory. `diverged` means that it may hold WAL that the leader lacks.
+/// Replaces the data directory. `diverged` means that the old directory may hold WAL that the leader lacks.
 pub(super) async fn replace_by_clone(
     context: &Context,
     from: &Upstream,
@@ -79,8 +79,8 @@ async fn ensure_replaceable(context: &Context, from: &Upstream) -> anyhow::Resul
     Ok(record)
 }
 
-/// Removes the data directory before a new copy exists. Refuses if an electorate counts on this directory: if
-/// the leader were lost during the clone, too few members might be left for an election (S6).
+/// Removes the data directory before a new copy exists. Refuses if the directory is usable and this member is
+/// in an electorate. Without the directory, an election during the clone could lack a quorum (S6).
 async fn remove_before_clone(context: &Context, record: &Record, diverged: bool) -> anyhow::Result<()> {
     let (me, promise) = (context.member(), context.promise.get());
     let is_copy = !promise.rewinding && promise.catching_up.is_none();
@@ -102,8 +102,8 @@ fn free_percent(context: &Context) -> anyhow::Result<u64> {
     Ok(volume.f_bavail.saturating_mul(100) / volume.f_blocks.max(1))
 }
 
-/// Removes the data directory, or sets it aside. `rewinding` is set in the promise first, so that after a
-/// crash the member clones again instead of starting a half-removed directory.
+/// Removes the data directory, or sets it aside if `diverged`. Sets `rewinding` in the promise first, so that
+/// after a crash the member clones again instead of starting a half-removed directory.
 async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
     context.promise.update(|promise| promise.rewinding = true).await?;
     if diverged {
@@ -117,12 +117,12 @@ async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::
     Ok(())
 }
 
-/// Copies a backup or the leader's data into `unfinished_data`. If one source fails, tries the other.
+/// Copies a backup or the leader's data into a temporary directory. If one source fails, tries the other.
 async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
     let Some(source) = Box::pin(find_source(context, record, from)).await else {
         return copy_leader(context, from).await;
     };
-    // Prefer the backup only once: a second clone suggests that the member could not catch up from it.
+    // Prefer the backup only once. If a second clone is needed, the backup was probably too far behind.
     if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())
@@ -145,7 +145,7 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     });
     copied.await?;
     if context.archiving.is_installed() {
-        // `pg_basebackup` marks every received segment as archived, even if it is not in the archive yet.
+        // `pg_basebackup` marks every received segment as archived, even before it is in the archive.
         let data = context.layout.unfinished_data();
         tokio::task::spawn_blocking(move || archiver::remove_archived_marks(&data)).await??;
     }
@@ -179,7 +179,7 @@ fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &
     promise.system_identifier = Some(identifier);
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // A newer record may have been stored during the hours of copying. `keep` does not replace it.
+    // Copying can take hours, so the promise may hold a newer record by now. `keep` retains the newer one.
     promise.keep(record, me, boot);
     promise.planted = Vec::new();
     promise.rewinding = false;

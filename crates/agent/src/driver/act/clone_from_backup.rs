@@ -1,8 +1,8 @@
 //! Clones a member from a backup and the archived WAL instead of from the leader.
 //!
-//! This puts no load on the leader, copies files in parallel, and also works when the leader's files cannot
-//! be read. Standbys have no `restore_command`, so the agent fetches all WAL before PostgreSQL starts (P17).
-//! The result looks like the data directory of a lagging standby.
+//! Such a clone puts no load on the leader, copies files in parallel, and works even if the leader's files
+//! are unreadable. Standbys have no `restore_command`, so the agent fetches all WAL before PostgreSQL starts
+//! (P17). The result looks like the data directory of a lagging standby.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::time::Duration;
@@ -25,8 +25,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaying one byte of WAL is assumed to take as long as copying this many bytes of the database.
 const REPLAY_COST: u64 = 4;
-/// Up to this much WAL always counts as little to replay, even if by `REPLAY_COST` its replay takes longer
-/// than copying the database.
+/// Up to this much WAL never counts against a backup, even if `REPLAY_COST` predicts that replaying the WAL
+/// takes longer than copying the database.
 const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 
 /// A backup from which this member can be cloned.
@@ -37,10 +37,11 @@ pub(super) struct CloneSource {
     pub(super) is_preferred: bool,
 }
 
-/// Finds the newest intact backup in the first repository that has a suitable one.
+/// Returns the newest intact backup of the first suitable repository. The repository's archive must have no
+/// gap, and the backup and its WAL must fit on the volume.
 pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstream) -> Option<CloneSource> {
-    // A member of an electorate must not clone from a backup: elections assume that it has all WAL that it
-    // once acknowledged, and the archive may lack the newest part (I4).
+    // A member of an electorate must not clone from a backup. Elections assume that such a member still has
+    // all WAL that it acknowledged, but the archive may lack the newest WAL (I4).
     let me = context.member();
     if record.electorates.iter().any(|electorate| electorate.leader == me || electorate.members.contains(&me))
     {
@@ -168,7 +169,8 @@ impl CloneSource {
             leader_position(context, leader).context("the leader has not announced its WAL position")?;
         let first = self.backup.archive.start.as_deref().and_then(|name| size.parse_file_name(name));
         let (first_timeline, first) = first.context("the backup does not name its first WAL segment")?;
-        // PostgreSQL finds the newest timeline only if no history file before it is missing (B2).
+        // Fetch every history file, because PostgreSQL's search for the newest timeline stops at the first
+        // missing file (B2). Timeline 1 has no history file.
         for number in first_timeline.0.max(2)..=timeline.0 {
             let file = timeline_history::file_name(Timeline(number));
             ensure!(self.repository.fetch(&file, &data).await?, "the archive lacks {file}");
@@ -181,11 +183,12 @@ impl CloneSource {
         let begin = first * size.bytes();
         let mut end = Lsn(begin);
         loop {
-            // Take a fork's segment from the newer timeline: that file also has the WAL before the fork.
+            // If a timeline forks within this segment, fetch the segment from the newer timeline. That file
+            // also holds the WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // Read the leader's position again: it keeps writing, and may by now have removed the WAL that
-            // follows its earlier position.
+            // Read the leader's position again. The leader keeps writing and removing WAL, so it may no
+            // longer have the WAL that follows the old value of `written`.
             written = leader_position(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);

@@ -40,7 +40,7 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
         }
         other => other?,
     }
-    // PostgreSQL accepts connections, so if it was rewound, it has replayed enough WAL to be consistent.
+    // A rewound server accepts connections only once it is consistent, so this server has caught up.
     context.promise.update(|promise| promise.catching_up = None).await?;
     // `pending_restart` needs a session that was opened after the reload.
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
@@ -67,8 +67,8 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
     Ok(())
 }
 
-/// Returns the minimum values of this member's parameters, such as `max_connections`. A primary has no
-/// minimums. A standby needs at least its primary's values, which it finds in its own control file (P19).
+/// Returns the minimum values of parameters such as `max_connections`. A primary has no minimums. A standby
+/// needs at least its primary's values, which are stored in the standby's control file (P19).
 pub(in crate::driver) async fn parameter_floors(
     context: &Context,
     is_standby: bool,
@@ -89,7 +89,7 @@ async fn apply_configuration(context: &Context, session: &Session) -> anyhow::Re
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
     settings.write(&context.layout).await?;
-    // Reload even if no configuration file has changed, because the certificates may have.
+    // Reload even if no configuration file has changed, because the certificates may have changed.
     reload(&context.layout, session, SQL_TIMEOUT).await?;
     Ok(())
 }

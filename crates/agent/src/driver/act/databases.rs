@@ -1,10 +1,10 @@
-//! Creates and drops the roles and databases of PostgresRole and PostgresDatabase resources on the leader,
-//! and reports the result for each.
+//! Applies `PostgresRole` and `PostgresDatabase` resources on the leader: creates and drops the roles and
+//! databases, and reports the result for each resource.
 //!
-//! The operator renders these resources into one Secret, which the agent reads only if the cluster's settings
-//! say that it exists. This task runs after the gate has opened and after all other maintenance, so that no
-//! client waits. It may be cancelled at any await, because the next attempt completes half-done work
-//! (`postgres::databases`).
+//! The operator renders these resources into one Secret. The agent reads the Secret only if the cluster's
+//! settings say that it exists. This task runs after the gate has opened and after all other maintenance, so
+//! that no client waits. The task is safe to cancel at any await, because the next attempt completes
+//! half-done work (see `postgres::databases`).
 
 use std::time::Duration;
 
@@ -26,8 +26,7 @@ use crate::driver::managed_databases::WantedObject;
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
-/// An attempt blocks all other maintenance, so after this long the remaining resources are left to the next
-/// attempt.
+/// `apply_databases` blocks all other maintenance. After this long, it postpones the remaining resources.
 const MAX_ATTEMPT_DURATION: Duration = Duration::from_secs(10);
 
 pub(in crate::driver) async fn apply_databases(context: &Context) -> anyhow::Result<()> {
@@ -84,7 +83,7 @@ async fn ensure_wanted_database(
     Ok(applied)
 }
 
-/// Uses a separate, short-lived session, because the owner of this database is not trusted.
+/// Opens a short-lived session in `database`. The session is not reused, because the owner is not trusted.
 async fn ensure_database_contents(
     context: &Context,
     database: &WantedDatabase,
@@ -128,8 +127,9 @@ impl ReusedSession<'_> {
         Ok(self.open.insert(session))
     }
 
-    /// Turns a refusal by PostgreSQL into a report, because the user has to correct the resource. A lost
-    /// connection says nothing about the resource, so it ends the attempt with an error.
+    /// Converts `outcome` into the result for one resource. If PostgreSQL refused the statement, the result
+    /// holds the error, because the user has to correct the resource. If the connection was lost, returns
+    /// `Err`, because that says nothing about the resource.
     fn report_outcome<T>(&self, mark: &Mark, outcome: Result<T, DatabasesError>) -> anyhow::Result<Applied> {
         let Err(error) = outcome else { return Ok(applied(mark)) };
         if self.open.as_ref().is_none_or(Session::is_closed) {

@@ -1,8 +1,9 @@
 //! Starts PostgreSQL for the first time on a new data directory, before the record names this member.
 //!
 //! This start reveals every part of the spec that PostgreSQL refuses: parameters, libraries, access rules,
-//! too much memory, role and database names, and the user's SQL. The record still says that there is no data,
-//! so the user can correct all of it. This start must never admit a client or leave a process running.
+//! excessive memory settings, role and database names, and the user's SQL. The record still marks the cluster
+//! as uninitialised, so the user can correct any of these. This start must never admit a client or leave a
+//! process running.
 
 use anyhow::{bail, ensure};
 use ha::{Names, StopMode};
@@ -53,8 +54,8 @@ async fn start_provision_and_stop(
     stop::stop_postgres(context, StopMode::Fast).await
 }
 
-/// Returns the errors in the user's `pg_hba.conf` lines. Temporarily writes the file with the gate open, and
-/// has the server parse it. Does not reload, because that would admit clients.
+/// Returns the errors in the user's `pg_hba.conf` lines. Temporarily writes the file for an open gate, and
+/// asks the server to parse the file. Does not reload, because a reload would admit clients.
 async fn find_hba_errors(context: &Context) -> anyhow::Result<Vec<String>> {
     let session = context.session().await?;
     context.configuration(None, &Names::Alone, GateState::Open)?.write_hba(&context.layout).await?;

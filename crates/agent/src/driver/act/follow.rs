@@ -1,8 +1,8 @@
 //! Makes a standby stream from the leader that the record names.
 //!
-//! The standby must never follow an epoch below its own seal, and must store the leader's epoch in its
-//! promise before it acknowledges any WAL. It must not stream from a leader that has restarted since the
-//! decision to follow, so the leader's boot is checked again once the stream has started (I11).
+//! The standby must never follow a leader whose epoch is below the standby's seal. It must store the leader's
+//! epoch in its promise before it acknowledges any WAL. It must not stream from a leader that has restarted
+//! since the decision to follow. So the leader's boot is checked again once the stream has started (I11).
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the stream. If it does not start, the main loop decides what to do.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause between the reload and the first query, so that PostgreSQL can start the stream first. Each
-/// query occupies the postmaster or a new backend, while the leader's clients may be waiting for the stream.
+/// The pause between the reload and the first query, so that PostgreSQL can start the stream first. A query
+/// would compete with the stream's start, and commits on the leader may be waiting for the stream.
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
@@ -28,7 +28,7 @@ pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Re
     promise_to_follow(context, upstream).await?;
     let names = context.server_facts.get().names;
     let settings = context.configuration(Some(upstream), &names, GateState::Open)?;
-    // A new leader waits for this stream, so reload at once and verify the reload afterwards.
+    // A new leader cannot serve clients until its standbys stream, so reload at once and verify afterwards.
     settings.write_protocol(&context.layout).await?;
     context.postmaster.reload()?;
     tokio::time::sleep(VERIFY_DELAY).await;

@@ -1,21 +1,22 @@
-//! Finds where a member's WAL diverged from the leader's, using only the record's history.
+//! Finds where a member's WAL diverged from the leader's WAL, using only the timeline history in the record.
 
 use ha::{Lsn, Position, Record, Timeline};
 
-/// Returns the last position up to which this member's WAL, on the timeline `mine`, can match the leader's
-/// WAL. Returns `None` if `mine` is the leader's timeline or the history does not reach back far enough.
+/// Returns the last position up to which this member's WAL can match the leader's WAL. `mine` is this
+/// member's timeline. Returns `None` if the leader is on `mine` too, or if the history is too short.
 pub(super) fn fork_point(record: &Record, mine: Timeline) -> Option<Position> {
     let parent = |of: Timeline| -> Option<(Timeline, Lsn)> {
         let entry = record.history.iter().rev().find(|it| it.timeline == of && it.parent.is_some())?;
         Some((entry.parent?, entry.fork_lsn?))
     };
     let (mut own, mut limit) = (mine, Lsn(u64::MAX));
-    // Each step moves to an older timeline, so the length of the history limits both loops.
+    // `own` walks back through this member's timelines, and `leaders` through the leader's. Each step moves
+    // to an older timeline, so the length of the history limits both loops.
     for _ in 0..=record.history.len() {
         let mut leaders = record.timeline;
         for _ in 0..=record.history.len() {
             if leaders == own {
-                // The leader is on `own`: either `mine` itself, or an ancestor that was left at `limit`.
+                // The leader is on `own`. Unless `own` is `mine`, this member's WAL left `own` at `limit`.
                 return (own != mine).then_some(Position { timeline: own, lsn: limit });
             }
             let Some((older, at)) = parent(leaders) else { break };
@@ -55,7 +56,7 @@ mod tests {
         assert_eq!(fork_point(&line, Timeline(1)), Some(at(1, 500)));
         assert_eq!(fork_point(&line, Timeline(2)), Some(at(2, 900)));
         assert_eq!(fork_point(&line, Timeline(3)), None, "the same timeline");
-        // Timeline 2 forked from 1 and was abandoned. Timeline 3 also forked from 1, later or earlier.
+        // Timeline 2 forked from 1 and was abandoned. Timeline 3 forked from 1 too, after or before 2 did.
         assert_eq!(
             fork_point(&record_with_forks(&[(2, 1, 500), (3, 1, 700)]), Timeline(2)),
             Some(at(1, 500))

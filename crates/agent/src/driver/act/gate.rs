@@ -9,12 +9,12 @@ use postgres::settings::{GateState, ServerSettings};
 use crate::driver::context::Context;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay between the reload that opens the gate and the check that it worked. It lets waiting clients
-/// connect first, because the postmaster accepts no connections while it handles the check.
+/// The delay between opening the gate and verifying the reload. The postmaster accepts no connections during
+/// the verification, so the delay lets waiting clients connect first.
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
-/// Opens the gate of a primary. Requires that the last known record names this life of this member as leader,
-/// and that the agent has read the primary's first WAL position and transaction id.
+/// Opens the gate of a primary. The last known record must name this life of this member as leader. The agent
+/// must already know the primary's first WAL position and first transaction id.
 pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let state = context.record.get();
     let record = state.record().context("the record is not known")?;
@@ -28,7 +28,7 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     ensure!(facts.fence_xid.is_some() && facts.first_record.is_some(), "the first transaction is not known");
     let settings = context.configuration(None, &facts.names, GateState::Open)?;
-    // Make sure that the promise names this life as leader. The entry can be missing if a seal was
+    // Make sure that `led` in the promise names this life as leader. `led` can be missing if a seal was
     // interrupted, or if an older agent version wrote the promise (§2).
     if context.promise.get().led.as_ref() != Some(leader) {
         let led = leader.clone();
@@ -39,29 +39,30 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     context.server_facts.update(|facts| facts.gate = Gate::Open);
     let opened = reload_with_open_gate(context, &settings).await;
     if opened.is_err() {
-        // The gate may be open or closed. Report it as closed, so that the next decision opens it again.
+        // The gate's state is unknown. Report it as closed, so that the main loop tries to open it again.
         context.server_facts.update(|facts| facts.gate = Gate::Closed);
     }
     opened
 }
 
-/// Opens the gate of a standby to readers, after the write Service has stopped pointing to it.
+/// Opens the gate of a standby to readers, after the write Service has stopped pointing to this pod.
 pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // `closed_by_this_agent` means that no client can get in, so clear it before opening. Set `facts.gate`
-    // only after success, so that a cancelled attempt is repeated. Until then `facts.gate` may be `Closed`
-    // for an open gate. That is safe: without `closed_by_this_agent`, a promotion closes the gate again.
+    // `closed_by_this_agent` guarantees that no client can get in, so clear it before opening the gate. Set
+    // `facts.gate` only after success, so that a cancelled attempt is repeated. In between, `facts.gate` may
+    // say `Closed` while the gate is open. That is safe, because a promotion closes the gate again unless
+    // `closed_by_this_agent` is set.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);
     Ok(())
 }
 
-/// Closes the gate of the successor in a switchover while the leader stops. The promotion then need not close
-/// it, and the peers can attach as soon as the promotion begins (§4 step 6).
+/// Closes this standby's gate while the leader stops for a switchover to this standby. The promotion is then
+/// faster, because it has no client sessions to terminate (§4 step 6).
 pub(in crate::driver) async fn close_for_switchover(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let facts = context.server_facts.get();
@@ -73,8 +74,8 @@ pub(in crate::driver) async fn close_for_switchover(context: &Context) -> anyhow
     Ok(())
 }
 
-/// Requests a rewrite of the whole configuration when dropped. It is dropped only if closing the gate fails
-/// or is cancelled, which leaves the server's configuration unknown.
+/// A guard that requests a rewrite of the whole configuration when dropped. If closing the gate fails or is
+/// cancelled, the server's configuration is unknown. After success, the guard is passed to `mem::forget`.
 struct ReconfigureOnDrop<'a>(&'a Context);
 
 impl Drop for ReconfigureOnDrop<'_> {

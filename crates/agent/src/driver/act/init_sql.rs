@@ -1,9 +1,9 @@
 //! Runs `spec.bootstrap.init.sql`: the user's SQL, once, in the application database of a new cluster.
 //!
-//! The SQL runs during the first start, with the gate closed, before the data directory counts as complete.
-//! After a crash or an error the whole directory is created again, so nothing runs twice on the same data.
-//! Each attempt reads the ConfigMaps and Secrets again and so picks up corrections. The text of a file must
-//! never be logged.
+//! The SQL runs during PostgreSQL's first start, with the gate closed, before the data directory counts as
+//! complete. After a crash or an error the whole directory is created again, so nothing runs twice on the
+//! same data. Each attempt reads the SQL files from their ConfigMaps and Secrets again, to pick up
+//! corrections. The text of a file must never be logged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// This timeout is long because a statement may be waiting for data from another server.
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Reads the files and rejects those that cannot run, before anything is created.
+/// Reads the SQL files, and fails if any is missing or invalid. Call this before creating the data directory.
 pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::Result<Vec<InitSql>> {
     let mut read = Vec::new();
     for file in files {
@@ -56,7 +56,7 @@ pub(super) async fn run_files(context: &Context, attempt: &InitAttempt) -> anyho
     if attempt.sql.is_empty() {
         return Ok(());
     }
-    // Prevent the SQL from creating tablespaces, because standbys could not replay that.
+    // Prevent the SQL from creating tablespaces. Standbys lack the tablespace's directory and would crash.
     tablespaces::refuse(&context.layout).await?;
     let database = &attempt.settings.init.database;
     let running = async {
@@ -103,7 +103,7 @@ async fn wait_until<T>(seen: &mut watch::Receiver<T>, condition: impl Fn(&T) -> 
     }
 }
 
-/// A key of a ConfigMap or Secret, as error messages name it.
+/// Identifies a key of a ConfigMap or Secret in error messages.
 #[derive(Clone, Copy)]
 struct SqlSource<'a> {
     kind: &'static str,
@@ -111,7 +111,7 @@ struct SqlSource<'a> {
 }
 
 impl SqlSource<'_> {
-    /// `text` is `None` if the object does not exist.
+    /// `text` is `None` if the ConfigMap or Secret does not exist.
     fn parse(self, text: Option<Result<String, Unreadable>>, contents: Contents) -> anyhow::Result<InitSql> {
         let Self { kind, at: ObjectKey { name, key } } = self;
         let source = format!("the {kind} {name}, key {key}");
@@ -129,7 +129,7 @@ impl SqlSource<'_> {
     }
 }
 
-/// Why an existing object does not provide the text.
+/// Why the SQL text cannot be read from an existing ConfigMap or Secret.
 #[derive(Debug, PartialEq, Eq)]
 enum Unreadable {
     NoKey { keys: Vec<String> },

@@ -22,9 +22,9 @@ use crate::driver::init_attempt::InitAttempt;
 /// initdb usually takes seconds, but may need minutes on a slow disk.
 const INITDB_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Creates the first data directory on an empty volume. Before the first file exists, the promise marks the
-/// directory as `Unrecorded` (not part of the cluster yet). The system identifier is added to the promise
-/// after the first start has succeeded.
+/// Creates the first data directory on an empty volume. Before writing any file, marks the directory as
+/// `Unrecorded` (not part of the cluster yet) in the promise. Adds the system identifier to the promise once
+/// PostgreSQL's first start has succeeded.
 pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
     let record = context.record.read_now().await.context("the record cannot be read")?;
     ensure!(record.phase == Phase::Uninitialised, "the cluster has been initialised already");
@@ -42,7 +42,7 @@ pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
     }
     ensure_secrets(context)?;
     let (settings, binaries) = (context.settings()?, context.binaries()?);
-    // A restore skips the init SQL, because it has already run in the original cluster.
+    // A restore skips the init SQL, because that SQL has already run in the original cluster.
     let files: &[SqlFile] = if settings.restore.is_some() { &[] } else { &settings.init.sql };
     let sql = init_sql::read_files(context, files).await?;
     let attempt = InitAttempt { settings, sql, hba_secret: context.cluster_config.get().hba_secret };
@@ -63,7 +63,7 @@ pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Fails unless all Secrets for the first start exist.
+/// Fails if a Secret that is needed for PostgreSQL's first start is missing.
 fn ensure_secrets(context: &Context) -> anyhow::Result<()> {
     let (known, cluster) = (context.cluster_config.get(), &context.config.cluster);
     let secrets = [
@@ -114,7 +114,7 @@ fn locale_provider(init: &Init) -> LocaleProvider {
     }
 }
 
-/// Removes a data directory that this member created but that never became the cluster's.
+/// Removes the data directory that this member created, because another member initialised the cluster first.
 pub(super) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
     ensure!(context.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let record = context.record.read_now().await.context("the record cannot be read")?;
@@ -141,8 +141,8 @@ pub(super) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Whether this member's copy was restored from a backup and no commit depends on it. Such a copy may be
-/// removed even if it has the record's system identifier: all members that restore the same backup get that
-/// identifier, but only the leader's copy is used.
+/// removed even if it has the record's system identifier. All members that restore the same backup get the
+/// same identifier, so a match does not mean that this copy became the cluster's database.
 fn is_spare_copy(record: &Record, me: &MemberId, wanted: &MemberSettings) -> bool {
     wanted.restore.is_some() && !record.electorates.iter().any(|electorate| electorate.members.contains(me))
 }

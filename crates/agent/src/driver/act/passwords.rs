@@ -1,7 +1,7 @@
 //! Applies changed password Secrets on the leader, and reports passwords that were changed by SQL.
 //!
-//! `postgres::passwords` distinguishes the two cases. This task runs after the gate has opened, so that
-//! clients do not wait for it. Messages must never contain a password.
+//! `postgres::passwords` tells a changed Secret from a change by SQL. This task runs after the gate has
+//! opened, so that clients do not wait for the task. Messages must never contain a password.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(in crate::driver) async fn apply_secrets(context: &Context) -> anyhow::Resul
     Ok(())
 }
 
-/// Describes each Secret whose password does not work for logging in, with the cause and the remedy.
+/// Describes each Secret whose password cannot be used to log in, with the cause and the remedy.
 pub(in crate::driver) async fn describe_password_differences(
     context: &Context,
     session: &Session,

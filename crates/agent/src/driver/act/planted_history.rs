@@ -1,13 +1,13 @@
-//! Writes ("plants") timeline history files before a promotion, so that PostgreSQL can choose only the
-//! timeline in the record (I11, P11).
+//! Writes ("plants") timeline history files, so that a promotion can choose only the timeline in the record.
+//!
+//! PostgreSQL promotes to the first higher timeline that has no history file (I11, P11).
 
 use ha::{Position, Timeline};
 use postgres::timeline_history::planted_files;
 
 use crate::driver::context::Context;
 
-/// Plants the history files. The promise lists them before the first one is written, so that they can be
-/// removed after a crash.
+/// Plants the files. Their timelines go into the promise first, to allow a cleanup after a crash.
 pub(super) async fn plant_history(
     context: &Context,
     end: Position,
@@ -21,9 +21,11 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// Clears the promise's list of planted timelines but keeps their files, if all are below `chosen`, the
-/// timeline that PostgreSQL was promoted to. Otherwise the list stays, so that the files are removed before
-/// PostgreSQL next starts. Called after a promotion, or by a restarted agent that finds it complete (P11).
+/// Clears the promise's list of planted timelines but keeps their files. `chosen` is the timeline that
+/// PostgreSQL was promoted to. Does nothing unless all planted timelines are below `chosen`. If the list
+/// stays, the files are removed before PostgreSQL next starts.
+///
+/// Called after a promotion, or by a restarted agent that finds a completed promotion (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

@@ -1,4 +1,4 @@
-//! Updates of the promise file that an act must make durable before anything depends on them (§2, I3).
+//! Updates the promise file. An act must flush each update before anything depends on the update (§2, I3).
 
 use anyhow::ensure;
 use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
@@ -42,8 +42,8 @@ pub(super) async fn promise_seal(
     Ok(())
 }
 
-/// Checks that this upstream may be followed, and stores its epoch in the promise. Call this before the
-/// server starts to stream.
+/// Checks that this member may follow `upstream`, and stores the upstream's epoch in the promise. Call this
+/// before the server starts to stream.
 pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     let record = ensure_recorded_leader(context, upstream)?;
     let promise = context.promise.get();

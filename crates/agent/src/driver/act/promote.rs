@@ -1,9 +1,12 @@
 //! Promotes a sealed standby behind a closed gate (§4 steps 6 and 7).
 //!
-//! The promotion starts only when all of these hold: a fresh read of the record allows it, the record is
-//! stored in the promise, the gate is closed, `synchronous_standby_names` is in effect, and PostgreSQL can
-//! choose only the timeline in the record (I11). An interrupted promotion is never repeated under the same
-//! record (P24).
+//! The promotion starts only when all of these hold:
+//! - A fresh read of the record still names this member as leader.
+//! - The record is stored in the promise.
+//! - The gate is closed, and `synchronous_standby_names` is in effect.
+//! - PostgreSQL can choose only the timeline in the record (I11).
+//!
+//! An interrupted promotion is never repeated under the same record (P24).
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -28,8 +31,8 @@ use crate::driver::context::Context;
 
 /// Timeout for closing the gate, including its statements and the reload.
 const GATE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a promotion may go without progress. It usually takes 30–75 ms, and longer with many unlogged
-/// tables or with large segments on a slow disk (P17).
+/// How long a promotion may go without progress. A promotion usually takes 30–75 ms. It takes longer with
+/// many unlogged tables, or with large WAL segments on a slow disk (P17).
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn promote(
@@ -45,7 +48,7 @@ pub(super) async fn promote(
     if context.rejects_connections().await {
         return rejecting_standby::promote(context, fence, end, names).await;
     }
-    // Prepare with the record that this member wrote when it won. `ensure_still_won` reads it afresh below.
+    // The preparation uses the cached record. `ensure_still_won` below reads the record from the API server.
     let record = known_won_record(context, fence)?;
     let began = clock::now();
     let session = context.session().await?;
@@ -54,7 +57,7 @@ pub(super) async fn promote(
         tokio::join!(keep_won_record(context, &record), close_gate(context, &session, &settings));
     kept?;
     closed?;
-    // Let the probe report the closed gate, so that the Service `pgwrite` can be pointed at this pod.
+    // Probe PostgreSQL now. Once the main loop sees the closed gate, it points the write Service at this pod.
     context.probe_now.notify_one();
     let closed = clock::now();
     plant_history(context, end, timeline).await?;
@@ -74,8 +77,8 @@ pub(super) async fn promote(
             super::provision::is_provisioned(context, &session),
             find_prepared_members(&session, &settings.hba.members),
         );
-        // `is_provisioned` and `find_prepared_members` ran during the promotion, so their results count only
-        // if all WAL had been replayed by then. Otherwise later acts repeat these checks.
+        // `is_provisioned` and `find_prepared_members` ran during the promotion. Their results are valid only
+        // if all WAL had already been replayed. Otherwise discard them; later acts check again.
         let (provisioned, prepared_members) = if replayed.unwrap_or(false) {
             (provisioned.unwrap_or_default(), prepared_members.unwrap_or_default())
         } else {
@@ -103,7 +106,7 @@ pub(super) async fn promote(
         facts.prepared = prepared_members;
         facts.end = None;
     });
-    // Let the probe report the new timeline, so that the standbys can follow.
+    // Probe PostgreSQL now, so that the standbys learn of the new timeline and can follow.
     context.probe_now.notify_one();
     forget_planted_history(context, timeline).await?;
     let millis = |to: Instant, from: Instant| u64::try_from(to.since(from).as_millis()).unwrap_or(u64::MAX);
@@ -135,12 +138,12 @@ async fn close_gate(context: &Context, session: &Session, settings: &ServerSetti
     Ok(())
 }
 
-/// Starts the first checkpoint of a new timeline. Without it, no member could rewind to this primary before
-/// the next regular checkpoint, minutes later (P22).
+/// Starts the first checkpoint of a new timeline. No member can rewind to this primary before a checkpoint,
+/// and the next regular checkpoint is minutes away (P22).
 ///
-/// Call this after the gate has opened: the checkpoint's fsyncs slow down the WAL flushes that the gate waits
-/// for, and normally no member rewinds before it opens. But if the new epoch cannot be committed until other
-/// members have rewound, call this right after the promotion (I12).
+/// Call this after the gate has opened. The gate waits for WAL flushes, and the checkpoint's fsyncs would
+/// slow them down. Normally no member rewinds earlier anyway. The exception: if a quorum needs a member that
+/// must rewind first, call this while the gate is still closed (I12).
 pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     let mut begun = context.first_checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
     if begun.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {
@@ -156,8 +159,8 @@ pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     }));
 }
 
-/// Returns the members that can stream without further preparation: this standby has slots for them, their
-/// roles were replicated, and the gate admits them.
+/// Returns the members that can stream without further preparation. Such a member has a slot and a
+/// replication role on this standby, and is in `admitted`, the members that `pg_hba.conf` admits.
 async fn find_prepared_members(
     session: &Session,
     admitted: &BTreeSet<Incarnation>,

@@ -1,9 +1,9 @@
 //! Creates the roles, first passwords and first database of a new cluster.
 //!
 //! The gate opens only once a quorum has flushed the WAL position `first_record`. If the gate is still
-//! closed, this act moves that position past its own writes, so that clients see only replicated objects
-//! (I13). Objects that a user has dropped are not created again. [`super::passwords`] applies later password
-//! changes.
+//! closed, this act advances `first_record` past the act's own writes. Clients therefore see only replicated
+//! objects (I13). Objects that a user has dropped are not created again. [`super::passwords`] applies later
+//! password changes.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use crate::driver::context::Context;
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the application's role and database exist, or existed until a user dropped them. A promoted
-/// standby inherits both from its former primary. The role's password is not checked here: if its Secret has
-/// changed, the new one is applied after the gate has opened.
+/// standby inherits both from its former primary. The role's password is not checked here, because a changed
+/// password is applied after the gate has opened.
 pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyhow::Result<bool> {
     const BOTH_EXIST: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
                         AND EXISTS (SELECT FROM pg_database WHERE datname = $2::text::name)";
@@ -40,8 +40,8 @@ pub(super) async fn provision(context: &Context) -> anyhow::Result<()> {
     let init = &context.settings()?.init;
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
     ensure_member_group(&session).await?;
-    // Skip the password statements if the database already exists: clients are waiting for the gate, and a
-    // preloaded library may refuse such statements.
+    // Skip the password statements if the database already exists. They would delay clients that wait for the
+    // gate, and a preloaded library may refuse the statements.
     if !is_provisioned(context, &session).await? {
         if !StoredPassword::read(&session, Account::Superuser).await?.was_applied() {
             apply(&session, Account::Superuser, &superuser.password).await?;

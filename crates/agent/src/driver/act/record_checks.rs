@@ -1,4 +1,4 @@
-//! Checks of the record that precede an irreversible act.
+//! Checks the record before an act does something irreversible.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use crate::driver::context::Context;
 const READ_ATTEMPTS: usize = 10;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads the record again and checks that this life still leads, in the epoch and on the timeline that it won
-/// with `fence`. Changes that it has since made to the record, such as a new electorate, do not matter.
+/// Reads the record again and checks that this life still leads, with the epoch and timeline of `fence`.
+/// Other changes to the record since the election, such as a new electorate, do not matter.
 pub(super) async fn ensure_still_won(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = read_record(context).await?;
     ensure_won(context, fence, &record)?;
     Ok(record)
 }
 
-/// Like [`ensure_still_won`], but without a read: uses the record as this member wrote it.
+/// Like [`ensure_still_won`], but checks the cached record instead of reading from the API server.
 pub(super) fn known_won_record(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = context.record.get().record().cloned().context("the record is not known")?;
     ensure_won(context, fence, &record)?;
@@ -73,10 +73,10 @@ pub(super) async fn ensure_still_leads(
     Ok(record)
 }
 
-/// Checks that the leader's data may replace this member's: the record must still name the leader, and the
-/// leader must announce `rewind_source`. The leader announces it once two conditions hold (I12, P22). First,
-/// its control file shows its new timeline. Second, either its epoch is committed (a quorum has flushed the
-/// epoch's first WAL record), or the epoch cannot be committed until a member is rewound.
+/// Checks that the leader's data may replace this member's data. The record must still name the leader, and
+/// the leader must announce `rewind_source`. The leader does so once both of these hold (I12, P22):
+/// - Its control file shows its new timeline.
+/// - A quorum has flushed the first WAL record of its epoch, or no quorum is possible without a rewind.
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let is_rewind_source = context

@@ -1,9 +1,9 @@
 //! Seals and promotes a standby that rejects connections. SQL is not available, so this module uses files, a
 //! restart and a signal instead (P29).
 //!
-//! A sealed standby reports the end of its WAL, but only once it can no longer stream. Without SQL, the only
-//! sure way to end the stream is a restart without an upstream. The promotion need not terminate client
-//! sessions first, as a normal one does, because there are none.
+//! A sealed standby may report the end of its WAL only once it can no longer stream. Without SQL, the only
+//! sure way to end the stream is a restart without an upstream. A normal promotion first terminates all
+//! client sessions, but this standby has no sessions.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use super::start::launch_standby;
 use crate::driver::context::Context;
 
 const WAL_READ_STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for an answer of the postmaster, and for a statement.
+/// Timeout for each response of the postmaster and for each SQL statement.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROMOTION_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -48,7 +48,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
 /// Finds the end of the WAL by reading its files.
 pub(super) async fn find_end_of_log(context: &Context) -> anyhow::Result<Position> {
     if !context.server_facts.get().detached {
-        // The server may be streaming from an upstream that an earlier agent set. Restart it without one.
+        // An earlier agent process may have set an upstream. Restart the server without an upstream.
         context.postmaster.kill_all().await?;
         launch_standby(context).await?;
     }

@@ -1,7 +1,7 @@
 //! Creates the first data directory of a cluster from the backups of another cluster.
 //!
-//! A backup is copied, and a server with a closed gate replays the WAL that was archived since. The server
-//! then becomes the first primary of the new cluster, on a new timeline.
+//! The agent copies a backup. PostgreSQL then replays the WAL that was archived after the backup, with the
+//! gate closed. The server becomes the first primary of the new cluster, on a new timeline.
 
 mod plan;
 mod recovery;
@@ -28,7 +28,7 @@ use plan::RestorePlan;
 use recovery::RecoveryEnd;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// This member stops waiting for the restore of a peer that has been silent for this long.
+/// If a peer that is restoring stays silent for this long, this member stops waiting for that peer.
 const RESTORING_PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// WAL is archived within this time after it was written: `archive_timeout` plus the time to push the file.
 const ARCHIVED_AFTER: SignedDuration = SignedDuration::from_secs(75);
@@ -62,8 +62,8 @@ pub(super) async fn restore(
     }
 }
 
-/// Copies the best backup from which recovery can reach the target's timeline. Only pgBackRest can tell in
-/// advance which backups qualify, so backups are tried until it accepts one (B7).
+/// Copies the best backup from which recovery can reach the target's timeline. Only pgBackRest can tell which
+/// backups qualify, so this function tries each backup until pgBackRest accepts one (B7).
 async fn copy_backup(
     context: &Context,
     source: &PgBackRest,
@@ -83,7 +83,7 @@ async fn copy_backup(
     }
 }
 
-/// Reports the restore's end point in the cluster's status. A separate field manager owns the field, so later
+/// Writes the restore's end point to `status.restored`. A separate field manager owns that field, so later
 /// status updates do not remove it.
 async fn report_end(context: &Context, wanted: &MemberSettings, end: &RecoveryEnd) {
     let last_commit = end.last_commit.as_ref().and_then(|time| time.parse().ok()).map(Time);
@@ -99,7 +99,7 @@ async fn report_end(context: &Context, wanted: &MemberSettings, end: &RecoveryEn
     }
 }
 
-/// If the target time is very recent, gives the original cluster time to archive the WAL up to it.
+/// If the target time is very recent, waits for the original cluster to archive the WAL up to that time.
 async fn await_archive(restore: &Restore) {
     let target = restore.target.as_ref().and_then(|target| target.time.as_ref());
     let Some(target) = target.filter(|target| target.0 <= Timestamp::now()) else { return };
@@ -122,8 +122,8 @@ async fn open_source(
     let repository = repository.with_context(|| format!("spec.backup has no repository {name}"))?;
     if let Some(cluster) = &from.cluster_uid {
         let source = open(context, repository, Some(cluster), "restore").await?;
-        // The credentials may not allow listing the parent directory, so do that only if the directory named
-        // by `cluster_uid` is empty.
+        // List the parent directory only if the directory of `cluster_uid` is empty, because the credentials
+        // may not allow listing the parent.
         if !source.list().await?.is_empty() {
             return Ok(source);
         }
@@ -139,7 +139,7 @@ async fn open_source(
     }
 }
 
-/// Waits while a member with a lower ordinal restores. Only one member restores, and the others clone it.
+/// Waits while a member with a lower ordinal restores. Only one member restores; the others clone its data.
 async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
     let me = context.config.member();
     loop {
@@ -148,7 +148,7 @@ async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
         }
         let (heard, now) = (context.channel.heard(), clock::now());
         let restores = heard.iter().any(|(name, peer)| {
-            // A peer that is not empty is restoring, or has finished and is about to write the record.
+            // A peer that is not empty is either restoring, or has finished and is about to write the record.
             let is_empty = matches!(peer.announcement.condition, Condition::Unknown | Condition::Empty);
             let first = (name.ordinal(), name) < (me.ordinal(), &me);
             first && !is_empty && now.since(peer.heard_at) < RESTORING_PEER_TIMEOUT

@@ -1,8 +1,8 @@
 //! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
-//! A rewind may begin only when the leader's control file shows its new timeline (P22). A quorum must also
-//! have flushed the first WAL record of the leader's epoch, unless no quorum is possible without this member
-//! (I12). The promise marks the directory as `rewinding` beforehand, so that PostgreSQL never starts on
+//! A rewind may begin only when the leader's control file shows the leader's new timeline (P22). A quorum
+//! must also have flushed the first WAL record of the leader's epoch, unless the quorum needs this member
+//! (I12). The directory is first marked as `rewinding` in the promise, so that PostgreSQL never starts on
 //! half-rewound data (§4 step 10).
 
 use std::sync::PoisonError;
@@ -20,8 +20,8 @@ use super::record_checks::ensure_may_be_copied;
 use crate::driver::context::Context;
 use crate::driver::findings::update_diverged_wal;
 
-/// How long `pg_rewind` may go without progress, such as while the source lists its files. The timeout is
-/// long because the member has to clone if `pg_rewind` is killed.
+/// How long `pg_rewind` may go without progress, for example while the source server lists its files. The
+/// timeout is long because killing `pg_rewind` forces the member to clone.
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result<()> {
@@ -65,9 +65,9 @@ pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     Ok(())
 }
 
-/// Saves the WAL that the rewind discards; it is kept until the user deletes it. In asynchronous mode it may
-/// be the only copy of acknowledged commits, so a failure to save it prevents the rewind. In quorum mode (no
-/// `lease_millis`) it holds no acknowledged commit, so the rewind goes ahead anyway (§4 step 10).
+/// Saves the WAL that the rewind discards. The saved WAL is kept until the user deletes it (§4 step 10).
+/// - In asynchronous mode, this WAL may be the only copy of acknowledged commits, so errors stop the rewind.
+/// - In quorum mode (no `lease_millis`), this WAL holds no acknowledged commit, so errors are only logged.
 async fn save_diverged_wal(context: &Context, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
     let control = context.read_control_file(binaries).await?;
     let fork = fork_point(record, control.reached());

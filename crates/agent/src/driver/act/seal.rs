@@ -1,8 +1,8 @@
 //! Seals a member for an election: stops its stream, stores the promise to acknowledge nothing of older
 //! epochs, and finds the end of its WAL (§4 step 3, I2, I3).
 //!
-//! The order matters: the stream must stop before the promise is stored, and the promise must be durable
-//! before the end is reported. A seal is never taken back.
+//! The order matters. The stream must stop before the promise is stored, and the promise must be durable
+//! before the end of the WAL is reported. A seal is never taken back.
 
 use std::time::Duration;
 
@@ -18,10 +18,11 @@ use super::rejecting_standby;
 use crate::driver::context::Context;
 use crate::driver::stopped_server;
 
-/// PostgreSQL is restarted if its stream takes longer to stop, which a replay conflict can cause (P13).
+/// If the stream takes longer than this to stop, PostgreSQL is restarted. A replay conflict can keep the
+/// stream alive (P13).
 const STREAM_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long replay may stall during the search for the end of the WAL, for example while it replays the drop
-/// of a large table. After a timeout, the next decision tries again.
+/// How long replay may stall while the agent searches for the end of the WAL. For example, replaying the drop
+/// of a large table can be slow. After a timeout, the main loop tries again.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> {
@@ -32,7 +33,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
     if context.rejects_connections().await {
         return rejecting_standby::seal(context, below).await;
     }
-    // To save time, open the connection that reports the timeline while the stream stops.
+    // `measure_end_of_log` reads the timeline from this connection. To save time, connect in parallel.
     let mut connection = ReplicationConnection::new(&context.layout);
     let (stopped, _) = tokio::join!(stop_stream(context), connection.identify_system(STREAM_STOP_TIMEOUT));
     if let Err(error) = stopped {
@@ -45,8 +46,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
         super::start::start_standby(context).await?;
     }
     context.server_facts.update(|facts| (facts.upstream, facts.detached) = (None, true));
-    // The peers learn the end of the WAL as soon as it is in `server_facts`, so store it there only after the
-    // promise is durable.
+    // Set `facts.end` only after the promise is durable, because the value is announced to the peers at once.
     let (promised, end) =
         tokio::join!(promise_seal(context, below, false), measure_end_of_log(context, &mut connection));
     promised?;
@@ -89,8 +89,8 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Whether this life was the leader and has stopped PostgreSQL cleanly. If in doubt, `false` is safe: it only
-/// makes the member's next life wait for its peers (§2).
+/// Whether this life was the leader and has stopped PostgreSQL cleanly. If in doubt, `false` is safe: the
+/// only effect is that the member's next life has to wait for its peers (§2).
 async fn has_stopped_leading(context: &Context) -> bool {
     let led = context.promise.get().led;
     led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped)

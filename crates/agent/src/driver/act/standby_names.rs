@@ -9,8 +9,8 @@ use postgres::replication::standbys::end_walsenders;
 
 use crate::driver::context::Context;
 
-/// Covers up to three reloads: to set a placeholder name that no standby has, to verify that commits wait,
-/// and to set the real names. After a timeout, the act is repeated.
+/// The total timeout for up to three steps: set a placeholder name that no standby has, verify that commits
+/// wait, and set the real names. After a timeout, the act is repeated.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sets `synchronous_standby_names`. `server_facts` reports `Names::Unknown` until the change is verified.
@@ -23,9 +23,9 @@ pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyho
     apply_names(context, &from, names).await
 }
 
-/// Copies the record into the promise before commits depend on these names. A lost record is rebuilt from the
-/// members' copies, and the peers may not have this version of the record yet
-/// (§2, scenario `names-before-keeping`).
+/// Copies the record into the promise before commits depend on `names`. If the record is lost, it is rebuilt
+/// from the versions in the members' promises, and the peers may not have this version yet (§2, simulator
+/// scenario `names-before-keeping`).
 async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let (me, boot) = (context.member(), context.postmaster.boot());
     if let Some(record) = context.record.get().record().cloned() {
@@ -40,13 +40,13 @@ async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Res
     Ok(())
 }
 
-/// Verifies the names after a start as primary. Having them in the configuration is not enough: commits wait
-/// for standbys only after the checkpointer has set a flag in shared memory.
+/// Verifies `synchronous_standby_names` after a start as primary. Having the value in the configuration is
+/// not enough: commits wait for standbys only after the checkpointer has set a flag in shared memory.
 pub(super) async fn verify_at_start(context: &Context, names: &Names) -> anyhow::Result<()> {
     let session = context.session().await?;
     apply_names(context, &Names::Unknown, names).await?;
-    // The gate opens only when a quorum has flushed a WAL record written since this start. After a clean
-    // stop, PostgreSQL starts without writing one, so write it here (I13).
+    // The gate opens only when a quorum has flushed a WAL record that was written after this start. After a
+    // clean stop, PostgreSQL starts without writing any WAL, so write a WAL record here (I13).
     let first = postgres::promote::write_first_record(&session).await?;
     let fence = postgres::promote::fence_xid(&session).await?;
     context.server_facts.update(|facts| {
@@ -61,8 +61,8 @@ async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::
     context.server_facts.update(|facts| facts.names = Names::Unknown);
     let settings = context.configuration(None, names, context.server_facts.get().gate_state())?;
     apply_standby_names(&context.layout, &session, &settings, from, RELOAD_TIMEOUT).await?;
-    // Each walsender reloads its own copy of the value at an unknown time. Terminate the walsenders, because
-    // their replacements start with the current value (§6).
+    // Each walsender picks up the new `synchronous_standby_names` at an unknown time. So terminate the
+    // walsenders: their replacements start with the new value (§6).
     end_walsenders(&session, None).await?;
     context.server_facts.update(|facts| facts.names = names.clone());
     Ok(())

@@ -1,8 +1,8 @@
 //! Starts PostgreSQL: as a standby at any time, as a primary only with a fence token (proof of a won swap).
 //!
-//! A half-rewound directory is never started, and history files of an unfinished promotion are removed before
-//! a standby starts (P11). A start as primary requires that a fresh read of the record names this life, and
-//! that the control file shows the record's timeline (§4, "Every start as primary"; P24).
+//! A half-rewound directory is never started. Timeline history files left by an unfinished promotion are
+//! removed before a standby starts (P11). Before a start as primary, a fresh read of the record must name
+//! this life. The control file must also show the record's timeline (§4, "Every start as primary"; P24).
 
 use std::ffi::OsString;
 use std::sync::PoisonError;
@@ -27,16 +27,17 @@ use crate::driver::context::Context;
 use crate::driver::parameters::ValidationExtent;
 use crate::postmaster::{PostmasterCommand, PostmasterState};
 
-/// A standby that rejects connections for this long counts as started. Waiting longer could deadlock: it may
-/// need its leader's WAL to accept connections, but is told to follow only once it has started (P29).
+/// A standby that rejects connections for this long counts as started. Waiting longer could deadlock. The
+/// standby may need its leader's WAL to accept connections, but gets an upstream only once it has started
+/// (P29).
 const STANDBY_START_WAIT: Duration = Duration::from_secs(3);
-/// How long a starting PostgreSQL may make no progress, for example because a library blocks. Recovery that
-/// makes progress has no time limit, but a stop or a seal preempts it.
+/// How long a starting PostgreSQL may make no progress, for example because a library blocks. A recovery that
+/// makes progress has no time limit, but the main loop can cancel the wait to stop or seal the server.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Starts a standby without an upstream. The exception is a rewound directory: it streams from the leader
-/// that it was rewound to, because it needs that WAL to become consistent.
+/// Starts a standby without an upstream. A rewound directory is the exception: it needs WAL to become
+/// consistent, so it streams from the leader that it was rewound to.
 pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
     launch_standby(context).await?;
     wait_until_up(context).await
@@ -62,13 +63,13 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
             )?
         };
         ensure_same_timeline(&ensure_recorded_leader(context, &upstream)?, timeline)?;
-        // Fail if the leader that the directory was rewound to cannot be followed. Without its WAL the server
-        // would never become consistent, and an inconsistent server is never given an upstream later.
+        // Fail if this member cannot follow the leader that it was rewound to. Without that leader's WAL the
+        // server would never become consistent, and an inconsistent server never gets an upstream later.
         promise_to_follow(context, &upstream)
             .await
             .context("a rewound directory can only start with the leader that it was rewound to")?;
     }
-    // If `pgwrite` may still point here, keep the gate closed. Writers are then rejected at login and
+    // If the write Service may still point at this pod, keep the gate closed. Clients then fail at login and
     // reconnect, instead of getting an error for every write.
     let closed = context.route_drain.keeps_gate_closed(clock::now());
     let (gate, access) =
@@ -96,7 +97,8 @@ pub(super) async fn start_primary(
         fence.timeline(),
     );
     context.server_facts.reset();
-    // Pass `None`: a primary may lower `max_connections` and the like. Standbys do so afterwards (P19).
+    // Pass no control file, because a primary may lower parameters such as `max_connections`. Its standbys
+    // lower their values afterwards (P19).
     write_configuration(context, None, names, GateState::Closed).await?;
     let record = ensure_still_won(context, fence).await?;
     keep_won_record(context, &record).await?;
@@ -129,8 +131,8 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
     Ok((binaries, control))
 }
 
-/// Writes the whole configuration. For a standby, pass its control file as `control`: it holds the last
-/// primary's values of parameters such as `max_connections`, which must not be lower on the standby.
+/// Writes the whole configuration. For a standby, pass its control file as `control`. The file holds the last
+/// primary's values of parameters such as `max_connections`, and the standby's values must not be lower.
 pub(super) async fn write_configuration(
     context: &Context,
     control: Option<&ControlData>,
@@ -176,8 +178,8 @@ pub(super) async fn launch_with_parameters(
     Ok(())
 }
 
-/// Waits until the server is up, as long as it makes progress. A server that hangs, for example in a library,
-/// is killed, and the last parameters that it has run with are restored.
+/// Waits until the server is up, as long as it makes progress. If the server hangs, for example in a library,
+/// kills it and restores the last parameters that worked.
 pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     let sample = context.sample_server_work("recovering", STALL_TIMEOUT);
     match run_unless_stalled(wait_for_session(context), sample).await {
@@ -190,7 +192,8 @@ pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Waits for a session, or until a standby has rejected connections long enough. Fails if the server exits.
+/// Waits until a session opens, or until a standby has rejected connections for `STANDBY_START_WAIT`. Fails
+/// if the server exits.
 async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
     let (began, is_standby) = (clock::now(), context.layout.standby_signal().exists());
     let mut state = context.postmaster.watch_state();

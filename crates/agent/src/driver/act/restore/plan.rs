@@ -12,8 +12,8 @@ use postgres::wal::SegmentSize;
 pub(super) struct RestorePlan {
     /// The name of the backup.
     pub(super) backup: String,
-    /// Always a number instead of `latest`. PostgreSQL searches for the latest timeline by counting up and
-    /// stops at the first missing history file, and the agents' timeline numbers can have gaps (B2).
+    /// The value of `recovery_target_timeline`, never `latest`. PostgreSQL's search for the latest timeline
+    /// stops at the first missing history file, and the archived timeline numbers can have gaps (B2).
     pub(super) timeline: u32,
     target: RestoreTarget,
     /// File name of the last archived segment. `None` unless the restore follows the newest timeline.
@@ -54,19 +54,19 @@ impl RestorePlan {
         parameters
     }
 
-    /// Whether the restore can succeed although the archive ends before PostgreSQL finds the target. An idle
-    /// cluster archives nothing, so PostgreSQL never finds a target time after its last commit (B6).
+    /// Whether the restore can succeed even if the archive ends before PostgreSQL finds the target. An idle
+    /// cluster archives nothing, so PostgreSQL never finds a target that lies after the last commit (B6).
     pub(super) fn may_end_with_the_archive(&self) -> bool {
         self.target.time.is_some() || self.target.lsn.is_some()
     }
 
-    /// Whether [`Self::check_end`] can tell the end of the archive from a file that could not be fetched.
+    /// Whether [`Self::check_end`] can distinguish the end of the archive from a failure to fetch a segment.
     pub(super) fn knows_last_segment(&self) -> bool {
         self.last_segment.is_some()
     }
 
-    /// Fails if the recovery ended too early. `end` is where it ended, and `found` is whether PostgreSQL
-    /// reported reaching its target.
+    /// Fails if the recovery ended too early. `end` is the position where the recovery ended. `found` is
+    /// false if PostgreSQL reported that it did not reach its target.
     pub(super) fn check_end(&self, end: Lsn, found: bool, size: SegmentSize) -> anyhow::Result<()> {
         if found && self.has_target() {
             return Ok(());
@@ -77,8 +77,8 @@ impl RestorePlan {
             return Ok(());
         }
         let last = self.last_segment.as_deref().and_then(|name| size.parse_file_name(name));
-        // PostgreSQL treats a segment that it cannot fetch as the end of the WAL, so check that the recovery
-        // got into the last segment. If `end` is that segment's first byte, none of the segment was read.
+        // PostgreSQL treats a segment that it cannot fetch as the end of the WAL. So check that the recovery
+        // reached the last archived segment. If `end` is that segment's first byte, nothing of it was read.
         if let Some((_, last)) = last
             && end.0 <= last * size.bytes()
         {
@@ -96,7 +96,7 @@ impl RestorePlan {
     }
 }
 
-/// Returns the backup that the spec names, or else the last one before the target.
+/// Returns the backup that the spec names, or else the last backup before the target.
 fn choose_backup<'a>(
     info: &'a Info,
     wanted: &Restore,
@@ -113,13 +113,13 @@ fn choose_backup<'a>(
     }
     // A backup with damaged pages would fail the checksum verification, so it is the last choice.
     let (damaged, intact): (Vec<_>, Vec<_>) = info.backup.iter().rev().partition(|it| it.error == Some(true));
-    // Skip backups of later timelines. Segment names begin with the timeline, so they sort by it.
+    // Skip backups of later timelines. A segment's name begins with its timeline, so compare the names.
     let next_timeline = format!("{:08X}", timeline.saturating_add(1));
     let is_reachable =
         |backup: &&BackupInfo| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
     let mut latest_first = intact.into_iter().chain(damaged).filter(is_reachable);
     if let Some(time) = &target.time {
-        // A backup is consistent only after its end, and `stop` is rounded down to the second, hence the `<`.
+        // The target must come after the backup's end. `stop` is rounded down to the second, hence the `<`.
         let chosen = latest_first.find(|backup| backup.timestamp.stop < time.0.as_second());
         let earliest = Timestamp::from_second(first.timestamp.stop.saturating_add(1))?;
         return chosen

@@ -1,4 +1,4 @@
-//! Replays archived WAL on the restored files of a backup up to the recovery target, and verifies the result.
+//! Replays archived WAL on a restored backup up to the recovery target, and verifies the result.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// PostgreSQL logs this when it has replayed all WAL without finding the target.
 const TARGET_NOT_FOUND: &str = "recovery ended before configured recovery target was reached";
-/// A `restore_command` that finds nothing. If a replay ends without finding the target, it may be repeated
-/// with no target and this command, and then uses only the WAL that was already fetched.
+/// A `restore_command` that finds nothing. If a replay ends without finding the target, `recover` may replay
+/// again with this command and without a target. The second replay uses only the WAL fetched so far.
 const NO_ARCHIVE: &str = "exit 1";
 
 const VERIFICATION_FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
@@ -33,7 +33,7 @@ const VERIFICATION_FAILED: &str = "the restored data does not pass its verificat
 #[derive(Debug)]
 pub(super) struct RecoveryEnd {
     pub(super) lsn: Lsn,
-    /// Time of the last commit, such as `2026-12-24T15:30:00Z`. `None` if none followed the backup.
+    /// Time of the last commit, such as `2026-12-24T15:30:00Z`. `None` if no commit followed the backup.
     pub(super) last_commit: Option<String>,
 }
 
@@ -110,16 +110,17 @@ async fn replay(
 ) -> anyhow::Result<Option<String>> {
     let mut parameters = vec![
         format!("restore_command={restore_command}"),
-        // Not `always`, because replayed WAL is already archived. Not `off`, because the history file of the
-        // new timeline must be kept for the new cluster's archive.
+        // `always` would archive the replayed WAL again. `off` would not keep the new timeline's history
+        // file, which the new cluster's archive needs.
         "archive_mode=on".to_owned(),
-        // Accept no connections during replay: `start_errors()` reports why a server exited only if it never
-        // accepted one. `off` also permits lower limits, such as `max_connections`, than the original cluster
-        // had.
+        // Accept no connections during replay. `start_errors()` reports why a server exited only if the
+        // server never accepted a connection. `off` also lets limits such as `max_connections` be lower than
+        // in the original cluster.
         "hot_standby=off".to_owned(),
-        // Without workers, no subscription takes the original cluster's changes, and no extension runs jobs.
+        // Disable workers, so that subscriptions do not consume changes that are meant for the original
+        // cluster, and extensions do not run jobs.
         "max_worker_processes=0".to_owned(),
-        // The log is searched for the English text of `TARGET_NOT_FOUND`.
+        // `is_target_missing` searches the server log for the English text of `TARGET_NOT_FOUND`.
         "lc_messages=C".to_owned(),
     ];
     parameters.extend_from_slice(target);
@@ -138,7 +139,8 @@ async fn wait_for_end_of_recovery(context: &Context) -> anyhow::Result<Option<St
         }
         if let Ok(session) = Session::open(&context.layout, Duration::from_secs(5)).await {
             ensure!(!in_recovery(&session).await?, "PostgreSQL accepts connections although it recovers");
-            // Restored subscriptions use the original cluster's slots, and would take changes away from it.
+            // A restored subscription uses the same replication slot as the original cluster's subscription,
+            // and would consume changes that are meant for the original.
             let disable = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled";
             session.batch("disable subscriptions", disable).await?;
             let sql = "SELECT to_char(pg_last_xact_replay_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
