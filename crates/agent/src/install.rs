@@ -29,7 +29,7 @@ pub struct Install {
     pub nsswitch: Option<PathBuf>,
 }
 
-/// pgBackRest may look up names only in files and DNS, because any other source would load an NSS module from
+/// Restricts pgBackRest's name lookups to files and DNS. Any other source would load an NSS module from
 /// PostgreSQL's image.
 const NSSWITCH: &str = "passwd: files\ngroup: files\nhosts: files dns\n";
 
@@ -72,8 +72,7 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the passwd file. `postgres` comes first, as the first entry for a UID wins. `root` follows unless
-/// `uid` is 0.
+/// Returns the passwd file's text. `postgres` comes first, because lookups use the first entry for a UID.
 fn passwd(uid: u32, gid: u32) -> String {
     let mut text = format!("postgres:x:{uid}:{gid}:PostgreSQL:/tmp:/sbin/nologin\n");
     if uid != 0 {

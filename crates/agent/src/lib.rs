@@ -1,9 +1,13 @@
 //! The agent in every PostgreSQL pod.
 //!
-//! One binary has several subcommands. `install` copies the binary into the pod. `record` prints the
-//! cluster's record. `run` is the agent itself, which takes part in the election and controls PostgreSQL.
-//! `supervise` is the supervisor (PID 1), which keeps working when the agent is broken. It holds the volume's
-//! lock, answers the liveness probe, and kills every PostgreSQL process when the agent does not respond.
+//! The binary has these subcommands:
+//! - `install` copies the binary into the pod.
+//! - `run` is the agent itself, which takes part in the election and controls PostgreSQL.
+//! - `supervise` is the supervisor (PID 1), which keeps working when the agent is broken. It holds the
+//!   volume's lock, answers the liveness probe, and kills every PostgreSQL process when the agent does not
+//!   respond.
+//! - `archive` is PostgreSQL's `archive_command`.
+//! - `record` prints the cluster's record.
 
 mod api_request_metrics;
 pub mod archive_command;

@@ -1,11 +1,12 @@
 //! The channel between agents: every member announces its whole state to every peer, over mutual TLS
 //! (§4 step 1, K10).
 //!
-//! Instead of announcing, a client with a peer certificate may ask one question ([`wire::Question`]). The
+//! A client with a peer certificate may also connect just to ask one question ([`wire::Question`]). The
 //! channel makes no protocol decisions, but gives three guarantees, which `tests/peers.rs` checks:
 //! - It accepts announcements only from clients that prove membership of the cluster.
-//! - It never reports an older announcement after a newer one from the same supervisor process (boot).
-//! - A slow or dead peer never delays another: each has its own connection and task, and all waits time out.
+//! - It never reports an older announcement after a newer one from the same life of a peer.
+//! - A slow or dead peer never delays the others. Each has its own connection and task, and all waits time
+//!   out.
 
 mod incoming;
 mod lost_record_answer;
@@ -37,13 +38,13 @@ pub struct ChannelOptions {
     pub member: MemberName,
     /// The random number that identifies this member's supervisor process.
     pub boot: Boot,
-    /// The cluster's name. Together with the namespace, it gives the host names in certificates.
+    /// The cluster's name. The host names in the certificates are built from `cluster` and `namespace`.
     pub cluster: String,
     pub namespace: String,
     /// The port on which the peers listen.
     pub port: u16,
-    /// The port of the peers' supervisors. A peer counts as dead only if this port and `port` both refuse
-    /// connections, because a live supervisor restarts a crashed agent immediately.
+    /// The port of the peers' supervisors. A live supervisor restarts a crashed agent immediately. So a peer
+    /// counts as dead only if both `live_port` and `port` refuse connections.
     pub live_port: Option<u16>,
 }
 
@@ -89,7 +90,7 @@ impl Channel {
     /// them immediately. Open connections are reopened only if the bundle has changed.
     ///
     /// # Errors
-    /// The files cannot be parsed or do not belong together. The previous ones stay in use.
+    /// The arguments cannot be parsed or do not belong together. The previous certificates stay in use.
     pub fn set_tls(&self, bundle: &str, certificate: &str, key: &str) -> Result<(), TrustError> {
         let trust = trust::Trust::new(bundle, certificate, key)?;
         self.shared.trust.send_if_modified(|current| {
@@ -135,9 +136,11 @@ impl Channel {
         });
     }
 
-    /// Sets the answer for the operator, which asks for this member's stored record when the Lease is lost
-    /// (deleted). `None` means that this member cannot confirm the loss. The answer is valid until the next
-    /// call, and for at most 2 s after `at`, the start of the driver iteration that computed it.
+    /// Sets this member's answer to [`wire::Question::LostRecord`]. The operator asks that question when the
+    /// Lease has been deleted, to get the record that this member has stored. `None` means that this member
+    /// cannot confirm that the Lease is gone.
+    ///
+    /// `at` is the start of the driver iteration that computed the answer. The answer expires 2 s after `at`.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {
         self.shared.lost_record.set(kept, at);
     }
@@ -148,12 +151,12 @@ impl Channel {
         *self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner) = notes;
     }
 
-    /// The last notes of every member heard since this agent started.
+    /// The last notes of every member that this agent has heard since it started.
     pub fn notes(&self) -> BTreeMap<MemberName, MemberNotes> {
         self.shared.table().notes()
     }
 
-    /// The last announcement of every member heard since this agent started.
+    /// The last announcement of every member that this agent has heard since it started.
     pub fn heard(&self) -> BTreeMap<MemberName, Peer> {
         self.shared.table().heard()
     }

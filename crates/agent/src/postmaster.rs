@@ -1,8 +1,9 @@
-//! PostgreSQL's processes, as the agent controls them through its supervisor (PID 1).
+//! Lets the agent control PostgreSQL's processes through the supervisor (PID 1).
 //!
-//! This module gives two guarantees, which `tests/supervisor` tests. It reports PostgreSQL's processes as
-//! gone only after the supervisor has confirmed it. And it sends heartbeats to the supervisor only while the
-//! agent's main loop makes progress ([`LoopProgress`]).
+//! This module gives two guarantees, which `tests/supervisor` checks:
+//! - It reports PostgreSQL's processes as gone only after the supervisor has confirmed that they are.
+//! - It sends heartbeats to the supervisor only while the agent's main loop makes progress
+//!   ([`LoopProgress`]).
 
 mod loop_progress;
 mod state;
@@ -33,7 +34,7 @@ pub enum PostmasterError {
     Refused { why: String },
     #[error("the supervisor does not answer within {timeout:?}")]
     Silent { timeout: Duration },
-    /// The control channel is closed: PID 1 is gone, and this process is about to end, too.
+    /// The socket to the supervisor is closed: PID 1 is gone, and this process is about to end, too.
     #[error("the supervisor is gone")]
     SupervisorGone,
 }
@@ -72,8 +73,9 @@ struct PostmasterLink {
 }
 
 impl Postmaster {
-    /// Takes the control channel from standard input and waits at most 5 s for the supervisor's first
-    /// message. Then sends heartbeats while the main loop keeps calling [`LoopProgress::touch`].
+    /// Connects to the supervisor over the socket that is this process's standard input. Waits at most 5 s
+    /// for the supervisor's first message. Then sends heartbeats while the main loop keeps calling
+    /// [`LoopProgress::touch`].
     pub async fn connect(progress: LoopProgress) -> Result<Self, LinkError> {
         let socket = supervisor_link::from_standard_input()?;
         let (mut link, hello) = supervisor_link::SupervisorLink::open(socket).await?;
@@ -114,7 +116,7 @@ impl Postmaster {
     /// Starts PostgreSQL and returns the postmaster's PID. Fails while any PostgreSQL process is left.
     ///
     /// # Errors
-    /// After [`PostmasterError::Silent`], PostgreSQL may still start. The state shows whether it did.
+    /// After [`PostmasterError::Silent`], PostgreSQL may still start. Check [`Self::current_state`].
     pub async fn start(&self, command: PostmasterCommand) -> Result<u32, PostmasterError> {
         let _one_at_a_time = self.inner.starting.lock().await;
         let mut refused = self.inner.refused.clone();
@@ -143,9 +145,9 @@ impl Postmaster {
             .unwrap_or(Err(PostmasterError::Silent { timeout: START_TIMEOUT }))
     }
 
-    /// Sends SIGKILL to every PostgreSQL process and resolves when none is left. This is the only way to
-    /// fence (§5). There is no timeout, because a process in uninterruptible sleep cannot be killed and has
-    /// to be waited for.
+    /// Sends SIGKILL to every PostgreSQL process and resolves when none is left. Only this method may be used
+    /// to fence a server (§5). There is no timeout, because a process in uninterruptible sleep cannot be
+    /// killed, and the caller must wait until it exits.
     pub async fn kill_all(&self) -> Result<(), PostmasterError> {
         let nonce = self.inner.kills.fetch_add(1, Ordering::Relaxed) + 1;
         self.send(&ToSupervisor::Kill { nonce })?;
@@ -182,8 +184,9 @@ impl Postmaster {
         self.send(&ToSupervisor::Finished)
     }
 
-    /// Tells the supervisor when this leader's lease began (asynchronous mode), so that a restarted agent can
-    /// read that time back ([`ha::Memory::lease_from`]).
+    /// Stores the start time of this leader's lease in the supervisor, where a restarted agent can read it
+    /// back ([`ha::Memory::lease_from`]). Only asynchronous mode has this lease, which limits how long a
+    /// leader may serve.
     pub fn keep_lease(&self, from: Instant) -> Result<(), PostmasterError> {
         self.send(&ToSupervisor::LeaseFrom { at: from })
     }
@@ -198,7 +201,7 @@ impl Postmaster {
         *self.inner.state.borrow()
     }
 
-    /// The errors logged by the last postmaster to exit. Empty if it ever accepted connections.
+    /// The startup errors of the postmaster that exited last. Empty if that postmaster accepted connections.
     pub fn start_errors(&self) -> String {
         self.inner.start_errors.borrow().clone()
     }

@@ -1,9 +1,12 @@
 //! Facts about the running PostgreSQL that only the agent knows, because no query shows them.
 //!
-//! `SHOW` does not prove which `synchronous_standby_names` are in effect (§4 step 7a), a reload reaches each
-//! process at a different time (P13), and no system view shows which life of the leader a standby was told to
-//! follow. So an act stores "unknown" or the cautious value here *before* it changes something, and the new
-//! value once it is verified. Every start of PostgreSQL resets all facts.
+//! Queries leave these gaps:
+//! - `SHOW` does not prove which `synchronous_standby_names` are in effect (§4 step 7a).
+//! - A reload reaches each process at a different time (P13).
+//! - No system view shows which life of the leader a standby was told to follow.
+//!
+//! So *before* an act changes the server, it sets the affected fact to "unknown" or to the safer value. The
+//! act stores the new value after verifying the change. Every start of PostgreSQL resets all facts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,20 +20,20 @@ use postgres::settings::GateState;
 pub(crate) struct ServerFacts {
     /// Incremented at each start and stop of PostgreSQL, so that results from an earlier run are recognized.
     pub(crate) run: u64,
-    /// The upstream in the configuration, as checked by the act that wrote it.
+    /// The member that this standby is configured to stream from. The act that configured it has checked it.
     pub(crate) upstream: Option<Upstream>,
     /// The server cannot be streaming: it has had no upstream since it was started or sealed.
     pub(crate) detached: bool,
-    /// The end of the local WAL, as measured without an upstream.
+    /// The end of the local WAL, measured while the server had no upstream.
     pub(crate) end: Option<Position>,
     /// See [`ha::View::rewound_wal_end`].
     pub(crate) rewound_wal_end: Option<Lsn>,
     /// Whether clients may connect. On a primary, it is set to `Open` just before the gate really opens.
     pub(crate) gate: Gate,
-    /// This agent process has closed the gate in this run and kept it closed, so no client can still be
-    /// logging in. If an earlier agent process closed the gate, that is not certain.
+    /// This agent process has closed the gate and kept it closed, so no client can be in the middle of a
+    /// login. If an earlier agent process closed the gate, a login may still be in progress.
     pub(crate) closed_by_this_agent: bool,
-    /// A shutdown was requested, so the last result of the probe, which polls PostgreSQL, is out of date.
+    /// A shutdown was requested, so the state that `PostgresProbe` last polled is out of date.
     pub(crate) stopping: bool,
     /// The `synchronous_standby_names` that are verified to be in effect.
     pub(crate) names: Names,
@@ -44,10 +47,10 @@ pub(crate) struct ServerFacts {
     pub(crate) prepared: BTreeSet<Incarnation>,
     /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
-    /// The members that were kept by the last complete cleanup of slots and roles in this run.
+    /// The members whose slots and roles were kept by the last complete cleanup in this run.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
-    /// Minimum values of parameters such as `max_connections`, which must not be lower on a standby than on
-    /// its primary (P19).
+    /// The minimum values of parameters such as `max_connections`. A standby must not set these parameters
+    /// lower than its primary does (P19).
     pub(crate) floors: BTreeMap<String, u64>,
 }
 
@@ -78,7 +81,7 @@ impl ServerFacts {
     }
 }
 
-/// The facts, shared by the acts and the probe. The lock is never held across an await.
+/// The facts, shared by the acts and `PostgresProbe`. The lock is never held across an await.
 #[derive(Debug)]
 pub(crate) struct SharedServerFacts(Mutex<ServerFacts>);
 
@@ -120,7 +123,7 @@ impl SharedServerFacts {
     }
 }
 
-/// Drop this when the stop has ended or was cancelled, so that the probe reports the real state again.
+/// Drop this guard when the stop has ended or was cancelled, so that `PostgresProbe` reports the real state.
 #[derive(Debug)]
 pub(crate) struct StoppingMark<'a>(&'a SharedServerFacts);
 

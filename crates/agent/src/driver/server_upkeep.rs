@@ -1,8 +1,8 @@
 //! Schedules the upkeep (maintenance tasks) of the running PostgreSQL: new parameters and certificates,
 //! passwords, the peers' slots, requested restarts, and managed roles and databases.
 //!
-//! One task runs at a time, the most important first. More urgent actions of the protocol preempt these
-//! tasks, and no task changes whether the server is a primary or a standby.
+//! One task runs at a time, and the most important task runs first. A more urgent action of the protocol
+//! preempts a task. No task changes whether the server is a primary or a standby.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::parameters::LoadedConfiguration;
 use super::replication_slots;
 
 const SLOTS_INTERVAL: Duration = Duration::from_secs(10);
-/// How soon the first checkpoint of a timeline is started again if it has failed.
+/// The time between two attempts to write the first checkpoint of a timeline.
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The minimum time between two attempts to apply passwords.
 const PASSWORDS_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,13 +24,13 @@ const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
 /// When each regular task was last started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UpkeepTimes {
-    /// The number is `ServerFacts::run`, which changes with each start of PostgreSQL. After a start the task
-    /// is due at once, because the slots may retain WAL that is no longer needed.
+    /// The `u64` is `ServerFacts::run`, which changes with each start of PostgreSQL. After a start,
+    /// `Upkeep::Slots` is due at once, because the slots may retain WAL that is no longer needed.
     slots: Option<(u64, Instant)>,
     inspected: Instant,
     passwords: Option<Instant>,
     databases: Option<Instant>,
-    /// The number is `ServerFacts::run`, as in `slots`.
+    /// The `u64` is `ServerFacts::run`, as in `slots`.
     checkpoint: Option<(u64, Instant)>,
 }
 
@@ -53,17 +53,17 @@ pub(crate) enum Upkeep {
     EndOfLog,
     /// Load the newest parameters and certificates.
     Configure,
-    /// Write the first checkpoint of a timeline, without which no member can rewind to this primary (P22).
+    /// Write the first checkpoint of a timeline. Until then, no member can rewind to this primary (P22).
     Checkpoint,
     /// Apply the passwords in the Secrets, after a Secret has changed or PostgreSQL has started.
     Passwords,
-    /// Restart PostgreSQL as requested, for parameters that need it.
+    /// Restart PostgreSQL at the operator's request, to apply parameters that need a restart.
     Restart,
     /// Maintain the other members' slots.
     Slots,
-    /// Open a standby's gate for readers, once the write Service (`pgwrite`) no longer points to it.
+    /// Open this standby's gate for readers, once the write Service (`pgwrite`) no longer points to this pod.
     Readers,
-    /// Close the gate of the successor in a switchover, so that its promotion is faster.
+    /// Close this standby's gate if it is the successor in a switchover, so that its promotion is faster.
     Succession,
     /// Inspect the server for problems that the user should know about.
     Inspect,
@@ -87,7 +87,7 @@ impl Upkeep {
         }
     }
 
-    /// The protocol actions whose urgency this task shares: a stop for `Restart`, none for the other tasks.
+    /// Returns the protocol actions that are as urgent as this task. Only `Restart` has one: a stop.
     pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
         match self {
             Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],
@@ -156,8 +156,9 @@ fn urgent_upkeep(
             if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
                 return Some(Upkeep::Readers);
             }
-            // `Configure` writes the upstream too, so it must wait until that is known. A restarted agent
-            // does not know it until the protocol decides `Follow` again.
+            // `Configure` also writes `primary_conninfo`, so it must wait until the agent knows which
+            // upstream the standby has, if any. A restarted agent learns the upstream only when the protocol
+            // decides `Follow` again.
             standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,
@@ -173,7 +174,8 @@ fn urgent_upkeep(
     if role_known && state.given != Some(newest) {
         return Some(Upkeep::Configure);
     }
-    // Only one member may restart at a time. The operator's view lags, so check here that all peers serve.
+    // Only one member may restart at a time. The operator requests restarts, but its information may be out
+    // of date. So check here that all peers are serving.
     let others_serve = wanted.members.keys().filter(|name| **name != view.member.name.0).all(|name| {
         view.peers.get(&MemberName(name.clone())).is_some_and(|peer| {
             matches!(peer.announcement.condition, Condition::Standby | Condition::Leading)

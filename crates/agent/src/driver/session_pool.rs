@@ -1,6 +1,6 @@
 //! A pool of one PostgreSQL session, which the acts (the agent's operations on PostgreSQL) use in turn.
 //!
-//! A failover runs a dozen short acts on each member, and a new session for each would fork a backend and
+//! A failover runs a dozen short acts on each member. A new session for each act would fork a backend and
 //! delay clients. The session is closed when the postmaster has changed, or after a statement has failed or
 //! was cancelled. Long operations, such as a checkpoint, open their own session.
 
@@ -18,7 +18,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct SessionPool(Mutex<Option<(u32, Arc<Session>)>>);
 
-/// Dropping this returns the session to the pool, or closes it if it cannot be reused.
+/// A borrowed session. On drop, it returns to the pool, or is closed if it cannot be reused.
 #[derive(Debug)]
 pub(crate) struct PooledSession<'a> {
     session: Arc<Session>,

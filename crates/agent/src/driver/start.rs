@@ -1,4 +1,4 @@
-//! Sets up the agent's main loop: API clients, promise store, record client, watches and probe.
+//! Sets up what the agent's main loop needs: API clients, the promise, watches and background tasks.
 //!
 //! The start fails if the promise cannot be read, because a member that does not know its seals must not take
 //! part in the protocol.

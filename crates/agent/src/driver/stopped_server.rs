@@ -1,8 +1,8 @@
 //! Reads the state of a stopped PostgreSQL from its files.
 //!
-//! This runs `pg_controldata` and `pg_waldump`, so the result is cached until the control file changes, as it
-//! does in a start, a rewind or a clone. The state of a server that may still write its control file must
-//! never be cached.
+//! Reading runs `pg_controldata` and `pg_waldump`, so the result is cached until the control file changes. A
+//! start, a rewind and a clone all change that file. Never cache the state of a server that may still write
+//! its control file.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use super::stopped_server_cache::DataDirectoryStamp;
 
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns [`Postgres::Stopped`], [`Postgres::Absent`] or [`Postgres::Unknown`]. The result describes the
-/// server only if none of its processes is left.
+/// Returns [`Postgres::Stopped`], [`Postgres::Absent`] or [`Postgres::Unknown`]. The result is the server's
+/// actual state only if all PostgreSQL processes have exited.
 pub(super) async fn read(context: &Context) -> Postgres {
     let files =
         DataDirectoryStamp::of(&context.layout, context.promise.get().bootstrap, context.acts_ended());
@@ -31,9 +31,11 @@ pub(super) async fn read(context: &Context) -> Postgres {
     seen
 }
 
-/// Whether `seen` may be cached. `ended` says that all processes of the server have exited. After a clean
-/// stop, a primary's files are read before that, because the next leader waits for the result. Caching that
-/// result is safe, because PostgreSQL does not write its control file after the shutdown checkpoint.
+/// Whether `seen` may be cached. `ended` means that all processes of the server have exited.
+///
+/// A primary's files are read even before its processes exit, because the next leader waits for the result.
+/// If they show a clean stop, caching is safe: PostgreSQL does not write its control file after the shutdown
+/// checkpoint.
 fn is_final(seen: &Postgres, ended: bool) -> bool {
     match seen {
         Postgres::Unknown { .. } => false,
@@ -42,7 +44,7 @@ fn is_final(seen: &Postgres, ended: bool) -> bool {
     }
 }
 
-/// Whether this was a primary and its shutdown checkpoint is durable.
+/// Whether the server was a primary and its shutdown checkpoint is durable.
 pub(super) async fn is_primary_shut_down(context: &Context) -> bool {
     matches!(read(context).await, Postgres::Stopped(Stopped { clean: true, was_standby: false, .. }))
 }

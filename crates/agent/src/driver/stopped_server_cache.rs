@@ -20,14 +20,14 @@ impl StoppedServerCache {
     }
 }
 
-/// Changes whenever the cached state may have become outdated.
+/// The cache key. It changes whenever the cached state may have become outdated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DataDirectoryStamp {
     bootstrap: Bootstrap,
     /// Device, inode, size and modification time of the control file. `None` if it does not exist.
     control: Option<(u64, u64, u64, i64, i64)>,
-    /// The number of finished acts, or `None` if the control file exists. Without that file, nothing shows
-    /// whether an act changed the data, so every act invalidates the cache.
+    /// The number of finished acts, set only while there is no control file. Without that file, nothing shows
+    /// whether an act has changed the data, so every act invalidates the cache.
     acts: Option<u64>,
 }
 

@@ -1,9 +1,11 @@
 //! Delays a switchover until the leader has written checkpoints, so that its stop is short.
 //!
 //! A stop writes a checkpoint, which takes minutes with many dirty pages on a slow disk. But once a
-//! switchover is announced, the successor closes its gate and the peers expect the stop within seconds. So a
-//! leave request (the leader's pod is terminating, or the operator asks it to leave) is hidden from the
-//! protocol until little is left to write. This happens once per request, and only while clients are served.
+//! switchover is announced, the successor closes its gate and the peers expect the stop within seconds.
+//!
+//! A switchover begins with a *leave request*: the leader's pod is terminating, or the operator asks the
+//! leader to step down. This module hides the request from the protocol until checkpoints have written most
+//! dirty pages. It does so once per request, and only while the leader serves clients.
 
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::act;
 use super::context::Context;
 
-/// The task that writes checkpoints for the current request, if there is one.
+/// The task that writes checkpoints for the current leave request, or `None` if no task was started.
 #[derive(Debug, Default)]
 pub(super) struct SwitchoverCheckpoints(Option<JoinHandle<()>>);
 

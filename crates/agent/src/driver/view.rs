@@ -1,7 +1,7 @@
 //! Gathers the view: everything that this agent knows, as the input of one decision.
 //!
-//! This never blocks, because it only copies what other tasks have observed. Whatever they have not observed
-//! yet is unknown in the view.
+//! Gathering never blocks, because it only copies what other tasks have observed. Anything that those tasks
+//! have not observed yet is marked as unknown in the view.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// The parts of the view that only the main loop knows.
 pub(crate) struct LoopState {
     pub(crate) postgres: Postgres,
-    /// Where the Service `pgwrite`, which sends clients to the primary, points.
+    /// Where `pgwrite` points. That Service sends clients to the primary.
     pub(crate) route: Route,
     pub(crate) swapping: bool,
     pub(crate) promoting: bool,

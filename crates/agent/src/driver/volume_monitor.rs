@@ -1,6 +1,6 @@
 //! Measures the member's volume, and warns before it is full.
 //!
-//! This runs in its own task, because a hanging disk must not delay the main loop.
+//! The monitor runs in its own task, because a hanging disk must not delay the main loop.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -29,8 +29,10 @@ pub(crate) fn start(context: Arc<Context>) {
 }
 
 /// Sets the warning when little space is left, and removes it when there is enough again. Returns the free
-/// bytes shown in the warning, if there is one; `warned` is the previous result. Each new text sends an
-/// Event, so the text changes only when the free space has halved or doubled.
+/// bytes that the warning shows, or `None` without a warning. `warned` is the result of the previous call.
+///
+/// Each change of the warning's text sends an Event. So the text changes only when the free space has halved
+/// or doubled.
 async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u64>) -> Option<u64> {
     let reserve = context.retention().map_or(0, postgres::settings::WalRetention::reserve);
     if !is_short(space, reserve, warned.is_some()) {
@@ -53,8 +55,9 @@ async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u6
     Some(space.free)
 }
 
-/// Whether less than a tenth of the volume is free, or less than `reserve` (the WAL between two checkpoints).
-/// Once `warned`, the threshold is 25% higher, because the WAL grows and shrinks all the time.
+/// Whether the free space is below a tenth of the volume, or below `reserve` (the WAL between two
+/// checkpoints). The WAL grows and shrinks all the time, so the threshold is 25% higher once `warned`. That
+/// keeps the warning from flapping.
 fn is_short(space: VolumeSpace, reserve: u64, warned: bool) -> bool {
     let least = (space.size / 10).max(reserve);
     space.free < if warned { least.saturating_add(least / 4) } else { least }

@@ -1,4 +1,4 @@
-//! The signals that wake the main loop: one for every input that can change between two iterations.
+//! The signals that wake the main loop. Every input that can change between two iterations has a signal.
 //!
 //! No change is missed, because each receiver remembers the last value that it has returned. A change during
 //! an iteration starts the next iteration at once.
@@ -51,8 +51,10 @@ impl Wakeups {
         }
     }
 
-    /// Resolves when any input has changed. If the Kubernetes watch shows a new version of the Lease, also
-    /// requests a read from the API server, because the agent never takes the record from that watch.
+    /// Resolves when any input has changed.
+    ///
+    /// The agent never takes the record from the Kubernetes watch, because a watch may lag. So when the watch
+    /// shows a new version of the Lease, this method requests a direct read from the API server.
     pub(super) async fn wait_for_any(&mut self, channel: &Channel) {
         tokio::select! {
             Ok(()) = self.probe.changed() => {}
@@ -72,7 +74,7 @@ impl Wakeups {
         }
     }
 
-    /// Resolves when a probe that began at this instant or later has ended.
+    /// Resolves when `PostgresProbe` has finished a poll that began no earlier than `at`.
     pub(super) async fn wait_for_probe_since(&mut self, at: ha::Instant) {
         let _ = self.probe.wait_for(|result| result.probed_at >= at).await;
     }

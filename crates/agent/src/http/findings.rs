@@ -1,25 +1,25 @@
-//! Problems that a user may have to correct. Each is shown in `/status`, counted in metrics, and reported
-//! once as an Event.
+//! Problems that a user may have to correct. All are shown in `/status`. Most are also reported once as an
+//! Event, and some have a metric.
 
 use serde::Serialize;
 
 use crate::peers::MemberNotes;
 
-/// How many directories of diverged WAL the CRD's schema allows in a member's status. Diverged WAL is WAL
-/// that the leader's history lacks. It is saved in a directory before a rewind or clone discards it.
+/// The CRD's schema allows this many directories of diverged WAL in a member's status. Diverged WAL is WAL
+/// that the leader's history lacks. The agent saves it in a directory before a rewind or clone discards it.
 const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
-/// The problems that the last inspection found.
+/// The problems that the agent's periodic checks last found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Findings {
     /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
     pub lowered_durability: Vec<String>,
-    /// Settings reserved for the protocol that `ALTER SYSTEM` changed or that have unexpected values (P15).
+    /// The protocol's own settings that were changed by `ALTER SYSTEM` or have unexpected values (P15).
     pub foreign_settings: Vec<String>,
     /// The leader only: transactions with so many savepoints that a standby rejects connections (P29).
     pub many_savepoints: Vec<String>,
-    /// The leader only: a message about each Secret whose password fails to log in, with cause and fix.
+    /// The leader only: a message that names each Secret whose password does not work, the cause and the fix.
     pub passwords_differ: Option<String>,
     /// Diverged WAL that is kept aside until the user deletes its directory (§4 step 10).
     pub diverged_wal: Vec<DivergedWal>,
@@ -28,7 +28,8 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Returns the findings that are sent to the peers. The leader writes them to the resource's status.
+    /// Returns the findings that are sent to the peers. The leader writes them to the PostgresCluster's
+    /// status.
     pub(crate) fn notes(&self, problem: Option<String>) -> MemberNotes {
         let kept = |kept: &DivergedWal| api::KeptWal {
             path: kept.path.clone(),

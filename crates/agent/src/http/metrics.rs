@@ -1,7 +1,7 @@
 //! The agent's metrics, `matriarch_agent_…`.
 //!
-//! Labels have few values, such as a verb, a kind or an outcome. The only user-chosen values are the names of
-//! the few backup repositories.
+//! Each label, such as the verb or the outcome, has only a few possible values. Users choose the values of
+//! only one label: the names of the backup repositories, of which there are few.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -51,7 +51,7 @@ struct RepositoryLabels {
     repository: String,
 }
 
-/// Gauges that only the leader of a cluster with backups has.
+/// Gauges for backups. They have values only on the leader, and only if the cluster has backups.
 #[derive(Debug, Clone, Default)]
 struct BackupGauges {
     finished: Family<RepositoryLabels, Gauge>,
@@ -172,7 +172,7 @@ impl AgentMetrics {
         }
     }
 
-    /// Sets the gauges of each repository. A member that is not the leader passes `None`, which removes them.
+    /// Sets the gauges of each repository. Members other than the leader pass `None` to remove the gauges.
     pub fn observe_backups(
         &self,
         backups: Option<&BackupStatus>,

@@ -1,7 +1,8 @@
 //! Detects a standby that should stream from the leader but does not, and therefore is not ready (K7).
 //!
-//! A stream is expected only while a leader serves, so an election does not change any member's readiness. A
-//! broken stream gets time to reconnect. A standby that has not streamed since its start gets no such time.
+//! A standby must stream only while a leader serves, so an election does not change any member's readiness. A
+//! standby that loses its stream has a grace period to reconnect. A standby that has not streamed since its
+//! start has no grace period.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ const LEADER_SILENCE_LIMIT: Duration = Duration::from_secs(3);
 pub(super) struct MissingStream {
     /// Whether the standby has streamed since PostgreSQL started.
     streamed: bool,
-    /// Since when this standby has not streamed although a leader serves.
+    /// When this standby was first seen without a stream while a leader was serving.
     missing_since: Option<Instant>,
 }
 
@@ -49,7 +50,7 @@ impl MissingStream {
     }
 }
 
-/// Whether the leader that the record names has recently announced that it leads.
+/// Whether the leader in `record` has recently announced that it leads.
 fn leader_serves(view: &View, record: &Record, now: Instant) -> bool {
     let Some(leader) = &record.leader else { return false };
     view.peers.get(&leader.name).is_some_and(|peer| {

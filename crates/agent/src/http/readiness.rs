@@ -1,8 +1,8 @@
 //! The pod is ready when PostgreSQL accepts connections in the role that the record gives it (K7).
 //!
-//! While a leader serves, a standby must stream from it. A standby stays ready during an election, because it
-//! still serves reads. It also stays ready while the API server is unreachable. A lagging standby stays
-//! ready, too: it is removed from the Service `pgread` instead.
+//! While a leader serves, a standby is ready only if it streams from that leader. A standby stays ready
+//! during an election, because it still serves reads. It also stays ready while the API server is
+//! unreachable. A lagging standby stays ready too, but is removed from the Service `pgread`.
 
 use ha::{Gate, Postgres, Record, RecordView, View};
 use serde::Serialize;
@@ -21,7 +21,7 @@ impl Readiness {
     }
 }
 
-/// The record from the API server or, if that is unknown, the copy that is stored on the volume.
+/// Returns the record as read from the API server. If it is unknown, returns the last record in the promise.
 pub(super) fn known_record(view: &View) -> Option<&Record> {
     match &view.record {
         RecordView::Known { record, .. } => Some(record.as_ref()),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     impl ObservedStandby {
-        /// `leads` is whether `pg-1` announces that it leads, and `streams` whether `pg-0` streams.
+        /// `leads` says whether `pg-1` announces that it leads. `streams` says whether `pg-0` streams.
         fn ready_at(&mut self, seconds: u64, leads: bool, streams: bool) -> bool {
             let now = Instant(seconds * 1_000_000_000);
             let (name, mut peer) = fixtures::peer(1, |announced| announced.leads = leads.then_some(Epoch(3)));

@@ -1,7 +1,7 @@
 //! Serves `/readyz`, `/status` and `/metrics` from a [`StatusHandle`].
 //!
-//! Any pod may connect. `/status` shows WAL positions and decisions, so it answers only callers inside the
-//! pod, which includes `kubectl port-forward` and `kubectl exec`.
+//! Any pod may connect. But `/status` shows WAL positions and decisions, so it answers only callers inside
+//! this pod. `kubectl port-forward` and `kubectl exec` count as such callers.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use super::readiness::Readiness;
 use super::status::StatusHandle;
 
-/// This many connections may be idle, and as many may be busy: enough for kubelet, monitoring and users.
+/// Limits idle connections and busy connections separately. It is enough for kubelet, monitoring and users.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.

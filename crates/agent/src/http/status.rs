@@ -16,7 +16,7 @@ use crate::clock;
 
 const MAX_DECISIONS: usize = 20;
 
-/// If the last view is older than this, the driver hangs and the member is not ready.
+/// If the last view is older than this, the driver is considered hung and the member is not ready.
 const MAX_VIEW_AGE: Duration = Duration::from_secs(10);
 
 /// A decision in `/status`.
@@ -29,7 +29,7 @@ struct ShownDecision {
     /// How often the driver made this decision in a row.
     times: u64,
     actions: Value,
-    /// The reasons given the last time. Numbers in them, such as durations, may differ between repetitions.
+    /// The reasons for the latest repetition. Numbers in the reasons, such as durations, may vary each time.
     because: Vec<Reason>,
 }
 
@@ -43,7 +43,7 @@ struct ShownState {
     identity_refused: bool,
 }
 
-/// The state that the driver publishes for users. It starts as not ready and is cheap to clone.
+/// A handle to the state that the driver publishes for users. Cheap to clone. The state starts as not ready.
 #[derive(Debug, Clone, Default)]
 pub struct StatusHandle {
     shown: Arc<Mutex<ShownState>>,
@@ -96,7 +96,7 @@ impl StatusHandle {
         self.lock().progress = progress;
     }
 
-    /// Notes whether the API server refuses this pod's identity (K11).
+    /// Records whether the API server rejects this pod's token, as it does once the pod is deleted (K11).
     pub fn identity_refused(&self, refused: bool) {
         self.metrics.identity_refused(refused);
         self.lock().identity_refused = refused;

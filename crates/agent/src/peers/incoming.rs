@@ -1,7 +1,8 @@
-//! Incoming connections: once a client has proved membership, receives its announcements or answers it.
+//! Authenticates each incoming connection, then receives the client's announcements or answers its question.
 //!
-//! Any pod may connect. Connections that have not proved membership have a limit of their own, above which
-//! the oldest is closed. So they never evict a member's connection.
+//! Any pod may connect, but only a peer certificate proves membership of the cluster. Unauthenticated
+//! connections have their own limit, so they never evict a member's connection. When that limit is exceeded,
+//! the oldest unauthenticated connection is closed.
 
 use std::io;
 use std::sync::Arc;
@@ -19,8 +20,8 @@ use crate::clock;
 
 /// The limit for connections that have not proved membership yet. Each costs a TLS handshake.
 const MAX_UNAUTHENTICATED: usize = 64;
-/// The limit for connections that have proved membership. A cluster has at most 16 members, and the old
-/// connection of a restarted member stays open for a while.
+/// The limit for connections that have proved membership. A cluster has at most 16 members. The limit is
+/// higher, because the old connection of a restarted member stays open for a while.
 const MAX_AUTHENTICATED: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer sends five messages per second, so this much silence means that the connection is dead.

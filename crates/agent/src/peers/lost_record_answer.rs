@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ha::{Instant, Kept};
 
-/// A working driver replaces the answer many times within this time.
+/// An answer expires after this time. A working driver replaces it many times before then.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
 /// The answer, and when it was computed.

@@ -1,4 +1,5 @@
-//! Notes that a member sends to its peers along with its announcement (its status message for elections).
+//! Notes that a member sends to its peers with each announcement. An announcement is the member's state, as
+//! elections need it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberNotes {
-    /// Diverged WAL that the member keeps aside (§4 step 10).
+    /// WAL that the leader's history lacks, and that this member saved before a rewind or clone (§4 step 10).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diverged_wal: Vec<api::KeptWal>,
     /// One sentence that says why the member cannot serve clients.
@@ -18,13 +19,13 @@ pub struct MemberNotes {
     /// The member has been unready for at least a minute, but its replay, rewind or clone makes progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// The leader only: a message about each Secret whose password fails to log in, with cause and fix.
+    /// The leader only: a message that names each Secret whose password does not work, the cause and the fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords_differ: Option<String>,
     /// The leader only: the last WAL segment that is archived in every backup repository (B3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived: Option<String>,
-    /// The leader only: the gap in each repository's WAL archive. It is listed until a later backup exists.
+    /// The leader only: gaps in the WAL archives, by repository. A gap is listed until a later backup exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_gaps: Option<BTreeMap<String, api::ArchiveGap>>,
     /// The leader only: the state of archive and backups. It is not sent to peers.

@@ -1,4 +1,4 @@
-//! One task for each peer: connects, sends announcements, and reconnects.
+//! Runs one task per peer, which connects, sends announcements, and reconnects.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -50,7 +50,7 @@ pub(super) async fn announce_to(name: MemberName, address: IpAddr, shared: Arc<S
     }
 }
 
-/// Sends announcements until the connection ends. `Ok` means that the trusted authorities have changed.
+/// Sends announcements until the connection ends. Returns `Ok` if it ended because the trusted CAs changed.
 async fn announce_until_closed(
     name: &MemberName,
     address: IpAddr,
@@ -76,7 +76,7 @@ async fn announce_until_closed(
     let mut latest = shared.own_announcement.subscribe();
     let mut heartbeat = tokio::time::interval(HEARTBEAT);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The peer never sends on this connection. Reading only detects a close sooner than a write would.
+    // The peer never sends on this connection. The read exists to notice a close sooner than a write would.
     let mut nothing = [0; 16];
     let ended = reader.read(&mut nothing);
     tokio::pin!(ended);

@@ -1,9 +1,11 @@
-//! The last announcement (status message) of every peer, and when that peer last confirmed hearing this
+//! Stores each peer's last announcement (status message), and when the peer last confirmed that it hears this
 //! member.
 //!
-//! A boot identifies one run of a member's supervisor. An announcement from the same boot is accepted only if
-//! it is newer. An announcement from another boot is accepted only over a newer connection. That rejects an
-//! older process that was frozen and resumes, because it still uses its old connection.
+//! A boot identifies one run of a member's supervisor. Two rules decide whether an announcement replaces the
+//! stored one:
+//! - If both have the same boot, the new announcement must have been sent later.
+//! - Otherwise, it must arrive over a newer connection. This rule rejects an older agent process that resumes
+//!   after a freeze, because that process still uses its old connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -38,8 +40,7 @@ pub(super) fn without_send_fields(announcement: Announcement) -> Announcement {
     Announcement { sent_at: Instant(0), echoes: BTreeMap::new(), ..announcement }
 }
 
-/// Compares announcements without the fields that change all the time: those filled in at sending, and the
-/// flush position.
+/// Whether two announcements differ. Ignores `sent_at`, `echoes` and `flushed`, which change all the time.
 pub(super) fn differs(before: &Announcement, after: &Announcement) -> bool {
     let stable = |announcement: &Announcement| Announcement {
         flushed: None,
@@ -83,8 +84,8 @@ impl PeerTable {
         is_news
     }
 
-    /// Stores a peer's notes for the cluster's status, if they arrived over its current connection. Notes
-    /// never wake the main loop, because no decision depends on them.
+    /// Stores a peer's notes for the cluster's status, if they arrived over the peer's current connection.
+    /// Notes never wake the main loop, because no decision depends on them.
     pub(super) fn receive_notes(&mut self, connection: u64, name: &MemberName, notes: MemberNotes) {
         if let Some(entry) = self.entries.get_mut(name).filter(|entry| entry.connection == connection) {
             entry.notes = notes;
@@ -95,8 +96,8 @@ impl PeerTable {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.notes.clone())).collect()
     }
 
-    /// Marks a peer as refusing connections, unless it was heard after `since`, when the refused attempt
-    /// began. Returns whether the mark is new.
+    /// Marks a peer as refusing connections. `since` is when the refused connection attempt began. A peer
+    /// that has been heard since then is not marked. Returns whether the mark is new.
     pub(super) fn mark_refused(&mut self, name: &MemberName, since: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(name) else { return false };
         if entry.peer.refused || entry.peer.heard_at >= since {
@@ -116,8 +117,8 @@ impl PeerTable {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.peer.clone())).collect()
     }
 
-    /// The boot and send time of each peer's last announcement. This member echoes them to the peer, to prove
-    /// that it has heard the announcement.
+    /// The boot and send time of each peer's last announcement. This member sends these values back to the
+    /// peer, as proof that the announcement has arrived.
     pub(super) fn echoes(&self) -> BTreeMap<MemberName, Echo> {
         let echo = |peer: &Peer| Echo { boot: peer.announcement.boot, sent_at: peer.announcement.sent_at };
         self.entries.iter().map(|(name, entry)| (name.clone(), echo(&entry.peer))).collect()

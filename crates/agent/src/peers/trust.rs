@@ -1,4 +1,4 @@
-//! This member's peer certificate and trusted certificate authorities, always reloaded as one unit (K10).
+//! Holds this member's peer certificate and the CAs that it trusts. Both are always reloaded together (K10).
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ impl Trust {
         let bundle = Bundle::from_pem(bundle).map_err(TrustError::Bundle)?;
         let mut client = pki::peer_client_config(&bundle, certificate, key).map_err(TrustError::Identity)?;
         let mut server = pki::peer_server_config(&bundle, certificate, key).map_err(TrustError::Identity)?;
-        // Disable resumption: it skips verification, and connections are few and long-lived.
+        // Disable TLS session resumption, because it skips certificate verification. Full handshakes cost
+        // little here, because connections are few and long-lived.
         client.resumption = Resumption::disabled();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

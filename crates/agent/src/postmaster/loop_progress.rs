@@ -1,8 +1,9 @@
 //! Tracks whether the agent's main loop (the driver) still runs.
 //!
-//! A hanging driver cannot stop a primary that must no longer serve, so the supervisor must kill PostgreSQL
-//! even if the rest of the agent works. The agent therefore sends heartbeats to the supervisor only while the
-//! driver keeps calling [`LoopProgress::touch`].
+//! A hung driver cannot stop a primary that must no longer serve. So when the driver hangs, the supervisor
+//! must kill PostgreSQL, even if the rest of the agent works. The supervisor does that when the agent's
+//! heartbeats stop. The agent therefore sends heartbeats only while the driver keeps calling
+//! [`LoopProgress::touch`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,8 +13,8 @@ use ha::Instant;
 
 use crate::clock;
 
-/// The longest time allowed between two calls of `touch`. The supervisor's heartbeat timeout adds 2 s, so
-/// PostgreSQL is killed within 5 s after the driver hangs (I15).
+/// Heartbeats stop if `touch` is not called for this long. The supervisor waits another 2 s for a heartbeat,
+/// so PostgreSQL is killed within 5 s after the driver hangs (I15).
 const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time of the driver's last loop iteration. Cheap to clone.

@@ -44,7 +44,7 @@ pub(super) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
     DesiredRoutes { write: route(&wanted.services.write), read: route(&wanted.services.read), families }
 }
 
-/// This member as the leader, once its gate is open and `pgwrite` points to it.
+/// This member while it serves as the leader: its gate is open, and `pgwrite` points to it.
 pub(super) struct ServingLeader<'a> {
     pub(super) record: &'a Record,
     pub(super) primary: &'a Primary,
@@ -66,7 +66,8 @@ fn names_this_boot(record: &Record, view: &View) -> bool {
     })
 }
 
-/// Returns the epoch that this life leads or is about to lead, if `pgwrite` does not show it yet.
+/// Returns the record's epoch if the record names this life, but `pgwrite` does not yet point to this pod in
+/// that epoch.
 pub(super) fn epoch_to_publish(view: &View) -> Option<Epoch> {
     let RecordView::Known { record, .. } = &view.record else { return None };
     (names_this_boot(record, view) && view.route != ha::Route::Here { epoch: record.epoch })
@@ -80,8 +81,8 @@ pub(super) fn known_epoch(view: &View) -> Epoch {
     }
 }
 
-/// Returns the targets of `pgread`, sorted by name: the standbys that stream within `maxLag`, and the leader
-/// if the spec includes it.
+/// Returns the targets of `pgread`, sorted by name. They are the standbys that stream with a lag of at most
+/// `maxLag`. The leader is a target too if the spec sets `includeMaster`.
 pub(super) fn readers(
     leading: &ServingLeader<'_>,
     view: &View,

@@ -1,7 +1,7 @@
-//! Writes the members' problems and refused parameters to the status while there is no leader (K19).
+//! While there is no leader, writes the members' problems and rejected parameters to the status (K19).
 //!
-//! Of the members that were heard recently, the one with the lowest name writes for all. It changes only the
-//! problems, and keeps the rest of the last leader's status.
+//! One member writes for all: the one with the lowest name among those that were heard recently. It changes
+//! only each member's `ReportedProblem`, and keeps the rest of the status that the last leader wrote.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::status;
 use crate::driver::peer_presence::is_present;
 use crate::peers::MemberNotes;
 
-/// The delay before the first write. An election or a restart is normally over by then.
+/// How long there must be no leader before the first write. An election or a restart normally takes less.
 const WRITE_DELAY: Duration = Duration::from_secs(15);
 
 pub(super) type ProblemsByMember = BTreeMap<String, ReportedProblem>;
@@ -28,7 +28,7 @@ pub(in crate::driver) struct ReportedProblem {
     recovering: bool,
 }
 
-/// Since when there is no leader, and which problems were written.
+/// Remembers when this member noticed that there is no leader, and which problems it last wrote.
 #[derive(Debug, Default)]
 pub(super) struct LeaderlessStatus {
     since: Option<Instant>,

@@ -1,8 +1,8 @@
 //! Decides when the EndpointSlice of `pgread` must be written (K1).
 //!
-//! The readers are the pods that the slice lists. A set of readers is written once it has been stable for a
-//! moment, and again if another client has changed or deleted the slice. A watch event that may be older than
-//! this agent's last write never causes a write.
+//! The readers are the pods that the slice lists. A set of readers is written once it has been stable for
+//! `DEBOUNCE`. It is written again if another API client has changed or deleted the slice. Right after a
+//! write, the watch may still show the old slice, so a difference does not cause another write then.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use kubernetes::watch::Lookup;
 
 use super::slice_watches::SliceWatches;
 
-/// How long a set of readers must be stable before it is written. Also the pause after a write, so that the
-/// watch can deliver the written slice.
+/// How long a set of readers must be stable before it is written. This is also the pause after a write, which
+/// gives the watch time to deliver the written slice.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

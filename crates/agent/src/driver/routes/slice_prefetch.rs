@@ -1,9 +1,10 @@
 //! Reads the EndpointSlice of `pgwrite` ahead of time, while PostgreSQL is still being promoted.
 //!
 //! A long-running standby has no open connection to the API server. Opening one takes about 50 ms on a busy
-//! node, so without this read every client would wait that much longer after a failover. Publishing (the
-//! write that points the slice at this pod) never waits for the read. It uses the result only for the
-//! resource version on which the write is conditional ([`Slices::publish_over`], S5).
+//! node. This early read opens the connection, so that clients do not wait those 50 ms after a failover.
+//!
+//! Publishing is the write that points the slice at this pod. It never waits for the early read. If the read
+//! has finished, the write uses that resource version as its precondition ([`Slices::publish_over`], S5).
 
 use ha::Epoch;
 use kubernetes::endpoint_slices::{IpFamily, SliceRoute, SliceState, Slices};

@@ -1,4 +1,4 @@
-//! Watches the EndpointSlices of one Service, one per IP family.
+//! Watches the EndpointSlices of one Service, which has one slice per IP family.
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kubernetes::endpoint_slices::{IpFamily, slice_name};

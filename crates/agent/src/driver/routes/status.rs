@@ -17,7 +17,7 @@ use crate::peers::MemberNotes;
 /// The maximum length of `parametersRefused` in the PostgresCluster's schema.
 const MAX_REFUSAL_CHARS: usize = 1000;
 
-/// After this much silence, a member's agent is reported as not heard. An agent restart takes less time.
+/// The status reports a problem for a member whose agent is silent this long. An agent restart takes less.
 const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 
 /// Builds the status that a leader writes. It contains no WAL position, lag or age, so that it is not
@@ -63,8 +63,8 @@ pub(super) fn leader_status(
                     Some("the leader does not hear its agent".to_owned())
                 },
                 recovering: is_heard && findings.is_some_and(|it| it.recovering),
-                // Only the leader compares the roles' passwords with their Secrets. Ignore a peer's result,
-                // which is left over from when it led.
+                // Only the leader compares the roles' passwords with their Secrets. A peer's result dates
+                // from when that peer was the leader, so ignore it.
                 passwords_differ: findings
                     .filter(|_| own)
                     .and_then(|findings| findings.passwords_differ.clone()),
