@@ -153,8 +153,7 @@ async fn requested_receivers_are_gone(
     Ok(true)
 }
 
-/// Whether no walreceiver runs, according to PostgreSQL and `/proc`. The caller should repeat this check
-/// while the seal holds.
+/// Whether no walreceiver runs, according to PostgreSQL and `/proc`.
 pub async fn has_no_walreceiver(
     layout: &Layout,
     session: &Session,

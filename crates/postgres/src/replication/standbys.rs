@@ -4,8 +4,6 @@
 //! belongs to a member only if *both* names are that member's (I10). A position that `pg_stat_replication`
 //! shows as NULL is unknown (P14). More tests are in `tests/servers/standby_names.rs`.
 
-use std::collections::BTreeSet;
-
 use ha::{Incarnation, Lsn};
 
 use crate::session::{Session, SqlError, column, lsn_column};
@@ -72,17 +70,13 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
     Ok(found)
 }
 
-/// Terminates the walsenders of the members in `of` (`None`: all members), and returns their number. Use this
-/// to make a new `synchronous_standby_names` take effect. A running walsender reloads the setting at an
-/// unknown time, but a new walsender starts with the current value (§6).
-pub async fn end_walsenders(
-    session: &Session,
-    of: Option<&BTreeSet<Incarnation>>,
-) -> Result<usize, SqlError> {
+/// Terminates the walsenders of all members, and returns their number. Use this to make a new
+/// `synchronous_standby_names` take effect. A running walsender reloads the setting at an unknown time, but a
+/// new walsender starts with the current value (§6).
+pub async fn end_walsenders(session: &Session) -> Result<usize, SqlError> {
     let mut ended = 0;
     for walsender in walsenders(session).await? {
-        let Some(member) = member_of(&walsender.application_name) else { continue };
-        if of.is_none_or(|of| of.contains(&member)) {
+        if member_of(&walsender.application_name).is_some() {
             let end = "SELECT pg_terminate_backend($1)";
             session.value::<bool>("end a walsender", end, &[&walsender.pid]).await?;
             ended += 1;

@@ -43,7 +43,7 @@ each_major!(i7_real_names_follow_the_proof_and_release_the_right_commits, async 
     one.commit("CREATE TABLE public.t (x int)").await;
     one.set_names(any_of(&[&two])).await;
     let session = one.session().await;
-    let ended = standbys::end_walsenders(&session, None).await.unwrap();
+    let ended = standbys::end_walsenders(&session).await.unwrap();
     assert_eq!(ended, 1);
     let client = one.client().await;
     tokio::time::timeout(TIMEOUT, client.execute(INSERT, &[])).await.expect("acknowledged").unwrap();

@@ -63,7 +63,7 @@ async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::
     apply_standby_names(&context.layout, &session, &settings, from, RELOAD_TIMEOUT).await?;
     // Each walsender picks up the new `synchronous_standby_names` at an unknown time. So terminate the
     // walsenders: their replacements start with the new value (§6).
-    end_walsenders(&session, None).await?;
+    end_walsenders(&session).await?;
     context.server_facts.update(|facts| facts.names = names.clone());
     Ok(())
 }
