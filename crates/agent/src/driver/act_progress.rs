@@ -1,7 +1,7 @@
 //! Tracks the progress of long acts, such as a clone, for `/status`, the readiness message and the log.
 //!
 //! While the agent waits for PostgreSQL's processes, `Context::sample_server_work` measures their progress
-//! and records it here. The same measurements are used to detect stalls.
+//! and records it here. The agent also uses these measurements to detect stalls.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use ha::Instant;
 
 use crate::clock;
 
-/// Interval between log lines. Shorter work is not logged.
+/// Interval between log lines. Work that ends within this time is not logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The progress of the current work, if there is any.
@@ -19,7 +19,7 @@ pub(crate) struct ActProgress(Mutex<Option<NotedWork>>);
 
 #[derive(Debug)]
 struct NotedWork {
-    /// Such as `cloning`.
+    /// The name of the work, such as `cloning`.
     what: &'static str,
     /// Bytes done so far. Never decreases.
     done: u64,
@@ -64,7 +64,7 @@ impl ActProgress {
         *self.lock() = None;
     }
 
-    /// Such as `cloning: 3.2 of 41 GiB`.
+    /// Describes the progress, for example `cloning: 3.2 of 41 GiB`.
     pub(crate) fn text(&self) -> Option<String> {
         self.lock().as_ref().map(NotedWork::to_string)
     }

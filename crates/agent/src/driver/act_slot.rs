@@ -1,8 +1,8 @@
 //! Runs at most one act (an operation on PostgreSQL or its data directory) at a time.
 //!
-//! The driver offers acts to the [`ActSlot`], which decides whether each one starts, waits, or replaces the
-//! running one. A slow act must never delay a stop or a seal. A failed act is retried with exponential
-//! backoff, except for a stop, which is retried at once.
+//! The driver offers acts to the [`ActSlot`]. The slot starts an act, refuses it for now, or lets it replace
+//! the running act. A slow act must never delay a stop or a seal. A failed stop is retried at once. Any other
+//! failed act is retried with exponential backoff.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// An act is reported as failing after this many failures in a row.
 const FAILURES_BEFORE_REPORT: u32 = 3;
-/// A failure is reported for this long. An act that is not retried by then is no longer needed.
+/// A failure is reported for this long. If the act has not been retried by then, it is no longer needed.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// The kind of work that runs in the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SlotAct {
-    /// A list of actions that the protocol has decided, identified by the kind of the first action.
+    /// A list of actions that the protocol has decided on. The kind of its first action identifies the list.
     Protocol(ServerActionKind),
     Upkeep(Upkeep),
 }
@@ -80,8 +80,8 @@ pub(crate) struct EndedAct {
 }
 
 impl ActSlot {
-    /// Starts these actions in order as one act, and returns whether it did. If another act is running, they
-    /// start only if they are more urgent or make that act obsolete.
+    /// Starts one act that runs `actions` in order, and returns whether the act was started. If another act
+    /// is running, the new act starts only if it is more urgent or makes the running act obsolete.
     pub(crate) fn offer_actions<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
         &mut self,
         actions: Vec<ServerAction>,
@@ -94,8 +94,8 @@ impl ActSlot {
         self.start_unless_less_urgent(act, actions, now, work)
     }
 
-    /// Starts a maintenance task if the slot is free or runs something less urgent. A more urgent act of the
-    /// protocol replaces it.
+    /// Starts a maintenance task if the slot is free or its act is less urgent. A more urgent act of the
+    /// protocol may later replace the task.
     pub(crate) fn offer_upkeep<F>(&mut self, due: Upkeep, now: Instant, work: F) -> bool
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
@@ -126,8 +126,8 @@ impl ActSlot {
         let replaced = self.running.take();
         let task = tokio::spawn(async move {
             if let Some(replaced) = replaced {
-                // Aborting drops the old act at its next await, which also kills the processes that it
-                // started. The new act begins only after that. A write of the promise that is in progress
+                // Aborting drops the old act at its next await, and kills the processes that the act started.
+                // The new act begins only after that. If the old act is writing the promise file, that write
                 // completes on its own thread.
                 replaced.task.abort();
                 let _ = replaced.task.await;
@@ -138,7 +138,8 @@ impl ActSlot {
         true
     }
 
-    /// The running action that needs the data directory to itself. The protocol sees it as `Postgres::Busy`.
+    /// Returns the action of the running act that needs exclusive access to the data directory, if any. The
+    /// protocol sees such an action as `Postgres::Busy`.
     pub(crate) fn busy_with(&self) -> Option<ServerActionKind> {
         let running = self.running.as_ref()?;
         running.actions.iter().map(ServerAction::kind).find(|kind| owns_data_directory(*kind))
@@ -169,9 +170,9 @@ impl ActSlot {
             .map(|(act, failure)| (act.name(), failure.error.as_str()))
     }
 
-    /// Whether a promotion is running, or ended after `probed_at`, the start of a probe of PostgreSQL's
-    /// state. Such a probe may still show a standby. Taking that for a failed promotion would make the peers
-    /// elect again needlessly.
+    /// Whether a promotion is running, or ended after `probed_at`. That is the time at which a probe of
+    /// PostgreSQL began. A probe that overlaps a promotion may still show a standby. If this result were
+    /// mistaken for a failed promotion, the peers would hold a needless election.
     pub(crate) fn may_be_promoting(&self, probed_at: Instant) -> bool {
         self.running_act() == Some(PROMOTION) || self.promoted_at.is_some_and(|at| probed_at < at)
     }
@@ -223,7 +224,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
     }
 }
 
-/// The highest urgency among an act's actions. Maintenance tasks other than a restart have none, and get 0.
+/// The highest urgency in `actions`, or 0 if it is empty, as for every maintenance task except a restart.
 fn urgency(actions: &[ServerAction]) -> u8 {
     let urgency = |action: &ServerAction| match action {
         ServerAction::Stop { mode: StopMode::Immediate } => 4,
@@ -246,7 +247,8 @@ fn urgency(actions: &[ServerAction]) -> u8 {
     actions.iter().map(urgency).max().unwrap_or(0)
 }
 
-/// Whether the first action of a new act makes a running one obsolete, as `Follow` with a new upstream does.
+/// Whether a new act that begins with `first` makes the running act obsolete. For example, a `Follow`
+/// replaces a `Follow` of another upstream.
 fn supersedes(first: &ServerAction, running: &[ServerAction]) -> bool {
     running.iter().any(|old| {
         old != first

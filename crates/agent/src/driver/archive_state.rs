@@ -1,5 +1,5 @@
-//! The shared state of WAL archiving and backups. The main loop sets this member's duty (whether it pushes or
-//! keeps finished WAL) and reads the status. The tasks in [`super::archiving`] do the work.
+//! The shared state of WAL archiving and backups. The main loop reads the status and sets this member's
+//! [`Duty`]: whether it archives or keeps finished WAL. The tasks in [`super::archiving`] do the work.
 
 pub(super) mod destination;
 pub(super) mod duty;
@@ -27,18 +27,19 @@ pub(super) type Gaps = BTreeMap<String, ArchiveGap>;
 pub(crate) struct Archiving {
     /// `None` in a pod that was created without `spec.backup`.
     pub(super) installation: Option<Installation>,
-    /// Holds pgBackRest's configuration and the socket through which `archive_command` reaches the agent. It
-    /// is on the pod's in-memory volume, so that no copy of the data volume contains the credentials.
+    /// Holds pgBackRest's configuration and the agent's socket for `archive_command`. The directory is on the
+    /// pod's in-memory volume, so that no copy of the data volume contains the repositories' credentials.
     pub(super) directory: PathBuf,
     pub(super) duty: watch::Sender<Duty>,
-    /// The repositories to push to; empty unless this member leads. Also signals each pushed file.
+    /// The repositories to push WAL to. Empty unless this member leads. Each pushed file also wakes
+    /// receivers.
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
     /// Held during a backup, so that several repositories do not multiply the load on the database.
     pub(super) backup_lock: tokio::sync::Mutex<()>,
     /// Whether this agent process has tried to clone from a backup.
     pub(super) has_tried_backup_clone: AtomicBool,
     gaps: Mutex<Gaps>,
-    /// The last status. It lists hundreds of backups, so it is copied only when it changes.
+    /// The last reported status. It can list hundreds of backups, so it is rebuilt only when it changes.
     status: Mutex<Arc<BackupStatus>>,
 }
 
@@ -56,14 +57,15 @@ impl Archiving {
         }
     }
 
-    /// Returns PostgreSQL's archive settings. They depend on the pod, not on the current spec: changing
-    /// `archive_mode` needs a restart, and a change of `spec.backup` replaces the pods anyway.
+    /// Returns PostgreSQL's archive settings. They depend on whether the pod has pgBackRest, not on the
+    /// current spec. A change of `archive_mode` needs a restart, and a change of `spec.backup` replaces the
+    /// pods anyway.
     pub(super) fn setting(&self, bootstrap: Bootstrap) -> anyhow::Result<ArchiveMode> {
         if self.installation.is_none() {
             return Ok(ArchiveMode::Off);
         }
         if bootstrap != Bootstrap::Member {
-            // On a new data directory, PostgreSQL first runs only briefly. Archive nothing in that run, so
+            // The first run of PostgreSQL on a new data directory is short. Archive nothing in that run, so
             // that its shutdown does not wait for the archive.
             return Ok(ArchiveMode::Held);
         }
@@ -86,7 +88,7 @@ impl Archiving {
         self.directory.join("agent")
     }
 
-    /// On the leader, adds the state of the archive to `notes`, which go to the peers and into the status.
+    /// On the leader, adds the state of the archive to `notes`, for the peers and for the cluster's status.
     pub(super) fn add_to_notes(&self, wanted: &MemberSettings, notes: &mut MemberNotes) {
         let destinations = self.destinations.borrow().clone();
         if destinations.is_empty() {
@@ -99,8 +101,8 @@ impl Archiving {
             state.status.problem = problem.map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
             state.status.gap = gaps.get(&state.status.name).cloned();
         }
-        // Report the repository that is furthest behind, because standbys must keep a segment until every
-        // repository has it. If any repository's end is unknown, the minimum is `None`.
+        // Standbys must keep a segment until every repository has it, so report the repository that is
+        // furthest behind. If any repository's last segment is unknown, the minimum is `None`.
         notes.archived = locked.iter().map(|state| state.last_segment.clone()).min().flatten();
         notes.archive_gaps = Some(gaps);
         let reports = || locked.iter().map(|state| &state.status);
@@ -112,13 +114,14 @@ impl Archiving {
         notes.backup = Some(Arc::clone(&status));
     }
 
-    /// When the last segment in the archive of this repository was written.
+    /// The modification time of the last WAL segment that was archived in `repository`.
     pub(super) fn archived_until(&self, repository: &str) -> Option<Timestamp> {
         let destination = self.destinations.borrow().iter().find(|it| it.name() == repository).cloned()?;
         destination.state().archived_until
     }
 
-    /// Updates this member's duty from the current leader and the end of the archive.
+    /// Updates this member's duty, which depends on who leads and on how far the leader has archived. `said`
+    /// is what this member announces to its peers.
     pub(super) fn update_duty(
         &self,
         wanted: &MemberSettings,
@@ -145,8 +148,7 @@ impl Archiving {
                     peer.is_some_and(|peer| peer.announcement.leads == Some(said.record_epoch))
                 };
                 let leader = notes.keys().find(leads).and_then(|leader| notes.get(leader));
-                // Remember the leader's archive gaps: if this member leads next, it must close them with a
-                // backup.
+                // Remember the gaps in the archive. If this member leads next, a backup must close them.
                 if let Some(gaps) = leader.and_then(|leader| leader.archive_gaps.as_ref()) {
                     self.gaps().clone_from(gaps);
                 }

@@ -1,8 +1,8 @@
 //! Archives the write-ahead log and makes backups, while this member leads.
 //!
-//! Every member runs with `archive_mode = always` and keeps each finished segment until it is in the archive,
-//! because a standby may take over before the old leader has archived everything (B3). Only the leader pushes
-//! segments to the archive. The standbys release theirs only once it reports them as archived.
+//! A standby may take over before the old leader has archived everything. So every member runs with
+//! `archive_mode = always` and keeps each finished segment until it is in the archive (B3). Only the leader
+//! pushes segments to the archive. A standby releases a segment once the leader reports it as archived.
 //!
 //! Archiving must never prevent a start, a stop, a promotion or a write. So unarchived WAL may fill only part
 //! of the volume. A leader waits for the archive only if it stops without a successor, and only briefly (B5).
@@ -43,8 +43,8 @@ pub(super) fn start(context: &Arc<Context>) {
     }
 }
 
-/// Runs the tasks of all repositories while this member leads. The tasks restart in each term and when the
-/// repositories change, because their knowledge of the archive is outdated then.
+/// Runs the tasks of all repositories while this member leads. A new epoch or a change of the repositories
+/// restarts the tasks, because what they know about the archive is then out of date.
 async fn supervise_destinations(context: Arc<Context>) {
     gaps::load(&context).await;
     tokio::spawn(gaps::keep_stored(Arc::clone(&context)));
@@ -75,8 +75,8 @@ async fn supervise_destinations(context: Arc<Context>) {
     }
 }
 
-/// Returns the repositories that the cluster writes to. Their `retention` is cleared, so that a change of it
-/// does not restart the tasks and interrupt a backup.
+/// Returns the repositories that the cluster writes to, without their `retention`. Otherwise a change of the
+/// retention would restart the tasks and interrupt a backup.
 fn written_repositories(config: &ClusterConfig) -> Vec<Repository> {
     let backup = config.settings.as_ref().and_then(|settings| settings.backup.as_ref());
     let written = backup.into_iter().flat_map(api::Backup::written);

@@ -1,11 +1,11 @@
 //! Watches the cluster's settings, certificates and password Secrets through the API server (K10).
 //!
-//! They are not mounted, because changes of mounted volumes arrive 60–90 s late. An unusable new version
-//! never replaces a good one.
+//! These objects are not mounted, because a change takes 60–90 s to reach a mounted volume. If a new version
+//! is unusable, the last good version stays in use.
 //!
-//! An agent that restarts while the API server is unavailable uses local copies. The settings are stored
-//! beside PGDATA, and the certificates on the pod's memory volume. A new pod has no certificates, but it
-//! cannot start without the API server anyway.
+//! If the agent restarts while the API server is unavailable, it uses local copies. The settings are stored
+//! beside PGDATA, and the certificates are stored on the pod's in-memory volume. A new pod has no copies of
+//! the certificates, but it cannot start without the API server anyway.
 
 mod certificates;
 mod credentials;
@@ -31,11 +31,11 @@ use certificates::CertificateKind;
 use credentials::Credentials;
 pub(crate) use credentials::PasswordSecrets;
 
-/// How long one watch request for a Secret lasts. If its connection breaks unnoticed, a change is seen this
-/// late. That is acceptable because certificates are renewed long before they expire.
+/// How long one watch request for a Secret lasts. If the connection breaks unnoticed, a change can be missed
+/// for this long. That is acceptable because certificates are renewed long before they expire.
 const SECRET_WATCH_PERIOD: Duration = Duration::from_secs(300);
 
-/// How long `hba_secret` waits for the first read of a Secret that new settings name.
+/// How long `hba_secret` waits for the first read of a Secret after the settings have named it.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The newest usable configuration.
@@ -45,7 +45,7 @@ pub(crate) struct ClusterConfig {
     pub(crate) settings: Option<Arc<MemberSettings>>,
     /// A digest of the roles and databases that the agent must manage. `None` if the cluster has none.
     pub(crate) databases: Option<String>,
-    /// The backups that PostgresBackup resources request.
+    /// The backups that users have requested with PostgresBackup resources.
     pub(crate) backup_requests: Vec<BackupRequest>,
     /// Why the newest settings cannot be used. `None` if they can.
     pub(crate) settings_refused: Option<String>,
@@ -53,15 +53,15 @@ pub(crate) struct ClusterConfig {
     pub(crate) server_ready: bool,
     /// Whether the client certificate and key for connections to an upstream are installed.
     pub(crate) client_ready: bool,
-    /// The host name in the server certificate, if the user supplied it. Such a certificate lacks the
-    /// members' own names.
+    /// The host name in the server certificate, if the user supplied the certificate. Such a certificate does
+    /// not contain the members' host names.
     pub(crate) foreign_server_name: Option<String>,
-    /// Incremented whenever a TLS file of PostgreSQL changes, which requires a reload.
+    /// Incremented whenever one of PostgreSQL's TLS files changes. PostgreSQL must then reload.
     pub(crate) tls_generation: u64,
     /// The installed certificate and CA bundle of each kind.
     certificates: BTreeMap<CertificateKind, Arc<(String, String)>>,
-    /// A digest of the installed certificates, which the operator compares with those that it has published.
-    /// `None` until every kind is installed (K10).
+    /// A digest of the installed certificates. The operator uses it to check that this member has the
+    /// certificates that the operator published. `None` until every `CertificateKind` is installed (K10).
     pub(crate) acknowledgement: Option<String>,
     pub(crate) superuser: Option<Credentials>,
     pub(crate) app: Option<Credentials>,
@@ -78,9 +78,9 @@ pub(crate) struct ClusterConfigWatch {
 
 #[derive(Debug, Clone)]
 struct ConfigPaths {
-    /// The memory volume from which PostgreSQL reads certificates. It lasts as long as the pod.
+    /// The in-memory volume from which PostgreSQL reads certificates. It lasts as long as the pod.
     memory: PathBuf,
-    /// The directory beside PGDATA with the last settings.
+    /// The directory beside PGDATA that holds a copy of the last usable settings.
     kept: PathBuf,
 }
 
@@ -136,7 +136,7 @@ impl ClusterConfigWatch {
         self.known.subscribe()
     }
 
-    /// The directory of the files with secret options that `pg_hba.conf` includes.
+    /// The directory of the files that `pg_hba.conf` includes. These files hold its secret options.
     pub(crate) fn hba_options_directory(&self) -> PathBuf {
         self.places.memory.join("hba")
     }
@@ -200,7 +200,7 @@ impl ClusterConfigWatch {
         });
     }
 
-    /// Watches the Secret that `spec.postgres.hbaSecret` names, also after the name has changed.
+    /// Watches the Secret that `spec.postgres.hbaSecret` names. Switches Secrets when that field changes.
     async fn follow_hba_secret(self, start: impl Fn(&str) -> ObjectChanges<Secret>) {
         let named = |known: &ClusterConfig| {
             known.settings.as_ref().and_then(|settings| settings.postgres.hba_secret.clone())

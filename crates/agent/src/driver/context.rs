@@ -61,8 +61,8 @@ pub(crate) struct Context {
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// The last comparison of the roles' passwords with their Secrets: the run of PostgreSQL in which it
-    /// happened (`ServerFacts::run`), and the Secrets that it used.
+    /// Describes the last time that the roles' passwords were compared with their Secrets. Holds the run of
+    /// PostgreSQL at that time (`ServerFacts::run`) and the contents of the Secrets.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,
@@ -71,14 +71,14 @@ pub(crate) struct Context {
     /// The leader to stream from after a rewind. The rewound directory needs that leader's WAL to become
     /// consistent.
     pub(crate) upstream_after_rewind: Mutex<Option<Upstream>>,
-    /// The last attempt to create the first data directory, if it failed.
+    /// The last attempt to create the cluster's first data directory, if that attempt failed.
     pub(crate) failed_attempt: FailedAttempt,
     pub(crate) known_binaries: Mutex<Option<Binaries>>,
     /// The WAL segment size, once read. It is the same in every copy of a database.
     pub(crate) known_segment_size: OnceLock<SegmentSize>,
     pub(crate) volume: MeasuredVolume,
     pub(crate) route_drain: RouteDrain,
-    /// Warnings for the user, as of the last inspection.
+    /// Warnings for the user, such as a nearly full volume.
     pub(crate) findings: watch::Sender<Findings>,
     pub(crate) acts: ActCounters,
     pub(crate) act_progress: ActProgress,
@@ -88,7 +88,8 @@ pub(crate) struct Context {
     pub(crate) session_pool: SessionPool,
 }
 
-/// Counts started and ended acts, so that a probe knows whether an act may have changed the server meanwhile.
+/// Counts started and ended acts. The probe uses the counts to tell whether an act may have changed the
+/// server during an observation.
 #[derive(Debug, Default)]
 pub(crate) struct ActCounters {
     began: AtomicU64,
@@ -96,7 +97,7 @@ pub(crate) struct ActCounters {
     ended_at: AtomicU64,
 }
 
-/// Marks an act as running until it is dropped.
+/// An act counts as running until this guard is dropped.
 pub(crate) struct ActGuard<'a>(&'a Context);
 
 impl Drop for ActGuard<'_> {
@@ -109,7 +110,7 @@ impl Drop for ActGuard<'_> {
 }
 
 impl Context {
-    /// Returns the session that the acts share, or a new one.
+    /// Returns the database session that the acts share, or opens a new session.
     pub(crate) async fn session(&self) -> Result<PooledSession<'_>, ConnectError> {
         self.session_pool.session(&self.layout, self.postmaster.current_state().pid()).await
     }
@@ -119,8 +120,9 @@ impl Context {
         matches!(self.session().await, Err(ConnectError::Starting(_)))
     }
 
-    /// Returns a function that samples the progress of PostgreSQL's recovery and checkpoint processes. With
-    /// it, `run_unless_stalled` fails when these processes have done nothing for `patience`.
+    /// Returns a function for `run_unless_stalled` that samples the progress of PostgreSQL's recovery and
+    /// checkpoint processes. The wait counts as stalled when these processes have done nothing for
+    /// `patience`.
     pub(crate) fn sample_server_work(
         &self,
         what: &'static str,
@@ -129,9 +131,9 @@ impl Context {
         self.sample_work(what, patience, ProcessWork::of_server)
     }
 
-    /// Like [`Self::sample_server_work`], but `of` selects the processes, given the postmaster's PID. The
-    /// first sample skips the measurement to save time: clients may be waiting, and most waits end before a
-    /// second sample.
+    /// Like [`Self::sample_server_work`], but the function `of` selects and measures the processes. It
+    /// receives the postmaster's PID. The first sample measures nothing, to save time: clients may be
+    /// waiting, and most waits end before the second sample.
     pub(crate) fn sample_work<'a>(
         &'a self,
         what: &'static str,
@@ -237,7 +239,7 @@ impl Context {
         }
         let control = self.read_control_file(&self.binaries()?).await?;
         if self.promise.get().bootstrap == Bootstrap::Unrecorded {
-            // Do not cache the size, because the next attempt to create the directory may use another one.
+            // Do not cache the size: this new directory may still be recreated with another segment size.
             return Ok(control.segment);
         }
         Ok(*self.known_segment_size.get_or_init(|| control.segment))
@@ -266,8 +268,10 @@ impl Context {
         Some(postgres::settings::WalRetention::of_volume(size, volume.room, *self.known_segment_size.get()?))
     }
 
-    /// Returns the members that `pg_hba.conf` admits for replication: this member, those whose replication
-    /// slot and database role exist on this server, the peers, and all members in the record.
+    /// Returns the members that `pg_hba.conf` admits for replication:
+    /// - this member and its peers
+    /// - the members whose replication slot and database role exist on this server
+    /// - all members in the record
     pub(crate) fn replicating_members(&self) -> BTreeSet<Incarnation> {
         let mut members = self.server_facts.get().prepared;
         members.insert(self.promise.get().incarnation);
@@ -281,8 +285,8 @@ impl Context {
 
     /// Builds PostgreSQL's whole configuration for this upstream, `synchronous_standby_names` and gate.
     ///
-    /// If `names` is unknown, a placeholder that no standby matches is written. An empty value would release
-    /// waiting commits (P5).
+    /// If `names` is unknown, the setting gets a placeholder that matches no standby. An empty value would
+    /// make PostgreSQL acknowledge all waiting commits (P5).
     pub(crate) fn configuration(
         &self,
         upstream: Option<&Upstream>,

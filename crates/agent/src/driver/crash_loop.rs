@@ -1,7 +1,8 @@
 //! Detects a PostgreSQL that keeps exiting before its member is ready.
 //!
-//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. The start
-//! has long been reported as a success by then, so the member would seem to be recovering forever.
+//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. By then,
+//! the agent has long reported the start as a success. Without this module, the member would seem to be
+//! recovering forever.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
 const CRASH_LOOP_EXITS: u32 = 3;
-/// How long after the last exit a crash loop is still reported. After that, the cause may have been fixed,
-/// and the member may be unready only because of a long replay.
+/// A crash loop is reported for this long after the last exit. After that, the cause may have been fixed, and
+/// the member may be unready only because of a long replay.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]
@@ -31,7 +32,7 @@ impl CrashLoop {
     }
 
     /// Call this in every iteration of the main loop. `errors` returns what the last postmaster has logged.
-    /// Returns the cause once, when the count reaches [`CRASH_LOOP_EXITS`].
+    /// Returns the cause of the exit only once, when the number of exits reaches [`CRASH_LOOP_EXITS`].
     pub(crate) fn observe(
         &mut self,
         state: PostmasterState,
@@ -54,7 +55,7 @@ impl CrashLoop {
         (self.exits == CRASH_LOOP_EXITS).then_some(why)
     }
 
-    /// While the crash loop lasts, returns what fails and why, for the member's problem report.
+    /// During a crash loop, returns what fails and why. The member reports this as its problem.
     pub(crate) fn failure(&self, now: Instant) -> Option<(&'static str, &str)> {
         let is_recent = now.since(self.exited_at) < FORGOTTEN_AFTER;
         (self.exits >= CRASH_LOOP_EXITS && is_recent).then_some(("PostgreSQL", &self.error))

@@ -1,9 +1,9 @@
 //! Writes the input and output of every `decide` call as JSON lines, for `cargo xtask sim --replay`.
 //!
-//! The log is off unless `MATRIARCH_DECISION_LOG` names a file, because it grows by tens of megabytes an
-//! hour. It must never slow a decision or fill a volume. A separate thread therefore writes the lines, and
-//! the log ends with a warning when that thread falls behind or the file reaches its size limit. The lines
-//! written until then can be replayed. The log contains no secrets, because the input of `decide`, a
+//! The log grows by tens of megabytes an hour, so it is off unless `MATRIARCH_DECISION_LOG` names a file. It
+//! must never slow a decision or fill a volume. So a separate thread writes the lines, and the file has a
+//! size limit. If the thread falls behind or the limit is reached, the agent warns and stops the log. The
+//! lines written until then can be replayed. The log contains no secrets, because the input of `decide`, a
 //! [`View`], has none.
 
 use std::fs::OpenOptions;
@@ -48,12 +48,12 @@ impl DecisionLog {
         }
     }
 
-    /// Logs that a fence token (the proof of a won swap) was stored in [`ha::Memory`].
+    /// Logs a call of [`ha::Memory::won`], which stores the fence token of a successful swap.
     pub(crate) fn won(&mut self, fence: &FenceToken) {
         self.append(&Line::Won { fence });
     }
 
-    /// Logs that the record of a won swap was stored in [`ha::Memory`].
+    /// Logs a call of [`ha::Memory::wrote`], which stores the record after a successful swap.
     pub(crate) fn wrote(&mut self, record: &Record) {
         self.append(&Line::Wrote { record });
     }
@@ -72,7 +72,7 @@ impl DecisionLog {
             Err(error) => Err(error.to_string()),
         };
         if let Err(why) = sent {
-            // A log with a gap would not replay.
+            // A log with a missing line cannot be replayed, so write no further lines.
             tracing::warn!(why, "the decision log ends here");
             self.lines = None;
         }
@@ -110,7 +110,8 @@ mod tests {
             let now = Instant::default().after(Duration::from_secs(turn.into()));
             let mut view = fixtures::view(fixtures::record(1, 1), fixtures::standby(None));
             if turn == 3 {
-                // The Lease is deleted right after this member has won, so only `Line::Wrote` shows the win.
+                // The Lease is deleted right after this member has won an election. The view therefore never
+                // shows the win. Only `Line::Wrote` does.
                 let written = Record { generation: 9, ..fixtures::record(0, 2) };
                 log.wrote(&written);
                 memory.wrote(&written);

@@ -68,7 +68,7 @@ impl EventSender {
         self.send(cluster_uid, Severity::Normal, reason, act.name(), note);
     }
 
-    /// Warns of refused PostgreSQL parameters. `has_good`: the server keeps earlier parameters that worked.
+    /// Warns that parameters were refused. `has_good` means that PostgreSQL keeps its last good parameters.
     pub(crate) fn send_parameters_refused(&self, cluster_uid: &str, why: &str, has_good: bool) {
         let what =
             if has_good { "keeps its last good parameters" } else { "cannot start with its parameters" };

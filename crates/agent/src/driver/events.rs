@@ -1,4 +1,4 @@
-//! Sends Events and logs decisions only when they are new or have changed.
+//! Avoids repetition: sends an Event or logs a decision only if it differs from the previous one.
 
 use ha::{Decision, Reason};
 
@@ -55,7 +55,7 @@ impl ReportedEvents {
         self.findings = found;
     }
 
-    /// Logs a decision if its actions or reasons have changed. Changed numbers within a reason do not count.
+    /// Logs a decision if its actions or reasons have changed. Numbers within a reason are not compared.
     pub(super) fn log_changed_decision(&mut self, decision: &Decision) {
         let actions: Vec<_> = decision.actions.iter().map(ha::Action::name).collect();
         let is_unchanged = self

@@ -1,12 +1,13 @@
 //! Stops PostgreSQL, cleanly or immediately.
 //!
-//! An immediate stop, as used for fencing, kills every process (§5, P7). A clean stop first pauses archiving
-//! (P17). It sends the last WAL record to the standbys, and ends when every walsender has exited, or 200 ms
-//! after the shutdown checkpoint. If it stalls, it turns into an immediate stop.
+//! An immediate stop kills every process, and is used for fencing (§5, P7). A clean stop first pauses
+//! archiving (P17). PostgreSQL then writes its last WAL record, the shutdown checkpoint, and sends it to the
+//! standbys. The stop ends when every walsender has exited. Except in asynchronous mode, it waits only 200 ms
+//! for them after the checkpoint. A clean stop that stalls turns into an immediate stop.
 //!
-//! A standby that could take over needs the shutdown checkpoint record, so its walsender must keep running
-//! until that checkpoint is durable. A walsender whose standby reads nothing may be terminated, because it
-//! blocks the checkpoint (`crates/postgres/tests/servers/planned_stop.rs`).
+//! A standby needs the checkpoint record to take over, so its walsender must keep running until the
+//! checkpoint is durable. If a standby reads nothing, its walsender blocks the checkpoint, and the agent may
+//! terminate that walsender (`crates/postgres/tests/servers/planned_stop.rs`).
 
 use std::time::Duration;
 
@@ -25,22 +26,22 @@ use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
 use crate::postmaster::StopOutcome;
 
-/// How long a clean stop may go without progress, and how long it waits for the standbys after the shutdown
+/// How long a clean stop may go without progress. Also the longest wait for the standbys after the shutdown
 /// checkpoint. Most stops take 100 ms, but a checkpoint that makes progress has no time limit (P17).
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a running archive command may take to end.
 const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a standby may take to flush the last record.
+/// How long a standby may take to flush the shutdown checkpoint record.
 const LAST_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the checkpointer may take to exit. It still has to write the cumulative statistics.
+/// How long the checkpointer may take to write the cumulative statistics and exit.
 const CHECKPOINTER_EXIT_TIMEOUT: Duration = Duration::from_millis(50);
 /// If walsenders still run this long after a clean stop began, the agent polls the control file for the
 /// shutdown checkpoint.
 const SLOW_STOP_AFTER: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a walsender may take to send what was written before the stop. After that it counts as stuck.
+/// A walsender counts as stuck if it needs longer than this to send the WAL written before the stop.
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 /// Pause between signals to a stuck walsender. The first signal only interrupts its current write.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,9 +84,9 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
         }
     };
     let (asked, final_push) = (clock::now(), FinalPush::plan(context));
-    // Make the agent's probe of PostgreSQL report the stop now. The standbys seal as soon as their streams
-    // end. A leader that still saw itself as serving would mistake those seals for an attempt to replace it.
-    // It would then raise its epoch, which would restart the switchover.
+    // Make the agent's probe report now that PostgreSQL is stopping. In a switchover, the standbys seal as
+    // soon as their streams end. If the leader still saw itself as serving, it would mistake those seals for
+    // an attempt to replace it. It would then raise its epoch, and the switchover would start over.
     let _stopping = context.server_facts.mark_stopping();
     context.probe_now.notify_one();
     let how = tokio::select! {
@@ -120,7 +121,7 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
     }
     let written = flush_position(&session).await?;
     let since = clock::now();
-    // A walsender without a position counts neither as stuck nor as keeping up (P14).
+    // A streaming walsender may have no `sent` position. It is then neither stuck nor keeping up (P14).
     let is_stuck =
         |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at < written);
     let keeps_up =
@@ -139,11 +140,12 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
     Ok(Some(AwaitedProcesses { checkpointer, streams }))
 }
 
-/// Kills the server once the shutdown checkpoint is durable and the responsive standbys have it. The server
-/// would otherwise keep waiting for a frozen standby, and meanwhile reject each client after a TLS handshake.
+/// Kills the server once the shutdown checkpoint is durable and the responsive standbys have received it.
+/// Otherwise the server would keep waiting for a frozen standby. During that wait, it would reject each
+/// client after a TLS handshake.
 ///
-/// Never resolves in asynchronous mode, where commits that no standby has received would be lost. Only
-/// `wait_for_stop_timeout` cuts the stop short there.
+/// Never resolves in asynchronous mode, because the kill would lose commits that no standby has received. In
+/// that mode, only `wait_for_stop_timeout` cuts the stop short.
 async fn end_early(context: &Context, awaited: Option<AwaitedProcesses>) -> anyhow::Result<&'static str> {
     let is_async = context.settings()?.durability.mode == DurabilityMode::Async;
     let Some(AwaitedProcesses { checkpointer, streams }) =
@@ -161,9 +163,9 @@ async fn end_early(context: &Context, awaited: Option<AwaitedProcesses>) -> anyh
             how = "a standby did not take the last record in time";
         }
     }
-    // The checkpointer's exit proves that the checkpoint is written. Up to PostgreSQL 17 it exits before the
-    // walsenders. From 18 on it exits after them, so a frozen standby blocks its exit. In that case, poll the
-    // control file instead.
+    // The checkpointer's exit proves that the checkpoint is written. Up to PostgreSQL 17, the checkpointer
+    // exits before the walsenders. From 18 on it waits for them, so a frozen standby keeps it running. If the
+    // checkpointer does not exit in time, poll the control file instead.
     let written = match &checkpointer {
         Some(checkpointer) => {
             tokio::time::timeout(CHECKPOINTER_EXIT_TIMEOUT, checkpointer.wait_for_end()).await.is_ok()
@@ -173,8 +175,8 @@ async fn end_early(context: &Context, awaited: Option<AwaitedProcesses>) -> anyh
     if !written {
         wait_for_shutdown_checkpoint(context).await;
     }
-    // The next decision needs the state of the stopped server. Its files are final by now, so read them while
-    // the processes are killed.
+    // The driver's next decision needs the state of the stopped server. The server's files no longer change,
+    // so read them while the processes are being killed.
     let (killed, _) = tokio::join!(context.postmaster.kill_all(), stopped_server::read(context));
     killed?;
     Ok(how)
@@ -199,8 +201,7 @@ async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Waits for the shutdown checkpoint in the control file. PostgreSQL asks its walsenders to finish only after
-/// that checkpoint.
+/// Polls the control file for the shutdown checkpoint. Walsenders are asked to exit only after it is written.
 async fn wait_for_shutdown_checkpoint(context: &Context) {
     let began = clock::now();
     while !stopped_server::is_primary_shut_down(context).await {
@@ -208,7 +209,7 @@ async fn wait_for_shutdown_checkpoint(context: &Context) {
     }
 }
 
-/// Resolves when a stop stalls before its checkpoint is durable, or takes too long after the checkpoint.
+/// Resolves if the stop stalls before the shutdown checkpoint is durable, or takes too long afterwards.
 async fn wait_for_stop_timeout(context: &Context) {
     let written_late = async {
         tokio::time::sleep(STALL_TIMEOUT).await;

@@ -1,17 +1,19 @@
 //! Chooses the leader that PostgreSQL streams from when it starts on a rewound data directory. The directory
 //! is not consistent until it has that leader's WAL.
 //!
-//! The choice follows from the record and the leader's announcement. The leader must be on the timeline that
-//! the directory was rewound to. Another timeline may lack changes that the directory contains, and this
-//! cannot be checked until the directory is consistent (P12, I11). Until then the member announces no WAL
-//! position, so that no election or commit depends on it (I2).
+//! The record names the leader, and the leader's announcement (its state, as sent to its peers) gives the
+//! address. The leader must be on the timeline that the directory was rewound to. Another timeline may lack
+//! changes that the directory contains, and the agent cannot check for that until the directory is consistent
+//! (P12, I11). Until then, this member announces no WAL position, so that no election or commit depends on
+//! this member (I2).
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use ha::{MemberId, MemberName, Peer, Record, Timeline, Upstream};
 
-/// Returns the leader in the record, if its announcement in `heard` comes from the life in the record.
+/// Returns the leader that the record names. Fails unless `heard` has an announcement from that leader with
+/// the same boot as in the record.
 pub(super) fn recorded_leader(
     record: Option<&Record>,
     own: &MemberId,
@@ -87,7 +89,7 @@ mod tests {
 
     #[test]
     fn i2_an_inconsistent_member_announces_no_wal_position() {
-        // The server accepts no connections, so the probe can only report `Starting`.
+        // An inconsistent server accepts no connections, so the agent sees it as `Starting`.
         let starting = announcement_after_rewind(Postgres::Starting);
         assert_eq!((starting.condition, &starting.report), (Condition::Starting, &None));
         assert_eq!((starting.flushed, starting.timeline, &starting.streams_from), (None, None, &None));

@@ -1,4 +1,4 @@
-//! The leader's state for one backup repository, during one term.
+//! The leader's state for one backup repository, during one epoch.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,16 +10,16 @@ use tokio::sync::{Notify, watch};
 /// The longest error text that the CRD's schema allows in a repository's status.
 pub(crate) const MAX_PROBLEM_CHARS: usize = 1000;
 
-/// Shared by the task that pushes WAL to a repository and the task that makes its backups.
+/// Two tasks share this state: one pushes WAL to the repository, and the other makes backups.
 pub(crate) struct Destination {
     pub(crate) repository: Repository,
-    /// Whether the repository accepts WAL, which every backup needs. `None` until it has been tried.
+    /// Whether the repository accepts WAL. No backup can succeed otherwise. `None` until the first attempt.
     pub(crate) connected: watch::Sender<Option<bool>>,
     /// Notified when PostgreSQL has finished a WAL file.
     pub(crate) wal_ready: Notify,
     /// Notified when a backup has failed, so that the push task checks the repository again.
     pub(crate) backup_failed: Notify,
-    /// Notified when the archive has a new gap, which a backup must close.
+    /// Notified when the archive has a new gap (missing segments), which makes a new backup necessary.
     pub(crate) gap_found: Notify,
     state: Mutex<DestinationState>,
 }
@@ -27,12 +27,12 @@ pub(crate) struct Destination {
 #[derive(Debug, Default)]
 pub(crate) struct DestinationState {
     pub(crate) status: RepositoryStatus,
-    /// WAL files that this repository has received or does not need. Each is listed until PostgreSQL marks it
-    /// as archived.
+    /// WAL files that this repository has received or does not need. A file stays in the set until PostgreSQL
+    /// marks it as archived.
     pub(crate) settled: BTreeSet<String>,
     /// File name of the last archived segment.
     pub(crate) last_segment: Option<String>,
-    /// When that segment was last written to. Does not advance while the archive has a gap.
+    /// The modification time of `last_segment`. Does not advance while the archive has a gap.
     pub(crate) archived_until: Option<Timestamp>,
     pub(crate) archive_problem: Option<String>,
     pub(crate) backup_problem: Option<String>,

@@ -7,32 +7,32 @@ use ha::{Epoch, Timeline};
 /// What this member does with finished segments.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::driver) enum Duty {
-    /// Segments may be removed: the cluster has no repository, or only restores from it.
+    /// Segments may be removed, because the cluster has no repository that it writes to.
     Nothing,
-    /// This member leads and pushes the segments.
+    /// This member leads and pushes the segments to the archive.
     Push { epoch: Epoch, timeline: Timeline },
     /// Keep all segments: the leader has not yet reported how far the archive reaches.
     #[default]
     Keep,
-    /// Keep the segments after `archived`, the last one that the leader reported as archived.
+    /// Keep the segments that follow `archived`. The leader has reported it as the last archived segment.
     KeepBeyond { archived: String },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::driver) enum Verdict {
-    /// PostgreSQL may remove it.
+    /// PostgreSQL may remove the file.
     Done,
     /// The file stays until the duty changes.
     Keep,
-    /// The leader archives it.
+    /// This member leads and archives the file.
     Push,
 }
 
 /// Decides what to do with a file, from its name alone.
 pub(in crate::driver) fn verdict_for(duty: &Duty, file: &str) -> Verdict {
     // Never archive a `.partial` file, the incomplete last segment of a timeline. The next timeline begins
-    // with a copy of it. Its content may also differ between members, and the archive would refuse a second
-    // version forever (B4).
+    // with a copy of this segment. Also, the file may differ between members, and the archive would refuse a
+    // second version forever (B4).
     if file.ends_with(".partial") {
         return Verdict::Done;
     }
@@ -43,7 +43,8 @@ pub(in crate::driver) fn verdict_for(duty: &Duty, file: &str) -> Verdict {
         Duty::KeepBeyond { archived } => {
             let (timeline, position) = archived.split_at_checked(8).unwrap_or_default();
             let covered = match file.split_at_checked(8) {
-                // A timeline's history file is archived before its segments, so `archived` covers it.
+                // A history file is archived before the segments of its timeline. So the archive has the
+                // history files up to the timeline of `archived`.
                 Some((of, ".history")) => of <= timeline,
                 Some((of, at)) => of <= timeline && at.get(..16).is_some_and(|at| at <= position),
                 None => false,

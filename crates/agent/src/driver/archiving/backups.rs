@@ -42,7 +42,7 @@ pub(super) async fn keep_backing_up(
                 pause = MIN_BACKOFF;
                 wait
             }
-            // The task that pushes WAL already reports the cause.
+            // The repository accepts no WAL either, and `wal_push` already reports the cause.
             Err(_) if !destination.is_connected() => IDLE_INTERVAL,
             Err(error) => {
                 let problem = format!("{error:#}");
@@ -110,7 +110,7 @@ async fn run_backup_step(
     Ok(until_next.map_or(IDLE_INTERVAL, |until| until.min(IDLE_INTERVAL)))
 }
 
-/// The requests for this repository that have neither a backup nor an error yet.
+/// The backup requests for this repository that have neither succeeded nor failed yet.
 fn open_requests(context: &Context, destination: &Destination, info: &Info) -> Vec<BackupRequest> {
     let mut requests = context.cluster_config.get().backup_requests;
     requests.retain(|request| request.repository == destination.name());
@@ -120,8 +120,8 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
     next_backup::open_requests(info, requests)
 }
 
-/// Runs one backup. A successful one stays in `status.running` until the next `run_backup_step` finds it in
-/// the repository, so that its request does not briefly appear as pending again.
+/// Runs one backup. After a success, the backup stays in `status.running` until the next `run_backup_step`
+/// finds it in the repository. Otherwise its request would briefly appear as pending again.
 async fn back_up(
     context: &Context,
     destination: &Destination,
@@ -150,7 +150,8 @@ async fn back_up(
     Ok(())
 }
 
-/// Backs up from a standby if the spec prefers that, and falls back to the leader.
+/// Backs up from a standby if the spec prefers that. Uses the leader if no standby is suitable, or if the
+/// backup from the standby fails.
 async fn copy_files(context: &Context, destination: &Destination, due: &DueBackup) -> anyhow::Result<()> {
     let earlier = destination.state().status.backups.clone().unwrap_or_default();
     if let Some(member) = standby::choose_standby(context, &earlier) {
@@ -176,8 +177,8 @@ async fn run_backup(
     Ok(repository.back_up(due.kind, &annotations).await?)
 }
 
-/// Resolves when the WAL of the running backup can no longer be archived. pgBackRest would notice that only
-/// after copying everything, and would block the backups of other repositories meanwhile.
+/// Resolves when the WAL that the running backup needs can no longer be archived. pgBackRest would notice
+/// that only after copying all files, and the backups of other repositories would have to wait until then.
 async fn wait_until_futile(context: &Context, destination: &Destination) -> anyhow::Error {
     let gap = || context.archiving.gaps().get(destination.name()).cloned();
     let (before, mut disconnected) = (gap(), Duration::ZERO);

@@ -1,8 +1,8 @@
 //! Archives the last WAL of a leader that stops without a successor.
 //!
-//! Normally the successor archives that WAL. A cluster that is stopped or deleted has no successor, so a
-//! restore would lack the last minute of writes. The WAL is pushed to the archive after PostgreSQL has
-//! stopped, because a clean shutdown finishes the last segment.
+//! Normally the next leader archives that WAL. A cluster that is stopped or deleted has no next leader, so
+//! without this module a restore would lack the last minute of writes. The WAL is pushed to the archive after
+//! PostgreSQL has stopped, because a clean shutdown finishes the last segment.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::driver::archive_state::duty::Duty;
 use crate::driver::context::Context;
 use crate::driver::peer_presence::is_present;
 
-/// How long the push may delay the end of the pod. Clients of a single-member cluster wait meanwhile (B5).
+/// How long the push may delay the pod's termination. Clients of a single-member cluster wait meanwhile (B5).
 const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(in crate::driver) struct FinalPush {

@@ -1,8 +1,8 @@
-//! Remembers each gap (missing segments) in a WAL archive, until a backup that begins after it is complete
-//! (B5).
+//! Remembers each gap (missing segments) in a WAL archive until it is closed. A gap is closed by a completed
+//! backup that began after the gap (B5).
 //!
-//! A repository reports only its first and last segment, so a gap is invisible there once a later segment is
-//! archived. So the leader stores the gap on its volume before it archives more, and tells its peers.
+//! A repository reports only its first and last segment, so it hides a gap once a later segment is archived.
+//! The leader therefore stores the gap on its volume before it archives more. It also tells its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub(super) async fn load(context: &Context) {
     }
 }
 
-/// Stores the gaps that a standby learns from the leader. The standby needs them if it becomes the leader
-/// after all members have restarted.
+/// Writes the gaps to the volume whenever they change. A standby learns gaps from the leader, and must still
+/// know them if all members restart and it becomes the leader.
 pub(super) async fn keep_stored(context: Arc<Context>) {
     let mut stored = context.archiving.gaps().clone();
     loop {
@@ -45,8 +45,8 @@ pub(super) async fn keep_stored(context: Arc<Context>) {
     }
 }
 
-/// Whether this backup ends on WAL that a failover has discarded, so that the current WAL cannot be replayed
-/// on it. A new backup is then needed, as after a gap (B7).
+/// Whether `backup` ends in WAL that a failover has discarded. The current WAL cannot be replayed on such a
+/// backup, so a new backup is needed, as after a gap (B7).
 pub(in crate::driver) fn is_abandoned(backup: &BackupInfo, history: &History, size: SegmentSize) -> bool {
     let last = backup.archive.stop.as_deref().and_then(|name| size.parse_file_name(name));
     let Some(((timeline, _), end)) = last.zip(backup.lsn.stop.parse::<Lsn>().ok()) else { return false };
@@ -70,7 +70,8 @@ pub(super) fn recheck_gap(context: &Context, destination: &Destination, info: &I
     gaps.contains_key(destination.name())
 }
 
-/// If segments are missing between the archive's `last` segment and `next`, names the last missing one.
+/// Returns the name of the last missing segment between `last` and `next`, if any is missing. `last` is the
+/// archive's last segment, and `next` is the file to be pushed.
 pub(super) fn missing_before(next: &str, last: &str, size: SegmentSize) -> Option<String> {
     let ((timeline, next), (_, last)) = size.parse_file_name(next).zip(size.parse_file_name(last))?;
     (next > last + 1).then(|| size.file_name(timeline, Lsn((next - 1) * size.bytes())))
@@ -80,7 +81,8 @@ fn is_closed(gap: &ArchiveGap, info: &Info) -> bool {
     info.backup.iter().any(|backup| backup.archive.start.as_ref() > Some(&gap.last_segment))
 }
 
-/// Replaces the known gap if `gap` is later: a backup that closes it closes both. Returns true if it did.
+/// Keeps only the latest gap of a repository, because a backup that closes it also closes all earlier gaps.
+/// Returns whether `gap` was stored.
 fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     let is_later = gaps.get(repository).is_none_or(|known| known.last_segment < gap.last_segment);
     if is_later {
@@ -89,8 +91,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged: the agent
-/// also calls this when it drops unarchived WAL, which must work even on a full volume.
+/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because the
+/// agent must be able to drop unarchived WAL even on a full volume. Dropping WAL records a gap.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {

@@ -1,7 +1,7 @@
 //! Decides which backup is due now, and when the next one will be.
 //!
-//! The decision uses only the repository's list of backups. So a backup that another leader made is not
-//! repeated, and one backup makes up for any number of missed ones.
+//! Only the repository's list of backups tells what has been done. So a new leader does not repeat a backup
+//! of an earlier leader. A single backup makes up for any number of missed schedule times.
 
 use api::backups::BackupRequest;
 use api::cron::Cron;
@@ -9,19 +9,19 @@ use api::{BackupType, Schedule};
 use backup::{BackupKind, Info};
 use jiff::Timestamp;
 
-/// Key of the pgBackRest annotation that holds the UID of the PostgresBackup that requested a backup.
+/// Key of a pgBackRest annotation on a backup. The value is the UID of the requesting PostgresBackup.
 pub(super) const REQUEST_ANNOTATION: &str = "request";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DueBackup {
     pub(super) kind: BackupKind,
-    /// UID of the PostgresBackup that requested it.
+    /// UID of the PostgresBackup that requested this backup.
     pub(super) request: Option<String>,
 }
 
-/// Returns the backup that is due now. One is due if there is none yet, after a gap in the archive, by
-/// schedule, or on request. If several are due, only the most complete kind is made, which is the minimum in
-/// the order of `BackupKind`. `requests` must be the result of [`open_requests`].
+/// Returns the backup that is due now. A backup is due in an empty repository, after a gap in the archive, by
+/// schedule, or on request. If several kinds are due, the most complete kind is chosen, which is the smallest
+/// `BackupKind`. `requests` must be the result of [`open_requests`].
 pub(super) fn find_due(
     info: &Info,
     has_gap: bool,
@@ -57,7 +57,7 @@ pub(super) fn next_due_time(schedules: &[Schedule], now: Timestamp) -> Option<Ti
     schedules.iter().filter_map(|schedule| cron(schedule)?.next(now)).min()
 }
 
-/// Returns `None` for an invalid expression, which the operator would have refused.
+/// Returns `None` for an invalid expression. This should not happen, because the operator refuses them.
 fn cron(schedule: &Schedule) -> Option<Cron> {
     schedule.cron.parse().ok()
 }

@@ -17,8 +17,9 @@ use crate::driver::context::Context;
 /// More processes would not speed up a backup, and would take CPU time from PostgreSQL.
 const MAX_PROCESSES: usize = 4;
 
-/// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files, so that a
-/// backup that waits for its WAL to be archived does not keep archiving from reopening the repository.
+/// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files. A backup
+/// waits for its WAL to be archived, so its lock must not keep the archive task from reopening the
+/// repository.
 pub(super) async fn open_own(
     context: &Context,
     destination: &Destination,
@@ -30,8 +31,8 @@ pub(super) async fn open_own(
     configure(context, repository, &subdirectory, standby).await
 }
 
-/// Opens the directory of `cluster` in a repository, or the parent directory of all clusters for `None`.
-/// pgBackRest's configuration is written into the local `subdirectory`.
+/// Opens the directory of `cluster` in a repository. If `cluster` is `None`, opens the parent directory of
+/// all clusters. pgBackRest's configuration is written into the local `subdirectory`.
 pub(in crate::driver) async fn open(
     context: &Context,
     repository: &Repository,
@@ -62,7 +63,7 @@ async fn configure(
     Ok(configured.await??)
 }
 
-/// Reads the Secrets that the repository names, and returns it with its credentials.
+/// Reads the Secrets that `repository` names, and returns its configuration including the credentials.
 async fn read(
     context: &Context,
     repository: &Repository,
@@ -96,7 +97,7 @@ fn with_credentials(
 ) -> anyhow::Result<Store> {
     let secret = |key| credentials.text(key).map(Secret::new);
     Ok(match store {
-        // The pod that serves the backup volume has a Service with the same name as the credentials' Secret.
+        // A separate pod serves the backup volume. Its Service has the same name as the credentials' Secret.
         api::Store::Volume(_) => Store::Host(Remote {
             host: names::service_host(credentials.name, namespace),
             port: ports::BACKUP,
@@ -133,8 +134,8 @@ fn with_credentials(
     })
 }
 
-/// The path contains the cluster's UID. The system identifier would not be unique, because a restored or
-/// cloned cluster shares it with its original (B1).
+/// Returns a cluster's path in a repository. `cluster` is the cluster's UID. PostgreSQL's system identifier
+/// would not be unique, because a restored or cloned cluster has the same identifier as its original (B1).
 fn path(prefix: Option<&str>, cluster: Option<&str>) -> String {
     let path = Path::new("/").join(prefix.unwrap_or_default());
     cluster.map_or(path.clone(), |cluster| path.join(cluster)).display().to_string()
@@ -153,7 +154,7 @@ impl<'a> SecretData<'a> {
         Ok(Self { name, data: secret.data.unwrap_or_default() })
     }
 
-    /// The value without the byte order mark and the line break that editors add to a file.
+    /// Returns the value of `key`, without any byte order mark or line break that an editor has added.
     fn text(&self, key: &str) -> anyhow::Result<&str> {
         let name = self.name;
         let value =

@@ -1,6 +1,6 @@
-//! Answers PostgreSQL's `archive_command` (`crate::archive_command`), which asks for one file at a time.
+//! Answers PostgreSQL's `archive_command` (`crate::archive_command`), which sends one request per WAL file.
 //!
-//! A closed connection means that PostgreSQL is about to stop, so its request is abandoned.
+//! If the command closes its connection, PostgreSQL is about to stop, and the agent abandons the request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,9 +112,9 @@ async fn wait_until_removable(context: &Context, file: &str) {
     }
 }
 
-/// Whether the unarchived segments take more space than the WAL kept for absent standbys may take. While
-/// archiving still makes progress (`advances`), the limit is 50% higher, so that the archive can catch up
-/// after a burst of writes (B5).
+/// Whether the unarchived segments exceed their size limit. The limit is the same as for the WAL that is kept
+/// for absent standbys. While archiving still makes progress (`advances`), the limit is 50% higher, so that
+/// the archive can catch up after a burst of writes (B5).
 async fn is_backlog_too_large(context: &Context, advances: bool) -> bool {
     let (Some(retention), Some(size)) = (context.retention(), context.known_segment_size.get().copied())
     else {

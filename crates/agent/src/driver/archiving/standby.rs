@@ -1,8 +1,8 @@
 //! Supports backups that read the files of a standby.
 //!
-//! The leader still runs pgBackRest, so that a repository has only one writer. A pgBackRest server in the
-//! standby's pod reads, compresses and encrypts the files. pgBackRest keeps a session on the standby, so a
-//! backup fails if the standby restarts.
+//! Even for these backups, the leader runs the pgBackRest command, so that a repository has only one writer.
+//! A pgBackRest server in the standby's pod reads, compresses and encrypts the files. pgBackRest keeps a
+//! database session open on the standby, so a backup fails if the standby restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::driver::cluster_config::ClusterConfig;
 use crate::driver::context::Context;
 use crate::driver::peer_presence::is_present;
 
-/// Key of the pgBackRest annotation that names the standby that a backup was read from.
+/// Key of a pgBackRest annotation on a backup. The value is the name of the standby whose files were read.
 pub(super) const STANDBY_ANNOTATION: &str = "standby";
 const SERVER_RESTART_DELAY: Duration = Duration::from_secs(10);
 
@@ -26,7 +26,8 @@ fn prefers_standby(config: &ClusterConfig) -> bool {
     config.settings.as_ref().and_then(|it| it.backup.as_ref()).is_some_and(api::Backup::prefers_standby)
 }
 
-/// Runs the pgBackRest server while the spec asks for it, and restarts it when a certificate changes.
+/// Runs the pgBackRest server while the spec prefers backups from a standby. Restarts the server when a
+/// certificate changes, which shows as a new `acknowledgement` (the digest of the installed certificates).
 pub(super) async fn keep_serving(context: Arc<Context>) {
     let mut config = context.cluster_config.subscribe();
     while config.wait_for(|it| prefers_standby(it) && it.acknowledgement.is_some()).await.is_ok() {
@@ -57,8 +58,8 @@ async fn serve(context: &Context) -> anyhow::Result<()> {
     anyhow::bail!("the server of pgBackRest has ended: {status}")
 }
 
-/// Chooses the standby for the next backup, if the spec asks for one: the streaming standby with the highest
-/// name. Skips standbys in whose files an earlier backup has found damage.
+/// Chooses the streaming standby whose name sorts last. Skips a standby if an earlier backup has found damage
+/// in its files. Returns `None` unless the spec prefers backups from a standby.
 pub(super) fn choose_standby(context: &Context, earlier: &[StoredBackup]) -> Option<MemberName> {
     let mut streaming = context.channel.heard().into_iter().filter(|(name, peer)| {
         let is_damaged =

@@ -1,8 +1,8 @@
 //! Pushes the leader's finished WAL to one repository, in order.
 //!
-//! PostgreSQL asks the agent to archive one file at a time, and waits until every repository has it. This
-//! task therefore lists the finished files itself, so that an unreachable repository does not hold up the
-//! others.
+//! PostgreSQL asks the agent to archive one file at a time, and waits until every repository has that file.
+//! If the pushes followed these requests, one unreachable repository would hold up all repositories. So each
+//! repository's task lists the finished files itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::driver::context::Context;
 
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// How often finished files are listed while PostgreSQL sends no request.
+/// How often finished files are listed while PostgreSQL does not run `archive_command`.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How often the end of the archive is updated in the status. Each update is a write to the API server.
+/// How often the status is updated with the last archived segment. Each update is a write to the API server.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
 struct Pusher<'a> {
@@ -37,7 +37,7 @@ struct Pusher<'a> {
     reported: Option<Instant>,
 }
 
-/// Never returns. Reads the Secrets again after each failure, so that correcting them needs no restart.
+/// Never returns. Rereads the repository's Secrets after each failure, so a correction needs no restart.
 pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destination>, timeline: Timeline) {
     let mut pusher = Pusher::new(&context, &destination, timeline);
     loop {
@@ -52,7 +52,7 @@ pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destina
     }
 }
 
-/// Pushes the files that wait for the archive. Stops at the first failure.
+/// Pushes the files that are waiting to be archived. Stops at the first failure.
 pub(super) async fn push_once(
     context: &Context,
     destination: &Destination,
@@ -67,7 +67,8 @@ impl<'a> Pusher<'a> {
         Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None }
     }
 
-    /// Pushes until an error. Returns `Ok` after a failed backup, to have the repository checked again.
+    /// Pushes until an error occurs. Returns `Ok` when a backup has failed, so that the caller connects again
+    /// and thereby checks the repository.
     async fn connect_and_push(&mut self) -> anyhow::Result<()> {
         let size = self.context.segment_size().await?;
         let repository = self.connect().await?;
@@ -106,8 +107,8 @@ impl<'a> Pusher<'a> {
         let repository = repository::open_own(self.context, self.destination, "archive", None).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
-        // Push the history file on every connect. PostgreSQL offers it only once, so a repository that is
-        // added later would lack it, and could not be restored.
+        // Push the timeline's history file on every connect, because PostgreSQL offers it only once.
+        // Otherwise a repository that is added later would lack the file, and no restore from it would work.
         let history = self.context.layout.wal().join(timeline_history::file_name(self.timeline));
         if tokio::fs::try_exists(&history).await? {
             repository.push(&history).await?;
@@ -119,7 +120,7 @@ impl<'a> Pusher<'a> {
     async fn is_needed(&self, file: &str, size: SegmentSize) -> anyhow::Result<bool> {
         let layout = &self.context.layout;
         let verdict = verdict_for(&self.context.archiving.duty.borrow(), file);
-        // The file may have stopped waiting for the archive after it was listed.
+        // PostgreSQL may have marked the file as archived since it was listed.
         if verdict == Verdict::Done || !is_waiting(layout, file).await? {
             return Ok(false);
         }
@@ -139,7 +140,7 @@ impl<'a> Pusher<'a> {
         let (path, is_segment) = (context.layout.wal().join(file), size.parse_file_name(file).is_some());
         let written = Timestamp::try_from(tokio::fs::metadata(&path).await?.modified()?)?;
         match repository.push(&path).await {
-            // The archive has other content under this name. Retries would fail and pile up WAL (B4).
+            // The archive has this segment with other content. Retrying would only make WAL pile up (B4).
             Err(Error::Differs { .. }) if is_segment => {
                 gaps::record(context, destination, file, GapCause::Differs).await;
             }

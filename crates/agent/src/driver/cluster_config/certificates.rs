@@ -1,7 +1,7 @@
 //! Checks the certificates in the cluster's Secrets, and installs them for PostgreSQL and the agent (K10).
 //!
-//! A new certificate is used only if it matches its key. A key is written only with mode 0600, and never to
-//! the data volume, whose backups and snapshots others can read.
+//! A new certificate is used only if it matches its private key. Keys are always written with mode 0600. They
+//! are never written to the data volume, because other people can read its backups and snapshots.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -48,7 +48,8 @@ pub(super) struct TlsIdentity {
     pub(super) certificate: String,
     pub(super) key: String,
     pub(super) authority: String,
-    /// Set if the user supplied the server certificate: the host name and root certificates to verify it.
+    /// The host name and the root certificates with which to verify the server certificate. Set only if the
+    /// user supplied that certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     foreign: Option<(String, String)>,
 }

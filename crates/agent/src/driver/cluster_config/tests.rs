@@ -1,4 +1,4 @@
-//! Tests that the agent starts without the API server, from files that released versions left on a volume.
+//! Tests that the agent can start without the API server, using files that released versions left behind.
 
 use std::net::Ipv4Addr;
 
@@ -25,8 +25,7 @@ fn channel() -> Channel {
     Channel::bind(options).unwrap()
 }
 
-/// Finds the `kept` directories on the sample volumes of released versions. An agent saves its last settings
-/// there.
+/// Finds the `kept` directory (an agent's saved settings) on the sample volume of each released version.
 fn kept_directories() -> Vec<PathBuf> {
     let volumes = samples("volumes").into_iter().map(|volume| volume.join("matriarch/kept"));
     let found: Vec<_> = volumes.filter(|kept| kept.is_dir()).collect();
@@ -57,7 +56,7 @@ async fn kept_settings_and_certificates_are_used() {
             let name = format!("{}.json", kind.name());
             let sample = released.join(&name);
             let mut identity: TlsIdentity = assert_kept(&sample, &text(&sample));
-            // The samples hold no keys.
+            // The samples hold no private keys, so use a newly issued certificate and key.
             identity.certificate = issued.certificate_pem().to_owned();
             identity.key = issued.key_pem().to_owned();
             identity.authority = authority.certificate_pem().to_owned();
