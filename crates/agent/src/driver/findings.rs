@@ -26,8 +26,8 @@ pub(crate) fn update_findings(context: &Context, change: impl FnOnce(&mut Findin
     });
 }
 
-/// Updates only the finding that lists diverged WAL: WAL that a rewind or clone has discarded but saved on
-/// the volume. Call this if the saved WAL changes while PostgreSQL is stopped.
+/// Updates only the finding that lists diverged WAL. A rewind or clone discards diverged WAL from the data
+/// directory, but saves it on the volume. Call this if the saved WAL changes while PostgreSQL is stopped.
 pub(crate) async fn update_diverged_wal(context: &Context) -> anyhow::Result<()> {
     let diverged_wal = list_diverged_wal(&context.layout).await?;
     update_findings(context, |findings| findings.diverged_wal = diverged_wal);

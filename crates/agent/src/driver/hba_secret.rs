@@ -1,9 +1,9 @@
 //! Resolves references to a Secret in `spec.postgres.hba`, such as `ldapbindpasswd=$(bind-password)`.
 //!
-//! PostgreSQL logs the matching `pg_hba.conf` line after each failed login, which would reveal the secret. So
-//! each option with such a reference goes into a file on the pod's memory volume, and the line only names
-//! that file. A value from the Secret must never appear on the data volume or in a message, and an unusable
-//! value never replaces a good one.
+//! PostgreSQL logs the matching `pg_hba.conf` line after each failed login, so the line must not contain the
+//! secret. Each option that refers to the Secret is written to a file on the pod's in-memory volume, and the
+//! line only names that file. A value from the Secret must never appear on the data volume or in a message.
+//! If a value becomes unusable, its file keeps the last good value.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,9 +14,9 @@ use k8s_openapi::ByteString;
 use postgres::durable;
 use postgres::settings::{HbaLine, HbaLineError, Reference};
 
-/// The spec field that the cluster's status condition names when a line is refused.
+/// The path of the spec field, for the error message about a refused `pg_hba.conf` line.
 pub(super) const FIELD: &str = "spec.postgres.hba";
-/// Maximum bytes of a value. PostgreSQL 15 limits an option to 10 kB, and would leak a longer one to its log.
+/// PostgreSQL 15 limits a `pg_hba.conf` option to 10 kB, and would leak a longer option to its log.
 const MAX_VALUE_BYTES: usize = 4096;
 
 /// The Secret as it was last read. `Debug` omits the values.
@@ -34,7 +34,7 @@ impl std::fmt::Debug for HbaSecretContents {
 }
 
 impl HbaSecretContents {
-    /// The value of a key that an option needs, or an error that says how to fix the Secret.
+    /// Returns the Secret's value for `key`, or an error that says how to fix the Secret.
     fn value(&self, key: &str, option: &Reference) -> Result<&str, String> {
         let name = &self.name;
         let Some(data) = &self.data else {
@@ -62,13 +62,14 @@ impl HbaSecretContents {
     }
 }
 
-/// The file of an option. Each Secret has its own directory, so that the active lines keep their values when
-/// the spec names another Secret.
+/// Returns the path of the file that holds `option`. Each Secret has its own directory. So when the spec
+/// names another Secret, the `pg_hba.conf` lines that are still in effect keep their values.
 fn option_path(directory: &Path, secret: &str, option: &Reference) -> PathBuf {
     directory.join(secret).join(option.to_string())
 }
 
-/// Returns the user's lines, with each option that uses the Secret replaced by its path in `directory`.
+/// Returns the user's `pg_hba.conf` lines. Each option that refers to the Secret is replaced by the path of
+/// its file in `directory`. If that file is missing, the line becomes a `reject` line.
 pub(super) fn lines_with_options(
     user_settings: &PostgresSettings,
     directory: &Path,
@@ -91,7 +92,7 @@ pub(super) fn write_options(
 ) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
     for (index, line) in user_settings.hba.iter().enumerate() {
-        // A malformed line fails the call. It is not added to `problems`: `parse_user_parameters` reports it.
+        // A malformed line is not added to `problems`, because `parse_user_parameters` reports it.
         for option in HbaLine::new(line)?.references()? {
             let values: Result<Vec<&str>, String> =
                 option.keys.iter().map(|key| secret.value(key, &option)).collect();
@@ -108,7 +109,8 @@ pub(super) fn write_options(
     Ok(problems)
 }
 
-/// Removes the option files of other Secrets. Call this once no active line needs them.
+/// Removes the option files of all Secrets except `secret`. Call this only when no `pg_hba.conf` line in
+/// effect refers to those files.
 pub(super) fn remove_other_options(secret: Option<&str>, directory: &Path) -> anyhow::Result<()> {
     if !directory.exists() {
         return Ok(());

@@ -9,8 +9,8 @@ use postgres::script::Script;
 
 use super::hba_secret::HbaSecretContents;
 
-/// How long to wait before repeating an identical attempt. A retry can succeed because the cause may lie
-/// outside the spec, such as a full disk.
+/// How long to wait before repeating an identical attempt. Even an identical attempt can succeed, because the
+/// failure may have had a cause outside the spec, such as a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The inputs of an attempt.
@@ -30,8 +30,8 @@ pub(crate) struct InitSql {
 }
 
 impl InitAttempt {
-    /// Whether the settings that affect initialisation are the same in this attempt and in `wanted`. The
-    /// contents of the ConfigMaps and Secrets that they name are not compared.
+    /// Whether this attempt and `wanted` agree on the settings that affect initialisation. This does not
+    /// compare the contents of the ConfigMaps and Secrets that the settings name.
     pub(crate) fn is_for(&self, wanted: &MemberSettings) -> bool {
         let previous = &self.settings;
         let source = (&previous.backup, &previous.restore) == (&wanted.backup, &wanted.restore);
@@ -61,7 +61,7 @@ impl FailedAttempt {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(failed);
     }
 
-    /// Drops the attempt once it is not needed, because its SQL may hold passwords.
+    /// Call this as soon as the stored attempt is no longer needed, because its SQL may contain passwords.
     pub(crate) fn forget(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }

@@ -1,10 +1,10 @@
 //! Inspects the server for problems that the user should know about: changed settings, lowered durability
 //! (P15), passwords that differ from the Secrets, and saved diverged WAL (§4 step 10).
 //!
-//! Up to PostgreSQL 16, a superuser's `ALTER SYSTEM` can rewrite `postgresql.auto.conf`, which holds the
-//! protocol's settings. If that file was changed, the agent rewrites and reloads it, and then compares the
-//! values in effect with the expected ones. Messages must never quote the file's values, because some are
-//! secrets.
+//! The agent keeps the settings that the protocol relies on in `postgresql.auto.conf`. Up to PostgreSQL 16, a
+//! superuser can change that file with `ALTER SYSTEM`. The agent then restores the file and reloads
+//! PostgreSQL. It also compares the values in effect with the expected values. Messages must never quote
+//! values from the file, because some are secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +34,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let is_standby = in_recovery(&session).await?;
     let mut foreign_settings = Vec::new();
-    // A restarted agent cannot render the expected file until it knows the upstream or the standby names.
+    // The expected `postgresql.auto.conf` contains a standby's upstream or a primary's
+    // `synchronous_standby_names`. A restarted agent does not know these values at first.
     let known = if is_standby { facts.upstream.is_some() } else { facts.names != Names::Unknown };
     if known {
         let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
@@ -43,9 +44,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         let changed = changed_parameters(&actual, &settings.protocol.render()?);
         if !changed.is_empty() {
             if !is_standby && changed.iter().any(|name| name == "synchronous_standby_names") {
-                // Mark the standby names as unknown, so that this leader sets and verifies them again.
-                // Rewriting the file is not enough: if the value was empty, commits wait for standbys again
-                // only once every process has reloaded (§4 step 7a).
+                // Mark `synchronous_standby_names` as unknown, so that this leader sets and verifies it
+                // again. Restoring the file is not enough. If somebody had emptied the value, commits do not
+                // wait for standbys until every process has reloaded (§4 step 7a).
                 context.server_facts.update(|facts| facts.names = Names::Unknown);
             }
             settings.write_protocol(&context.layout).await?;
@@ -66,9 +67,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         }
     }
     if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
-        // The floors are the primary's values of parameters that must not be lower on a standby. The primary
-        // has lowered them. Clearing `given` reconfigures this standby, which uses the lower values after its
-        // next restart (P19).
+        // Some parameters must not be lower on a standby than on its primary. `floors` holds the primary's
+        // values, and the primary has now lowered them. Clearing `given` makes the agent rewrite this
+        // standby's configuration. The lower values apply after the standby's next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
     let lowered_durability = if is_standby {
@@ -111,8 +112,8 @@ fn changed_parameters(actual: &str, rendered: &str) -> Vec<String> {
     keys.into_iter().map(str::to_owned).collect()
 }
 
-/// Describes each parameter whose value in the running server differs from the expected one. It skips
-/// parameters that are missing in `found`, because their values are unknown.
+/// Describes each parameter whose value in the running server differs from the expected value. Parameters
+/// that are missing from `found` are skipped, because their values are unknown.
 fn differing_values(expected: &BTreeMap<&str, String>, found: &BTreeMap<String, String>) -> Vec<String> {
     expected
         .iter()

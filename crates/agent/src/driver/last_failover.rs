@@ -1,14 +1,16 @@
 //! Measures the last failover or switchover on the new leader, for `status.lastFailover`.
 //!
-//! The measurement begins at the former leader's last message, at its report that its PostgreSQL has ended,
-//! or at its announcement of a switchover. It ends when the new leader's gate opens.
+//! The measurement ends when the new leader's gate opens. Its start depends on the cause:
+//! - The former leader fell silent: at its last message.
+//! - The former leader's PostgreSQL ended: when the former leader reports that.
+//! - A switchover: when the record announces it.
 //!
-//! In quorum mode, where commits wait for standbys, nothing is lost. In asynchronous mode and after a forced
+//! In quorum mode, commits wait for standbys, so nothing is lost. In asynchronous mode and after a forced
 //! promotion, the former leader may have written WAL beyond the point where the new timeline forks. The loss
-//! is measured from that point to the highest position that the former leader reports, before the failover or
-//! after its return.
+//! is the distance from that point to the highest position that the former leader has reported. The figure is
+//! updated if the former leader comes back and reports a higher position.
 //!
-//! The agent leaves out values that it did not observe, because users would take a guess for a measurement.
+//! The agent omits values that it did not observe, because users would mistake a guess for a measurement.
 
 use std::time::Duration;
 
@@ -45,7 +47,7 @@ enum FailoverCause {
 impl FailoverCause {
     fn text(self) -> &'static str {
         match self {
-            // Programs compare this text, so it must not change to "switchover".
+            // Programs may match on this text in the status, so do not reword it to "switchover".
             Self::Planned => "planned hand-over",
             Self::Released => "the leader's PostgreSQL had ended",
             Self::Silent => "the leader was not heard any more",

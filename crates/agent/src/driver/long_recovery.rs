@@ -1,7 +1,8 @@
 //! Detects a member that is unready only because it has a lot to replay, rewind or clone.
 //!
-//! The operator reverts a roll-out if its first member stays unready for five minutes. A large database may
-//! need longer even if the new pod template is fine, so the operator waits while the member reports progress.
+//! The operator reverts a roll-out if the first updated member stays unready for five minutes. A large
+//! database may need longer even if the new pod template is fine. So a member that makes progress reports
+//! `recovering`, and the operator keeps waiting for it.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use ha::{Instant, Lsn, Postgres};
 
 /// Shorter recoveries are not reported, because each report is a write to the API server.
 const REPORTED_AFTER: Duration = Duration::from_secs(60);
-/// The report lasts this long after the last progress. That covers the pauses between acts, and the time
-/// until the kubelet has seen that the member is ready.
+/// A member keeps reporting `recovering` for this long after its last progress. This bridges the pauses
+/// between acts, and the delay until the kubelet sees that the member is ready.
 const REPORT_LASTS: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -21,14 +22,14 @@ pub(crate) struct LongRecovery {
 }
 
 impl LongRecovery {
-    /// Returns whether the member reports `recovering`. `is_underway` means that the member is not ready yet,
-    /// but none of its acts fails repeatedly.
+    /// Returns whether the member should report `recovering`. `is_underway` is true if the member is not
+    /// ready yet and none of its acts keeps failing.
     pub(crate) fn observe(&mut self, postgres: &Postgres, is_underway: bool, now: Instant) -> bool {
         let advances = match postgres {
-            // A clone, a rewind and a start fail when they stall, so they count as progress while they run.
+            // A clone, rewind or start is aborted if it stalls. So if it still runs, it makes progress.
             Postgres::Busy { .. } | Postgres::Starting => true,
-            // A streaming standby that rejects connections has not stalled. It is just waiting for a
-            // transaction on the leader to end (P29).
+            // A standby that streams but rejects connections has not stalled. It waits for a transaction with
+            // more than 64 subtransactions to end on the leader (P29).
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
             Postgres::Standby(standby) => {
                 // If the agent cannot connect to the standby, `received` holds the replay position from the

@@ -6,10 +6,10 @@ use std::time::Duration;
 use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
 
-/// The time between attempts if the last one was incomplete or something has changed since.
+/// The pause after an incomplete attempt, a change of the wanted objects, or a restart of PostgreSQL.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after PostgreSQL has refused an object. Retries are needed because the agent does not notice
-/// when a user fixes the cause by SQL.
+/// The pause after PostgreSQL has refused a role or database. The agent must retry, because it does not
+/// notice when a user fixes the cause with SQL.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause if nothing has changed and nothing was refused.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -19,12 +19,12 @@ pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
 #[derive(Debug, Default)]
 struct LastAttempt {
-    /// What the attempt was made for: the run of PostgreSQL (`ServerFacts::run`) and the version of the
-    /// wanted objects. `None` unless the attempt tried every object.
+    /// The run of PostgreSQL (`ServerFacts::run`, which changes at each start) and the version of the wanted
+    /// objects during the attempt. `None` if the attempt skipped an object.
     complete_for: Option<(u64, String)>,
     /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,
-    /// UIDs of the refused objects, the most recently tried one last.
+    /// The UIDs of the refused objects, ordered from least to most recently tried.
     refused: Vec<String>,
 }
 
@@ -49,9 +49,10 @@ impl ManagedDatabases {
         begun.is_none_or(|begun| now.since(begun) >= pause)
     }
 
-    /// Returns the wanted objects in the order in which they are tried. Drops come first, and a role is
-    /// dropped after its databases. Then roles are created, because databases need owners. Objects that were
-    /// refused last time come last, because a refusal can take seconds and would delay the other objects.
+    /// Returns the wanted objects in the order in which they are tried:
+    /// 1. databases to drop, then roles to drop;
+    /// 2. roles to create, then databases to create, because a database needs its owner;
+    /// 3. objects that were refused last time, because a refusal can take seconds and would delay the rest.
     pub(crate) fn in_order<'a>(&self, wanted: &'a WantedObjects) -> Vec<WantedObject<'a>> {
         let roles = |drop: bool| {
             wanted.roles.iter().filter(move |role| role.mark.drop == drop).map(WantedObject::Role)
@@ -66,7 +67,8 @@ impl ManagedDatabases {
         all
     }
 
-    /// Stores an attempt's outcome. Objects in `left` were skipped for lack of time and keep their report.
+    /// Stores an attempt's outcome. The objects in `left` were skipped for lack of time, and keep their
+    /// previous entries in `report`.
     pub(crate) fn set_outcome(&self, complete_for: (u64, String), tried: Vec<Applied>, left: &[&Mark]) {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_left = |uid: &String| left.iter().any(|mark| mark.uid == *uid);

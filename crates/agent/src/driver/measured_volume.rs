@@ -6,7 +6,7 @@ use postgres::Layout;
 use postgres::durable::DurableError;
 use postgres::volume::{VolumeSpace, wal_bytes};
 
-/// The sizes from which the WAL limits are derived, in bytes.
+/// The sizes, in bytes, from which the agent derives its limits on how much WAL PostgreSQL keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VolumeSizes {
     pub(crate) size: u64,
@@ -15,8 +15,8 @@ pub(crate) struct VolumeSizes {
 }
 
 impl VolumeSizes {
-    /// Keeps each `known` value unless the new one differs by over 10%, because each new WAL limit makes
-    /// PostgreSQL reload.
+    /// Keeps each `known` size unless the new size differs by over 10%. A changed size changes the WAL
+    /// limits, and that requires a reload of PostgreSQL.
     fn without_small_changes(self, known: Self) -> Self {
         let steady = |now: u64, known: u64| if now.abs_diff(known) > known / 10 { now } else { known };
         Self { size: steady(self.size, known.size), room: steady(self.room, known.room) }

@@ -1,7 +1,7 @@
 //! Watches the members' pods by name, for their addresses, UIDs and labels (K17).
 //!
-//! The agent connects to its peers at these addresses and never uses DNS (K5). It ignores the addresses of
-//! pods that have ended, and keeps known addresses while the API server is unavailable.
+//! The agent connects to its peers at these addresses and never uses DNS (K5). It ignores the address of a
+//! pod that has ended. While the API server is unavailable, the agent keeps the last known addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,13 @@
-//! Builds the sentence that explains why this member does not serve, for a condition of the PostgresCluster.
+//! Builds the text that explains why this member is not serving. A condition of the PostgresCluster shows it.
 //!
-//! The sentence joins the reason of the readiness probe (K7), the reasons that the protocol gives for its
-//! decision, and the error of a failing act. Problems that end within seconds are left out. The sentence is
-//! not updated if only its numbers change, because each update is a write to the API server (K19).
+//! The text has up to four parts:
+//! - why the readiness probe fails (K7);
+//! - the reasons that the protocol gives for its decision;
+//! - the error of an act that keeps failing;
+//! - the warning about a nearly full volume.
+//!
+//! Problems that end within seconds are left out. The text is not updated if only its numbers change, because
+//! each update is a write to the API server (K19).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +21,7 @@ use crate::peers::MemberNotes;
 
 /// How long a problem must last before it is reported.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
-/// The longest sentence that the schema of the PostgresCluster allows.
+/// The longest text that the schema of the PostgresCluster allows.
 const MAX_CHARS: usize = 1000;
 
 /// The state of this member in one iteration of the main loop.
@@ -55,8 +60,8 @@ impl LastingProblem {
     }
 }
 
-/// If a standby rejects connections, appends the cause to its problem text. The cause is open transactions
-/// that only the leader can see (P29).
+/// Appends the cause to the problem text of each standby that rejects connections. The cause is an open
+/// transaction with more than 64 savepoints, which only the leader can see (P29).
 pub(crate) fn explain_rejected_connections(
     view: &View,
     found: &Findings,
@@ -104,7 +109,7 @@ fn is_initialising(decision: &Decision) -> bool {
     decision.because.iter().any(forms)
 }
 
-/// Explains a reason to users, if it says more than that the member is not ready.
+/// Returns a text for users, or `None` if the reason adds nothing to "the member is not ready".
 fn explain_reason(reason: &Reason) -> Option<String> {
     let text = match reason {
         Reason::WalRemoved { .. } => {
@@ -133,7 +138,8 @@ fn explain_reason(reason: &Reason) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Returns the words of a text with their digits removed. Line numbers stay: users need them to fix a file.
+/// Returns the words of `text` without their digits. A number after the word "line" is kept, because users
+/// need the current line number to fix a file.
 fn without_numbers(text: &str) -> impl Iterator<Item = String> {
     let mut is_line = false;
     text.split(' ').map(move |word| {

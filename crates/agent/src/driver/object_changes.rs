@@ -17,7 +17,7 @@ impl<K: kubernetes::Object> ObjectChanges<K> {
         Self { name: name.to_owned(), states, _watch: watch }
     }
 
-    /// Returns the current state at first, then waits for each change. `None` if the watch has ended.
+    /// The first call returns the current state. Later calls wait for a change. `None` once the watch ends.
     pub(super) async fn next(&mut self) -> Option<Lookup<K>> {
         self.states.changed().await.ok()?;
         Some(self.states.borrow_and_update().lookup(&self.name))

@@ -1,7 +1,7 @@
 //! Validates the user's part of PostgreSQL's configuration, and tracks which version of it is used.
 //!
-//! New values are used only if PostgreSQL accepts them. Otherwise the last good ones stay, so that neither
-//! the running server nor its next start is harmed. A refusal is reported until the values are corrected.
+//! New values are used only if PostgreSQL accepts them. Otherwise the last good values stay, so that the
+//! server keeps running and can still restart. A refusal is reported until the user corrects the values.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use super::hba_secret::{self, HbaSecretContents};
 /// Timeout of `postgres -C`, which only reads files.
 const VALIDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Which values PostgreSQL has accepted, has run with, and has refused.
+/// Tracks which of the user's settings PostgreSQL has accepted, run with, or refused.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ParameterState {
     /// The last values that PostgreSQL accepted.
@@ -30,7 +30,7 @@ pub(crate) struct ParameterState {
     pub(crate) proved: Option<PostgresSettings>,
     /// The last values that PostgreSQL refused, with its messages.
     pub(crate) refused: Option<(PostgresSettings, Vec<String>)>,
-    /// The contents of the Secret for `pg_hba.conf` options when the values were last checked.
+    /// What the Secret `spec.postgres.hbaSecret` contained when the values were last checked.
     checked_with: Option<HbaSecretContents>,
     /// The server's own version, such as `17.6`.
     pub(crate) version: Option<String>,
@@ -53,7 +53,7 @@ pub(crate) struct LoadedConfiguration {
 }
 
 impl ParameterState {
-    /// Returns `wanted`, or the last accepted values if there are any and PostgreSQL has refused `wanted`.
+    /// Returns the last accepted values if they exist and `wanted` was refused. Otherwise returns `wanted`.
     pub(crate) fn newest(&self, wanted: &PostgresSettings) -> PostgresSettings {
         let refused = self.refused.as_ref().is_some_and(|(refused, _)| refused == wanted);
         self.accepted.clone().filter(|_| refused).unwrap_or_else(|| wanted.clone())
@@ -83,8 +83,8 @@ impl Parameters {
         change(&mut self.lock());
     }
 
-    /// Adds the state of parameters and certificates, and the server version, to what this member tells its
-    /// peers.
+    /// Adds the server version and the state of parameters and certificates to `announcement`, the message
+    /// that this member sends to its peers.
     pub(crate) fn fill_announcement(
         &self,
         settings: &MemberSettings,
@@ -110,7 +110,7 @@ impl Parameters {
         self.lock().accepted.clone().unwrap_or_else(|| wanted.clone())
     }
 
-    /// Checks new values with PostgreSQL's programs, and returns whether they pass. Needs a data directory.
+    /// Checks `wanted` with PostgreSQL's binaries, and returns whether it passes. Needs a data directory.
     pub(crate) async fn check_and_accept(
         &self,
         wanted: &PostgresSettings,
@@ -156,8 +156,8 @@ impl Parameters {
         let in_effect = self.get().accepted;
         let secret = match &wanted.hba_secret {
             None => None,
-            // The wanted `pg_hba.conf` lines are already in effect, so do not wait for the Secret. The lines
-            // keep their current options until the Secret has been read.
+            // The wanted `pg_hba.conf` lines are already in effect, so do not wait for the Secret. Their
+            // options keep the current values until the agent has read the Secret.
             Some(_) if in_effect.as_ref() == Some(wanted) => cluster_config.get().hba_secret,
             Some(name) => match cluster_config.hba_secret(name).await {
                 Ok(secret) => Some(secret),
@@ -174,7 +174,8 @@ impl Parameters {
         });
         let (Some(secret), Ok(_)) = (secret, parse_user_parameters(wanted)) else { return Ok(Vec::new()) };
         let (wanted, directory) = (wanted.clone(), cluster_config.hba_options_directory());
-        // Also update the options of the current lines, which stay in effect if the new ones are refused.
+        // Also update the option files of the current `pg_hba.conf` lines. Those lines stay in effect if
+        // `wanted` is refused.
         let in_effect =
             in_effect.filter(|others| *others != wanted && others.hba_secret == wanted.hba_secret);
         let write = move || {
@@ -218,7 +219,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// Records that PostgreSQL refuses these values. If it has never run, also clears the accepted values.
+    /// Records that PostgreSQL refuses `wanted`. If PostgreSQL has never run, also clears `accepted`.
     pub(crate) fn refuse(&self, wanted: &PostgresSettings, problems: Vec<String>) {
         tracing::warn!(problems = problems.join("; "), "PostgreSQL refuses the new parameters");
         self.update(|state| {

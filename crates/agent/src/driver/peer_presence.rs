@@ -1,10 +1,10 @@
-//! Decides whether a peer counts as present for routes, status and backups. Elections use other timeouts.
+//! Decides whether a peer counts as present for routing, status and backups. Elections use other timeouts.
 
 use std::time::Duration;
 
 use ha::{Instant, Peer};
 
-/// A peer that has sent no announcement for this long counts as absent.
+/// Peers regularly announce their state. A peer that has been silent for this long counts as absent.
 const PEER_ABSENT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) fn is_present(peer: &Peer, now: Instant) -> bool {

@@ -1,16 +1,21 @@
 //! Decides when a terminating pod may end.
 //!
-//! The pod must not end while PostgreSQL runs or the Service `pgwrite` points to it. The peers must also have
-//! had time to receive this member's WAL position: if it holds the only copy of the data, they need that
-//! position to elect a leader. Once PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`].
+//! The pod stays as long as any of these holds:
+//! - PostgreSQL runs.
+//! - The Service `pgwrite` points to the pod.
+//! - The record names this life as leader and does not mark it as stopped. This gives the peers time to
+//!   receive this member's WAL position. If this member holds the only copy of the data, they need that
+//!   position to elect a leader.
+//!
+//! Once PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`].
 
 use std::time::Duration;
 
 use ha::{Instant, Postgres, RecordView, View};
 
-/// How long a former leader's pod stays after `pgwrite` has moved, because kube-proxy lags by up to a second.
-/// While the pod exists, late clients are refused and retry at once. If the pod were gone, their connection
-/// attempts would hang for a second or more (K4).
+/// How long a former leader's pod stays after `pgwrite` has moved to another pod. kube-proxy may send clients
+/// to the old pod for up to a second longer. While that pod exists, they are refused and retry at once. If
+/// the pod were gone, their connection attempts would hang for a second or more (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(2);
 const MAX_LINGER: Duration = Duration::from_secs(15);
 

@@ -1,7 +1,8 @@
 //! Probes this member's PostgreSQL: through a session while it runs, and by its control file otherwise.
 //!
-//! A failed probe does not prove that PostgreSQL has stopped: only the supervisor knows which processes are
-//! left (P7). Facts that no query can show come from [`super::server_facts`].
+//! A failed probe does not prove that PostgreSQL has stopped, because a backend can outlive its postmaster
+//! (P7). Only the supervisor knows which processes are left. Facts that no query can show come from
+//! [`super::server_facts`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +23,14 @@ use crate::driver::stopped_server;
 use crate::postmaster::PostmasterState;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-/// A primary with a closed gate is probed more often, because clients wait until its standbys have flushed.
+/// A primary with a closed gate is probed more often, because clients are waiting. The gate opens only after
+/// a probe shows that enough standbys have flushed the primary's first WAL record.
 const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
 const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the last result stays valid while a running server does not answer in time: the server is then
-/// assumed to be busy, with its role unchanged. This is shorter than the default of `failover.fence`.
+/// If a running server does not answer in time, the last result stays valid for this long. The server is
+/// assumed to be merely busy. The value is below the default of `failover.fence` (3 s), which is the time
+/// after which an isolated leader stops itself.
 const MAX_RESULT_AGE: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone, PartialEq)]
@@ -37,7 +40,7 @@ pub(crate) struct ProbedState {
     pub(crate) probed_at: Instant,
 }
 
-/// Caches the position at which the WAL of this primary begins.
+/// Caches the oldest WAL position that this primary still has.
 #[derive(Debug, Default)]
 struct OldestWal {
     run: u64,
@@ -76,8 +79,8 @@ async fn probe_repeatedly(context: Arc<Context>, results: watch::Sender<ProbedSt
         let probed_at = clock::now();
         let state = *processes.borrow_and_update();
         let postgres = match state {
-            // PostgreSQL still answers on an open session while it shuts down, so do not ask it. `Starting`
-            // also stands for a server that is stopping.
+            // Do not query a server that is shutting down, because it would still answer on an open session.
+            // `Postgres::Starting` means starting or stopping.
             PostmasterState::Running { .. } if context.server_facts.get().stopping => Postgres::Starting,
             PostmasterState::Running { .. } => {
                 let mut seen =
@@ -124,8 +127,9 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     }
 }
 
-/// Estimates when the newest WAL arrived. If `seen` shows new WAL, this is the later of two times: when the
-/// previous probe began, and when the upstream's last message arrived. Otherwise the old estimate stays.
+/// Estimates when the newest WAL arrived. If `seen` shows no new WAL, the previous estimate stays. Otherwise
+/// the estimate is the start of the previous probe or the arrival of the upstream's last message, whichever
+/// is later.
 fn last_arrival(seen: &Standby, before: &ProbedState) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {
@@ -175,8 +179,9 @@ async fn probe_running_server(
         }
         Observation::Primary(seen) => {
             if context.server_facts.get().first_record.is_none() && !context.is_acting() {
-                // A promotion ends by setting `first_record`, the position of the new primary's first WAL
-                // record. It is unset, so the promotion was cancelled or its agent was killed.
+                // The last step of a promotion sets `first_record`, the position of the new primary's first
+                // WAL record. Here it is unset and no act is running, so the promotion was cancelled or the
+                // agent was killed.
                 if let Err(error) = complete_interrupted_promotion(context, prober, &seen).await {
                     return Postgres::Unknown { why: format!("{error:#}") };
                 }
@@ -188,7 +193,8 @@ async fn probe_running_server(
 }
 
 impl OldestWal {
-    /// Periodically finds the oldest WAL position. A standby that needs older WAL has to be cloned again.
+    /// Returns the oldest WAL position, and refreshes it periodically. A standby that needs older WAL has to
+    /// be cloned again.
     async fn find(&mut self, context: &Context, flushed: Lsn) -> Option<Lsn> {
         let (run, now) = (context.server_facts.get().run, clock::now());
         if self.run != run || self.probed_at.is_none_or(|at| now.since(at) >= OLDEST_WAL_INTERVAL) {
@@ -258,8 +264,8 @@ fn primary(context: &Context, seen: &server::ObservedPrimary) -> ha::Primary {
         gate: facts.gate,
         names: facts.names,
         flushed: seen.flushed,
-        // The gate opens only when enough standbys have flushed this primary's first WAL record. While its
-        // position is unknown, use one that no standby can reach.
+        // The gate opens only when enough standbys have flushed this primary's first WAL record. While that
+        // record's position is unknown, use an LSN that no standby can reach.
         first_record: facts.first_record.unwrap_or(Lsn(u64::MAX)),
         fence_xid: facts.fence_xid,
         walsenders,

@@ -1,17 +1,19 @@
 //! Watchdog for the postmaster: kills PostgreSQL when it has accepted no new connection for too long.
 //!
 //! Nothing else notices a postmaster that hangs or is stopped (SIGSTOP). Its backends keep running, including
-//! the agent's session, and its standbys keep streaming, but every new client waits forever. So this task
+//! the agent's session, and its standbys keep streaming, but every new client waits forever. So the watchdog
 //! reads the postmaster's process state and opens test connections. If the postmaster is unresponsive for too
-//! long, all processes of PostgreSQL are killed, as in fencing (§5). That is then handled like any crash: a
-//! leader is replaced by an election, and a standby is restarted. The watchdog also works while the cluster
-//! is paused (`docs/decisions/0005`).
+//! long, the watchdog kills all processes of PostgreSQL, as fencing does (§5). The kill is handled like any
+//! crash: a leader is replaced by an election, and a standby is restarted. The watchdog also works while the
+//! cluster is paused (`docs/decisions/0005`).
 //!
-//! The watchdog must not kill a postmaster that is only slow, or whose whole machine was frozen. So time
-//! counts only while this task itself runs on schedule, and several connections must go unanswered. Any
-//! answer resets the timer. So does a refusal, because it means that PostgreSQL is starting or stopping.
-//! `crates/postgres/tests/servers/lifecycle.rs` and the end-to-end scenario `postmaster-frozen` test this
-//! against real servers.
+//! The watchdog must not kill a postmaster that is only slow, or whose whole machine was frozen. So:
+//! - The timers restart whenever the watchdog itself runs late.
+//! - Several test connections in a row must go unanswered.
+//! - A refused connection counts as an answer, because it means that PostgreSQL is starting or stopping.
+//!
+//! The tests with real servers are `crates/postgres/tests/servers/lifecycle.rs` and the end-to-end scenario
+//! `postmaster-frozen`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,12 +39,12 @@ struct WatchdogLimits {
     /// How long a test connection waits for its answer. This is less than half of `max_unanswered`, so that a
     /// single lost connection cannot trigger a kill.
     probe_timeout: Duration,
-    /// A postmaster that has not answered for this long counts as hanging. It only forks, so it answers
-    /// within milliseconds on a healthy machine, and within a second or two on an overloaded one. Ten seconds
-    /// without a new session justify a failover.
+    /// A postmaster that has not answered for this long counts as hanging. To answer, it only has to fork.
+    /// That takes milliseconds on a healthy machine, and a second or two on an overloaded one. Ten seconds in
+    /// which no client can connect justify a failover.
     max_unanswered: Duration,
-    /// The minimum time before a postmaster that a signal has stopped is killed, because a short stop does no
-    /// harm. If `failover.fence` (3 s by default) is longer, that applies instead.
+    /// A postmaster may be stopped by a signal for this long, because a short stop does no harm. If the
+    /// setting `failover.fence` (3 s by default) is longer, the watchdog uses that setting instead.
     min_stopped: Duration,
     /// A longer gap between two polls means that the machine or the container was frozen or overloaded.
     max_poll_gap: Duration,
@@ -97,7 +99,7 @@ async fn kill_unresponsive(context: &Context, event_sender: &EventSender, pid: u
         let note = format!("{what}: all processes of PostgreSQL were killed");
         event_sender.send_warning(&wanted.cluster.uid, "NotAccepting", &note);
     }
-    // Wait without a timeout, as in fencing: a process in uninterruptible sleep exits only when it wakes.
+    // Wait without a timeout, because a process in uninterruptible sleep exits only when it wakes.
     if let Err(error) = context.postmaster.kill_all().await {
         tracing::error!(error = telemetry::report(&error), "PostgreSQL could not be killed");
     }
@@ -118,9 +120,10 @@ async fn wait_for_hang(
     let mut due = asked_at;
     loop {
         let now = clock::now();
-        // A process whose state cannot be read has ended, which the supervisor reports.
+        // If the state cannot be read, the process has ended. Ignore that here: the supervisor reports it.
         if health.observe_state(now, is_process_stopped(pid).unwrap_or(false)) == OnTime::No {
-            // This task ran late, so a timeout of the pending connection would prove nothing. Open a new one.
+            // The watchdog itself ran late, so a timeout of the pending test connection would not prove that
+            // the postmaster hangs. Open a new connection.
             running_probe = None;
             due = now;
         }
@@ -191,7 +194,7 @@ impl PostmasterHealth {
         Self { limits, last_poll: None, stopped_since: None, silent_since: None }
     }
 
-    /// Records the postmaster's process state. A late poll resets both timers.
+    /// Records the postmaster's process state. A late poll resets `stopped_since` and `silent_since`.
     fn observe_state(&mut self, now: Instant, stopped: bool) -> OnTime {
         let late = self.last_poll.replace(now).is_some_and(|last| now.since(last) > self.limits.max_poll_gap);
         if late {
@@ -219,7 +222,8 @@ impl PostmasterHealth {
         }
     }
 
-    /// Returns the hang once it has lasted too long. A stop may last the longer of `fence` and `min_stopped`.
+    /// Returns the hang once it has exceeded its limit. For a postmaster that is stopped by a signal, the
+    /// limit is `fence` or `min_stopped`, whichever is longer.
     fn hang_beyond_limit(&self, now: Instant, fence: Duration) -> Option<Hang> {
         let lasted = |since: Option<Instant>| since.map(|since| now.since(since));
         let max_stopped = fence.max(self.limits.min_stopped);

@@ -27,7 +27,7 @@ impl ProcessHandle {
     /// Waits until the process exits, which makes the pidfd readable. Cancel safe.
     pub(crate) async fn wait_for_end(&self) {
         if self.0.readable().await.is_err() {
-            // This fails only while the runtime shuts down, when the result no longer matters.
+            // `readable` fails only while the runtime shuts down, and then the result no longer matters.
             std::future::pending::<()>().await;
         }
     }

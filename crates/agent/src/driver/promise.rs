@@ -1,8 +1,9 @@
 //! Stores the promise: the small file beside the data directory that holds this member's seals (§2, I3).
 //!
-//! A change counts only after the file and its directory are fsynced, and a seal is never lowered. An
-//! unreadable promise is never replaced, because that would let a sealed member acknowledge again. The
-//! promise is lost together with its volume, so a new volume gets a new incarnation.
+//! A change takes effect only after the file and its directory are fsynced. A seal is never lowered. An
+//! unreadable promise is never replaced, because the member would forget its seals and could acknowledge
+//! commits of an older epoch. If the volume is lost, so is the promise. A new volume therefore gets a new
+//! incarnation, and counts as another member.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -86,8 +87,8 @@ fn load_or_create(
 ) -> anyhow::Result<Promise> {
     layout.prepare().context("preparing the volume")?;
     if let Some(promise) = file.load()? {
-        // Only warn: a cluster that was recreated on retained volumes has a new UID. The record decides
-        // whether that cluster may use this data (K15).
+        // A different UID is not an error, because a cluster that was recreated on retained volumes has a new
+        // UID. The record decides whether the recreated cluster may use this data (K15).
         if promise.cluster_uid != cluster_uid {
             tracing::warn!(
                 promised = promise.cluster_uid,

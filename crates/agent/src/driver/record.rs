@@ -1,9 +1,10 @@
 //! Reads the record from the Lease, and is the only place in the agent that changes it.
 //!
-//! The record is never taken from a watch event, because resource versions are opaque and a watch may lag
-//! behind an earlier answer. An event only triggers a direct read. Swaps (compare-and-swap writes) run one at
-//! a time. A swap is won only once the API server has confirmed it, and a failed request never counts as a
-//! change of the record (§2).
+//! A watch event only triggers a direct read, and its content is never used. The event may be older than the
+//! last read, and the agent cannot tell, because resource versions are opaque.
+//!
+//! Swaps (compare-and-swap writes) run one at a time. A swap counts as won only once the API server has
+//! confirmed it. A failed request never counts as a change of the record (§2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::sync::{Mutex, Notify, OwnedMutexGuard, watch};
 use crate::clock;
 
 const SWAP_RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// The maximum number of attempts at a swap whose outcome stays unknown. Then a new decision is needed.
+/// The maximum number of attempts while a swap's outcome stays unknown. Then the protocol must decide anew.
 const SWAP_ATTEMPTS: usize = 4;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -31,7 +32,7 @@ struct SharedRecordState {
     interval: watch::Sender<Duration>,
 }
 
-/// The newest snapshot of the record, and the view of it that the protocol decides on.
+/// The newest known record in two forms: the protocol decides on `view`, and swaps are based on `snapshot`.
 #[derive(Debug, Clone)]
 pub(crate) struct KnownRecord {
     view: RecordView,
@@ -53,8 +54,9 @@ impl KnownRecord {
 
 #[derive(Debug)]
 pub(crate) enum SwapOutcome {
-    /// The caller must store both the token and the record ([`RecordClient::store_written`]) before the next
-    /// decision. Given the record alone, the protocol would assume that an earlier agent process had won.
+    /// The caller must store both the token and the record ([`RecordClient::store_written`]) before the
+    /// protocol's next decision. Without the token, the protocol would assume that an earlier agent process
+    /// had won the swap.
     Won { token: FenceToken, written: Box<WrittenRecord> },
     /// The swap did not take place, or its outcome is unknown. The next view shows the current record.
     NotWon { why: String },
@@ -144,9 +146,9 @@ impl RecordClient {
                 tokio::time::sleep(SWAP_RETRY_INTERVAL).await;
             }
             let asked_at = clock::now();
-            // Retrying after an unknown outcome is safe: the swap expects the same version, so it cannot
-            // happen twice. If the first attempt succeeded after all, the store finds exactly this content
-            // and reports a win.
+            // Retrying after an unknown outcome is safe: each attempt expects the same resource version, so
+            // at most one can succeed. If an earlier attempt did succeed, `store.swap` finds `swap.record` on
+            // the Lease and returns `Won`.
             match self.0.store.swap(&snapshot, &swap.record).await {
                 Swapped::Won(now) => {
                     let token = swap.won(now.version().clone());
@@ -165,7 +167,7 @@ impl RecordClient {
         SwapOutcome::NotWon { why: format!("the outcome of the swap is unknown: {why}") }
     }
 
-    /// Renews the Lease without changing the record. In quorum mode, this is only a sign of life for users.
+    /// Renews the Lease without changing the record. In quorum mode, this only shows that the leader is up.
     pub(crate) async fn renew_lease(&self) {
         let Ok(_lock) = self.0.request_lock.try_lock() else { return };
         let Some(snapshot) = self.get().snapshot else { return };
@@ -193,8 +195,9 @@ impl RecordClient {
                         RecordView::Known { version, changed_at, .. } if version == snapshot.version() => {
                             *changed_at
                         }
-                        // The leader's lease is timed from `changed_at`. With `asked_at`, it would seem to
-                        // expire too early if the leader renewed it while this request was under way (§5).
+                        // In asynchronous mode, the leader's lease is timed from `changed_at`. Do not use
+                        // `asked_at`: the leader may have renewed the lease after this request was sent, and
+                        // the lease would then seem to expire too early (§5).
                         _ => clock::now(),
                     };
                     let known = RecordRead::Known(snapshot.clone());

@@ -1,6 +1,6 @@
 //! Maintains the record: keeps a copy on the volume, adjusts how often it is read, and renews the Lease.
 //!
-//! The Lease is never renewed during a write of the record, and an older record never replaces a newer copy.
+//! The Lease is never renewed while a swap is running. The copy is never replaced by an older record.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::context::Context;
 /// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
 /// alive. The leader's authority does not depend on it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// The record is read at the fast interval while something is uncertain, and otherwise at the slow one.
+/// The slow interval applies to a leader for which `is_confirmed` holds, and to a standby that streams from
+/// the leader and suspects no failure. Otherwise the fast interval applies.
 const FAST_READ_INTERVAL: Duration = Duration::from_millis(900);
 const SLOW_READ_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -48,7 +49,8 @@ impl RecordUpkeep {
             let (promise, record) = (context.promise.clone(), Record::clone(record));
             let (me, boot) = (view.member.clone(), view.boot);
             self.writing = Some(tokio::spawn(async move {
-                // `keep` compares again, because an election may have stored a newer record meanwhile.
+                // `keep` checks again which record is newer, because an election may have stored a newer
+                // record in the promise meanwhile.
                 let kept = promise.update(move |promise| promise.keep(&record, &me, boot));
                 if let Err(error) = kept.await {
                     tracing::warn!(
@@ -73,7 +75,7 @@ impl RecordUpkeep {
     }
 }
 
-/// Reads the record often only while something is uncertain, and at once when a peer has seen a newer one.
+/// Sets how often the record is read. Also requests a read at once if a peer has seen a newer record.
 fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: Instant) {
     let settled = match (&view.record, &view.postgres) {
         (RecordView::Known { record, .. }, Postgres::Standby(standby)) => {
@@ -100,10 +102,12 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
     }
 }
 
-/// Whether every standby of the electorate has recently echoed this leader's heartbeat and is not sealed
-/// against its epoch. No election can succeed without their seals, so the leader then knows, without reading
-/// the record, that it still leads. When a standby falls silent, the record is read at once, long before
-/// `failover.fence` has passed (I14).
+/// Whether this leader knows, without reading the record, that it still leads. That is so if every standby of
+/// the electorate has recently echoed the leader's heartbeat, and none is sealed against the leader's epoch.
+/// No election can succeed without seals from these standbys.
+///
+/// If a standby falls silent, this returns false and the record is read at once. That is long before the
+/// leader would have to stop itself after `failover.fence` (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };
     let lately = |member: &MemberId| {

@@ -1,8 +1,9 @@
-//! Uses files and processes to observe a standby that rejects connections (P29).
+//! Observes a standby that rejects connections, by reading its files and listing its processes.
 //!
-//! Most servers accept connections a moment after their start, so this module waits for a grace period first.
-//! A data directory that may be inconsistent is never reported as a standby, because its WAL position is
-//! unknown.
+//! A restarted standby rejects connections while a transaction with more than 64 subtransactions is open on
+//! the primary, possibly for hours (P29). Most servers accept connections a moment after their start, so this
+//! module first waits for a grace period. If the data directory may be inconsistent, its WAL position is
+//! unknown, so the server is not reported as a standby.
 
 use std::time::Duration;
 
@@ -20,16 +21,16 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 const CONTROL_FILE_INTERVAL: Duration = Duration::from_secs(5);
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Remembers what the files have shown of the standby since PostgreSQL was started.
+/// What this module has learned about the standby since PostgreSQL was started.
 #[derive(Debug, Default)]
 pub(super) struct RejectingStandby {
     run: u64,
     /// Since when the server has rejected connections.
     since: Option<Instant>,
-    /// The previous run of the server rejected connections, too, so this run is observed without waiting.
+    /// Whether the server also rejected connections before its last restart. If so, there is no grace period.
     rejected_before: bool,
     read_at: Option<Instant>,
-    /// A lower limit for the end of the standby's WAL.
+    /// A lower bound for the end of the standby's WAL.
     reached: Option<Position>,
 }
 
@@ -83,8 +84,8 @@ impl RejectingStandby {
     }
 }
 
-/// Stores in `rewound_wal_end` where the WAL of a rewound data directory ends, unless the server is
-/// streaming. The protocol checks whether the leader still has the WAL after that position.
+/// Finds the end of the WAL in a rewound data directory, and stores it in `rewound_wal_end`. Stores `None` if
+/// the server is streaming. The protocol checks whether the leader still has the WAL after that position.
 async fn measure_rewound_wal(context: &Context, control: &ControlData, run: u64) -> anyhow::Result<()> {
     let reader = WalReader::new(&context.binaries()?, &context.layout.data(), control.segment);
     let streams = rejecting_standby::has_walreceiver(&context.layout, &context.config.cluster)?;
@@ -93,7 +94,7 @@ async fn measure_rewound_wal(context: &Context, control: &ControlData, run: u64)
     Ok(())
 }
 
-/// Returns a lower limit for the replay position.
+/// Returns a lower bound for the replay position.
 fn reached(control: &ControlData) -> Position {
     let lsn = control.minimum_recovery_end.map_or(control.redo, |minimum| minimum.lsn.max(control.redo));
     Position { timeline: control.reached(), lsn }

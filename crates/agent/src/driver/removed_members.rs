@@ -1,9 +1,9 @@
 //! Finds the members that were removed for good, so that their slots and replication roles may be dropped.
 //!
-//! A slot is named after an incarnation, so it does not show which pod owned it. But once the incarnation of
-//! every member in the spec is known, all other slots belong to removed members. Until then nothing is
-//! dropped, because any slot could belong to a member that has not been heard yet. Members of the record's
-//! electorates are always kept.
+//! A slot is named after an incarnation, so its name does not show which pod it belongs to. Once the
+//! incarnation of every member in the spec is known, the slots of all other incarnations belong to removed
+//! members. Until then nothing is dropped, because any slot could belong to a member that has not sent a
+//! message yet. Members of the record's electorates are always kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ pub(crate) fn members_to_keep<'a>(
     heard: &BTreeMap<MemberName, Peer>,
     own: &MemberId,
 ) -> Option<BTreeSet<Incarnation>> {
-    // Drop nothing before the epoch is committed, which sets `fence_xid`. Until then, a member of an older
-    // electorate may still take over.
+    // The leader writes `fence_xid` to the record after its gate has first opened in this epoch. Until then,
+    // a member of an older electorate may still take over, so drop nothing.
     record.fence_xid?;
     for name in wanted {
         if *name != own.name.0 && !heard.contains_key(&MemberName(name.clone())) {

@@ -1,8 +1,9 @@
 //! Maintains the other members' replication slots on this server.
 //!
-//! A slot retains WAL for its member and, with `hot_standby_feedback`, the rows that the member's queries
-//! see. An unused slot must not fill the volume or hold back VACUUM, so it is dropped or its `xmin` is
-//! cleared. Only a recently heard peer gets a slot. The slot stays while the peer may come back and stream.
+//! A slot retains WAL for its member. With `hot_standby_feedback`, the slot's `xmin` also keeps VACUUM from
+//! removing rows that the member's queries need. An unused slot must not fill the volume or hold back VACUUM,
+//! so it is dropped or its `xmin` is cleared. A peer gets a slot only if it has recently sent a message. The
+//! slot then stays for as long as the peer may come back and stream.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,12 +22,12 @@ use super::removed_members;
 use crate::clock;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// A peer gets a slot only if it was heard within this time.
+/// A standby creates a slot for a peer only if the peer's last message is more recent than this.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
-/// Maintains all slots. A standby may become the next primary, so it creates slots for its peers and advances
-/// each to the position that the peer has flushed. The slots of removed members are dropped, and on the
-/// primary their roles, too.
+/// Maintains all slots. A standby may become the next primary, so it creates a slot for each peer and
+/// advances the slot to the position that the peer has flushed. Every server drops the slots of removed
+/// members. The primary also drops their replication roles.
 pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let is_standby = in_recovery(&session).await?;
@@ -48,9 +49,10 @@ async fn drop_invalidated(context: &Context, session: &Session) -> anyhow::Resul
     Ok(())
 }
 
-/// Clears the `xmin` of unused slots. A standby does so at once, because the slot would hold back VACUUM on
-/// the primary. A primary waits until it finds the slot unused twice in a row, because the slot's standby may
-/// only be reconnecting, and its queries still need the rows that the `xmin` protects.
+/// Clears the `xmin` of unused slots.
+/// - A standby clears it at once, because the slot would hold back VACUUM on the primary.
+/// - A primary waits until it finds the slot unused twice in a row. The slot's standby may only be
+///   reconnecting, and that standby's queries still need the rows that the `xmin` protects.
 async fn release_unused(context: &Context, session: &Session, is_standby: bool) -> anyhow::Result<()> {
     let existing = slots(session).await?;
     let idle: BTreeSet<Incarnation> =
@@ -98,7 +100,8 @@ async fn drop_removed_members(context: &Context, session: &Session, is_standby: 
         tracing::info!(slots = ?slots.dropped, roles = ?roles.dropped, "dropped slots and roles of removed members");
     }
     context.server_facts.update(|facts| {
-        // A removed member that comes back needs a new slot and role, so it no longer counts as prepared.
+        // `prepared` lists the members whose slot and role exist. A removed member that comes back needs a
+        // new slot and role.
         facts.prepared.retain(|member| present.contains(member));
         if slots.in_use.is_empty() && roles.in_use.is_empty() {
             facts.cleaned_up_for = Some(present);

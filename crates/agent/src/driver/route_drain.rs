@@ -1,25 +1,29 @@
 //! Keeps the gate of a former leader closed until clients are no longer routed to it (§4 step 8, K3).
 //!
-//! A former primary that comes back as a standby would accept writers and answer each write with error 25006
-//! (read-only transaction). With a closed gate they get error 28000 at login instead, and reconnect (P25).
+//! A former primary that comes back as a standby may still receive clients that want to write. With an open
+//! gate, each of their writes would fail with error 25006 (read-only transaction). With a closed gate, their
+//! login fails with error 28000 (invalid authorization), and they reconnect (P25).
 //!
-//! The gate stays closed until the record names another leader, the EndpointSlice of the Service `pgwrite`
-//! has moved away from this pod, and kube-proxy has had time to follow. If the slice does not move, the gate
-//! opens after a timeout, so that readers are not locked out forever. A standby that was not the leader keeps
-//! its gate open, so that reads continue without the API server.
+//! The gate stays closed until all of these hold:
+//! - The record names another leader.
+//! - The EndpointSlice of the Service `pgwrite` ("the slice") no longer points to this pod.
+//! - kube-proxy has had time to apply that change.
+//!
+//! If the slice does not change, the gate opens after a timeout, so that readers are not locked out forever.
+//! A standby that was not the leader keeps its gate open, so that reads do not depend on the API server.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ha::Instant;
 
-/// kube-proxy takes up to a second to follow a slice (K4).
+/// kube-proxy takes up to a second to apply a change of an EndpointSlice (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(1);
 /// How long the gate stays closed once another member leads, if the slice still points to this pod or cannot
 /// be read.
 const MAX_CLOSED_WITH_LEADER: Duration = Duration::from_secs(5);
-/// How long the gate stays closed while no other member leads. It must open eventually, because this member
-/// may have the only readable copy of the data.
+/// How long the gate stays closed while no other member leads. The gate must open eventually, because this
+/// member may have the only readable copy of the data.
 const MAX_CLOSED_WITHOUT_LEADER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

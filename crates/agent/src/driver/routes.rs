@@ -1,10 +1,10 @@
 //! Publishes who leads: in the EndpointSlices of the Services `pgwrite` and `pgread`, the pod labels, and the
 //! cluster's status (§4 step 8, K1–K4, K18, K19).
 //!
-//! The writes happen in that order, one at a time, in the background. A failed call is retried, and values
-//! that are already correct are not written. An agent that does not lead only removes its own pod from
-//! `pgwrite` and reports problems in the status. Every slice carries an epoch, so that a former leader cannot
-//! overwrite its successor (S5).
+//! The writes happen in that order, one at a time, in the background. A failed API call is retried, and
+//! values that are already correct are not written. An agent that does not lead does only two things: it
+//! removes its own pod from `pgwrite`, and it reports problems in the status. Every slice carries an epoch,
+//! so that a former leader cannot overwrite what its successor has written (S5).
 
 mod desired;
 mod leaderless_status;
@@ -39,10 +39,10 @@ use slice_watches::SliceWatches;
 pub(super) use status::apply_status;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// After a failover, everything except `pgwrite` is written this much later, so that the calls do not compete
-/// with reconnecting clients for CPU time.
+/// After a failover, `pgread`, the labels and the status are written this long after `pgwrite`. Otherwise
+/// these API calls would compete with reconnecting clients for CPU time.
 const SECONDARY_WRITES_DELAY: Duration = Duration::from_millis(250);
-/// How long to wait for the pod watch to show a written label before writing it again.
+/// If the pod watch does not show a written label within this time, the label is written again.
 const LABEL_LAG: Duration = Duration::from_secs(2);
 
 pub(crate) struct RoutePublisher {
@@ -51,7 +51,7 @@ pub(crate) struct RoutePublisher {
     watches: kube::Client,
     own_pod: PodIdentity,
     write: SliceWatches,
-    /// The running call, with its name for the log.
+    /// The running API call, with its name for the log.
     running: Option<(&'static str, JoinHandle<anyhow::Result<CompletedCall>>)>,
     not_before: Instant,
     slice_prefetch: SlicePrefetch,
@@ -74,7 +74,7 @@ struct WrittenInEpoch {
     status: Option<api::PostgresClusterStatus>,
 }
 
-/// The value of `status.lastFailover` from before this member led.
+/// The value that `status.lastFailover` had before this member became the leader.
 #[derive(Debug, Default)]
 enum StoredFailover {
     #[default]
@@ -144,7 +144,7 @@ impl RoutePublisher {
         self.notes = others;
     }
 
-    /// Watches the slices of `pgwrite`, whose name and IP families may change.
+    /// Watches the slices of the Service `pgwrite`. The Service's name and IP families may change.
     pub(crate) fn watch_write_slices(&mut self, services: &ServiceSettings) {
         let families = self.own_pod.families(services);
         self.write.watch(&self.watches, &self.own_pod.namespace, &services.write, &families);
@@ -177,7 +177,7 @@ impl RoutePublisher {
         each.reduce(|one, other| Some(one? | other?))?
     }
 
-    /// Starts the most important call that is due, if none runs.
+    /// Starts the most important API call that is due, unless a call is already running.
     pub(crate) fn start_next_call(
         &mut self,
         view: &View,
@@ -213,7 +213,8 @@ impl RoutePublisher {
                 self.spawn_call("pgwrite", async move {
                     let targets = [own_pod.target()];
                     let (route, boot) = (&routes.write, own_pod.boot);
-                    // Try the prefetched slice first. If that fails, `publish` below corrects it.
+                    // Save a request by basing the write on the slice that was read ahead of time. Ignore a
+                    // failure, because `publish` below writes the slice if it is still wrong.
                     if let Some(seen) = seen.await {
                         let _ = slices.publish_over(seen, route, family, epoch, boot, &targets).await;
                     }
@@ -236,7 +237,7 @@ impl RoutePublisher {
         }
     }
 
-    /// Starts the next call of a leader to which `pgwrite` already points.
+    /// Starts the leader's next API call, once `pgwrite` points to its pod.
     fn start_leader_call(
         &mut self,
         leading: &ServingLeader<'_>,
@@ -345,7 +346,7 @@ impl RoutePublisher {
         }
     }
 
-    /// Whether this pod got this label so recently that the watch may not show it yet.
+    /// Whether `pod` got the label `role` so recently that the pod watch may not show it yet.
     fn was_just_labelled(&self, pod: &PodFacts, role: RoleLabel, now: Instant) -> bool {
         self.written
             .labels

@@ -127,7 +127,7 @@ fn a_forced_promotion_reports_the_known_loss() {
         assert_eq!(last.lost_bytes, Some(lost));
         assert!(last.reason.contains("forced"), "{}", last.reason);
     }
-    // A later term on another timeline does not report the loss again.
+    // A later failover, which starts another timeline, does not report the same loss again.
     let mut later = forced.clone();
     (later.epoch, later.timeline) = (Epoch(3), Timeline(3));
     later.remember_term(Some(Timeline(2)));
