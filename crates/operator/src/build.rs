@@ -4,7 +4,7 @@
 //! There is one file for each kind of object. Builders create objects from scratch instead of editing what
 //! the API server returned. Fields that the operator does not manage stay `None`, because server-side apply
 //! takes ownership of every field that is sent. `tests/reconciliation/build.rs` has snapshots of the objects
-//! for the minimal manifest.
+//! that a minimal PostgresCluster produces.
 
 use api::{MemberSettings, names::labels};
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::ConfigMap};
@@ -49,11 +49,11 @@ pub struct DesiredCluster {
     pub objects: Result<DesiredObjects, CertificateError>,
 }
 
-/// The members' next step, and the objects that depend on it.
+/// The next step for the members, and the objects that depend on that step.
 #[derive(Clone, Debug)]
 pub struct DesiredMembers {
     pub plan: ClusterPlan,
-    /// Why the spec's pod template was rolled back.
+    /// Why the spec's pod template was rolled back, if it was.
     pub halted: Option<String>,
     pub stateful_set: StatefulSet,
     /// The ConfigMap that stores earlier pod templates, and the values that the operator chose for omitted
@@ -63,15 +63,15 @@ pub struct DesiredMembers {
 }
 
 impl DesiredCluster {
-    /// The desired members. If the API server refused the new pod template, they use the last template with
-    /// which all members were ready, if there is one.
+    /// Returns the desired members. If the API server refused the new pod template, the result uses the last
+    /// good template, if there is one. A template is good once all members have been ready with it.
     pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
         let last_good = self.members_with_last_good_template.as_ref().filter(|_| is_template_refused);
         last_good.unwrap_or(&self.members)
     }
 }
 
-/// Builds the desired state of a cluster. Returns `None` if its spec is refused, so that nothing is changed.
+/// Builds the desired state of a cluster. Returns `None` if the spec is invalid; nothing is changed then.
 pub fn build(
     observed: &ObservedCluster,
     validation: &Validation,
@@ -107,7 +107,7 @@ fn build_members(
         halted,
         stateful_set,
         templates: config_map::templates(cluster, memory.to_data()),
-        // Pass no IP families: they are known only after the Services exist, so the `apply` step adds them.
+        // Pass no IP families. They are known only after the Services exist, so `crate::apply` adds them.
         settings: config_map::member_settings(cluster, &plan.instructions, &[]),
         plan,
     }

@@ -1,4 +1,4 @@
-//! Decides which PostgresBackups should exist, and their statuses. Makes no API calls.
+//! Decides which PostgresBackups should exist, and what their statuses are. Makes no API calls.
 
 use std::collections::BTreeSet;
 
@@ -17,18 +17,18 @@ use crate::ownership::owner_reference;
 /// The maximum number of backup requests that are forwarded to the leader at a time.
 const MAX_REQUESTS: usize = 32;
 
-/// The schema's limit for `status.message`.
+/// The maximum length of `status.message` in the CRD.
 const MAX_MESSAGE_CHARS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct BackupPlan {
     /// The backups that the leader should make.
     pub(super) requests: Vec<BackupRequest>,
-    /// Objects whose status must change, each with its new status.
+    /// PostgresBackups whose status must change, each with its new status.
     pub(super) statuses: Vec<(PostgresBackup, PostgresBackupStatus)>,
-    /// Objects to create for stored backups that have no PostgresBackup yet.
+    /// PostgresBackups to create for backups that are in a repository but have no object yet.
     pub(super) missing: Vec<PostgresBackup>,
-    /// Objects that the operator created for backups that no longer exist.
+    /// PostgresBackups to delete. The operator created each of them for a backup that is now gone.
     pub(super) outdated: Vec<PostgresBackup>,
 }
 
@@ -94,7 +94,8 @@ fn request_status(
     if let Some((report, backup)) = status.zip(made) {
         return completed(report, backup);
     }
-    // The leader truncates its list of stored backups, so a list of the maximum length may lack older ones.
+    // The leader reports only the newest `MOST` backups. If a backup is missing from a list of that length,
+    // it has expired only if it is older than the repository's earliest restorable time.
     let is_complete = stored.is_some_and(|stored| stored.len() < RepositoryStatus::MOST);
     let earliest = status.and_then(|status| status.restorable_from.as_ref());
     let is_older = before.backup.as_ref().is_some_and(|backup| Some(&backup.restorable_from) < earliest);
@@ -134,7 +135,7 @@ fn request_status(
     status_with(BackupPhase::Pending, Some(message), None)
 }
 
-/// The name of the repository that an object belongs to, or why there is none.
+/// Returns the name of the repository that `object` belongs to, or a message that says why there is none.
 fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) -> Result<&'a str, String> {
     let name = cluster.name_any();
     let Some(backup) = &cluster.spec.backup else {
@@ -147,8 +148,9 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
             "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, or delete this object"
         ));
     }
-    // The default is the cluster's first writable repository. Prefer the one in the object's status, so that
-    // a completed backup keeps its repository when the user reorders `backup.repositories`.
+    // If the spec names no repository, use the repository in the object's status, or else the cluster's first
+    // writable one. The status comes first so that reordering `backup.repositories` does not affect a
+    // completed backup.
     let wanted = object.spec.repository.as_deref().or_else(|| object.status.as_ref()?.repository.as_deref());
     backup.find_written(wanted).map(|repository| &*repository.name).ok_or_else(|| {
         let known: Vec<&str> = backup.written().map(|known| &*known.name).collect();
@@ -171,8 +173,8 @@ fn completed(repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBa
     }
 }
 
-/// Builds the object for a backup that no PostgresBackup requested. The cluster owns the object, so
-/// Kubernetes deletes it with the cluster, and tools that prune unknown objects leave it alone.
+/// Builds a PostgresBackup for a stored backup that has none, such as a scheduled backup. The cluster owns
+/// the new object. So Kubernetes deletes the object with the cluster, and GitOps tools do not prune it.
 fn object_for(
     cluster: &PostgresCluster,
     repository: &RepositoryStatus,

@@ -43,8 +43,8 @@ pub struct BackupsContext {
     pub(super) events: EventRecorder,
     pub(super) metrics: ReconcileMetrics,
     pub(super) backoff: Backoff,
-    /// The last reconciled generation of each cluster that has neither `spec.backup` nor PostgresBackups.
-    /// Such a cluster is skipped until its generation changes or a PostgresBackup appears.
+    /// The last reconciled generation of each idle cluster. A cluster is idle if it has neither `spec.backup`
+    /// nor PostgresBackups. It is skipped until its generation changes or a PostgresBackup appears.
     idle: Mutex<HashMap<ClusterKey, Option<i64>>>,
 }
 
@@ -68,8 +68,8 @@ pub(super) async fn reconcile(
     if context.idle().get(&key) == Some(&generation) {
         return Ok(Action::await_change());
     }
-    // Mark the cluster as idle before reading anything. If a PostgresBackup appears during the
-    // reconciliation, its watch event then clears the mark.
+    // Mark the cluster as idle before reading anything. The watch event of a new PostgresBackup clears this
+    // mark. If the mark were set afterwards, a PostgresBackup created in between would be missed.
     context.idle().insert(key.clone(), generation);
     let reconciliation = Box::pin(reconcile_backups(&context, &key.0, &key.1));
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));
@@ -107,8 +107,8 @@ pub async fn reconcile_backups(
     }
     let BackupPlan { requests, statuses, missing, outdated } = make_plan(&cluster, objects);
     let text = (!requests.is_empty()).then(|| serde_json::to_string(&requests).unwrap_or_default());
-    // Write the statuses before the list of requests, because the leader forgets a failed backup as soon as
-    // its request leaves that list.
+    // Write the statuses first, and then the list of requests that the leader reads. The leader forgets a
+    // failure as soon as the request leaves that list, so the failure must already be in the status.
     for (object, status) in &statuses {
         write_status(calls, object, status).await?;
     }
@@ -128,7 +128,7 @@ pub async fn reconcile_backups(
     Ok(Some(next.map_or_else(Action::await_change, Action::requeue)))
 }
 
-/// Writes into the status of each open request that its cluster does not exist.
+/// Reports the missing cluster in the status of each PostgresBackup that still waits for its backup.
 async fn report_missing_cluster(
     calls: &Calls,
     objects: &[PostgresBackup],
@@ -153,7 +153,8 @@ async fn report_missing_cluster(
     Ok(())
 }
 
-/// Creates the object and its status. An existing object of that name is kept: it may be a user's request.
+/// Creates `object` and writes its status. If the name is taken, the existing PostgresBackup is left
+/// unchanged, because a user may have created it to request a backup.
 async fn create(calls: &Calls, object: &PostgresBackup) -> Result<(), CallError> {
     match writes::create(calls, object).await {
         // The API server ignores the status in a create request.

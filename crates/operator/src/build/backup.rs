@@ -1,7 +1,7 @@
 //! Builds the parts of a cluster's objects that only `spec.backup` and `bootstrap.restore` need.
 //!
-//! The Secret with the generated encryption key is written once and has no owner, because the backups must
-//! stay readable after the cluster is deleted, under any deletion policy.
+//! The Secret with the generated encryption key is written once and has no owner reference. It must outlive
+//! the cluster under any deletion policy, because the backups cannot be read without the key.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,8 @@ use super::{
 };
 use crate::validate::cluster::ValidatedCluster;
 
-/// Returns `spec.backup` for the members' settings. Repositories without an `encryptionSecret` get the name
-/// of the generated Secret.
+/// Returns `spec.backup` for the members' settings. If a repository has no `encryptionSecret`, that field is
+/// set to the name of the Secret from [`key_secret`].
 pub fn settings(cluster: &ValidatedCluster) -> Option<Backup> {
     let mut backup = cluster.spec.backup.clone()?;
     // The operator runs the restore drills, so members do not need this field.
@@ -56,7 +56,7 @@ pub fn allow_secrets(role: &mut Role, cluster: &ValidatedCluster) {
     rbac::allow_get(role, "secrets", names);
 }
 
-/// Options of `matriarch-agent install` for a pod with pgBackRest.
+/// The options that make `matriarch-agent install` add pgBackRest to the pod. Empty without `spec.backup`.
 pub fn install_options(cluster: &ValidatedCluster) -> Vec<String> {
     let options = ["--pgbackrest", paths::PGBACKREST, "--nsswitch", paths::NSSWITCH];
     if cluster.spec.backup.is_some() { options.map(str::to_owned).to_vec() } else { Vec::new() }

@@ -1,9 +1,13 @@
 //! The cluster's certificate authority and the certificates that it signs.
 //!
-//! A certificate is reissued if it is missing or damaged, has the wrong names, does not match its key, was
-//! signed by another authority, or has reached two thirds of its lifetime. Members load a new certificate
-//! without a restart (K10). The authority's key is in a Secret that members cannot read. The module
-//! [`rotation`] replaces the authority itself.
+//! A certificate is reissued if it:
+//! - is missing, is damaged or does not match its key,
+//! - has the wrong names,
+//! - was signed by another authority, or
+//! - has reached two thirds of its lifetime.
+//!
+//! Members load a new certificate without a restart (K10). The authority's key is in a Secret that members
+//! cannot read. The module [`rotation`] replaces the authority itself.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +28,8 @@ pub mod rotation;
 pub use error::CertificateError;
 use rotation::{Acknowledgements, CURRENT, NEXT, PUBLISHED_AT, ROTATED_FOR, RotationProgress};
 
-/// This annotation holds a digest of a certificate's names and of the authority that signed it.
+/// An annotation on a certificate's Secret. It holds a digest that covers the certificate's names and the
+/// signing authority.
 const MADE_FOR: &str = "matriarch.dev/made-for";
 
 /// The desired Secrets. [`CertificateSecrets`] describes each of them.
@@ -69,7 +74,7 @@ pub fn build(
     })
 }
 
-/// The leaf certificates with the names of their Secrets, in the order server, client, peer.
+/// Describes the server, client and peer certificates, in this order, each with the name of its Secret.
 fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     let (write, read) = (cluster.write_service(), cluster.read_service());
     let mut server_names = pki::names::server_names(&cluster.name, &cluster.namespace, &[&write, &read]);
@@ -85,8 +90,8 @@ fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     ]
 }
 
-/// Builds the authority's Secret. The write requires the `resourceVersion` of the existing Secret (`there`),
-/// so that two operators running at once cannot overwrite each other's new authority.
+/// Builds the authority's Secret. It carries the `resourceVersion` of the existing Secret (`there`) as a
+/// precondition. So two operators that run at the same time cannot overwrite each other's new authority.
 fn authority_secret(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,
@@ -157,8 +162,8 @@ fn leaf_secret(
     })
 }
 
-/// Returns those authorities from the set `of` that may have signed the certificate in `secret`: the one that
-/// the annotation [`MADE_FOR`] identifies, or all of them if it matches none.
+/// Returns the authorities in `of` that may have signed the certificate in `secret`. Normally the annotation
+/// [`MADE_FOR`] identifies the signer. If the annotation matches no authority, all of `of` is returned.
 fn issuers_of(secret: Option<&Secret>, leaf: &Leaf, of: &BTreeSet<Fingerprint>) -> BTreeSet<Fingerprint> {
     if secret.is_some_and(|secret| text(secret, api::tls_keys::ROOTS).is_some()) {
         // The user supplied this certificate (`spec.tls`), so none of the cluster's authorities signed it.

@@ -1,5 +1,5 @@
-//! Builds two ConfigMaps: one with the members' settings, and one in which the operator remembers pod
-//! templates and the values that it chose for fields that the user left out.
+//! Builds two ConfigMaps. The first holds the members' settings. The second holds earlier pod templates, and
+//! the values that the operator chose for omitted fields of the spec.
 
 use std::collections::BTreeMap;
 
@@ -83,8 +83,9 @@ pub fn settings(cluster: &ValidatedCluster, settings: &MemberSettings) -> Result
     Ok(with_data(cluster, names::settings(&cluster.name), data))
 }
 
-/// Returns the existing ConfigMap `there` with its settings marked as paused, or `None` if they are missing
-/// or already paused. They are not rebuilt from the spec, whose edits must not reach members during a pause.
+/// Takes the settings from the existing ConfigMap `there` and marks them as paused. Returns `None` if the
+/// settings are missing or already paused. The settings are not rebuilt from the spec, because changes to the
+/// spec must not reach the members during a pause.
 pub fn paused(cluster: &ValidatedCluster, there: &ConfigMap) -> Result<Option<ConfigMap>, SettingsError> {
     let text = there.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
     let current = text.map(|text| MemberSettings::from_json(text)).transpose()?;
@@ -92,7 +93,7 @@ pub fn paused(cluster: &ValidatedCluster, there: &ConfigMap) -> Result<Option<Co
     settings(cluster, &current.paused()).map(Some)
 }
 
-/// The ConfigMap with the remembered pod templates in `data` (K12) and the operator's choices (K24).
+/// The ConfigMap with earlier pod templates (`data`) and the values chosen for omitted fields (K12, K24).
 pub fn templates(cluster: &ValidatedCluster, mut data: BTreeMap<String, String>) -> ConfigMap {
     data.extend(cluster.choices.to_data());
     with_data(cluster, names::last_good_template(&cluster.name), data)

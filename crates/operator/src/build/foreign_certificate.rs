@@ -1,8 +1,9 @@
-//! Copies the server certificate that `spec.tls` names into the Secret that members read.
+//! Copies the user's own server certificate (`spec.tls`) into the Secret that members read.
 //!
-//! Standbys verify this certificate, too, so a bad one would stop replication. The operator therefore checks
-//! it first and keeps the last good certificate while the new one is refused. Shortly before the last good
-//! one expires, the operator falls back to a certificate from the cluster's own authority.
+//! Standbys verify the server certificate just as clients do, so a bad certificate would stop replication.
+//! The operator therefore checks a new certificate first. If the check fails, the last good certificate stays
+//! in use. Shortly before it expires, the operator falls back to a certificate from the cluster's own
+//! authority.
 
 use api::{
     Tls, names,
@@ -18,7 +19,7 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// A certificate with less validity left is refused, so that there is time to replace it before it expires.
+/// A certificate is refused if it expires within this time. The margin leaves time to replace it.
 const MIN_REMAINING_VALIDITY: SignedDuration = SignedDuration::from_mins(10);
 
 struct ForeignCertificate {
@@ -28,7 +29,7 @@ struct ForeignCertificate {
     host: String,
 }
 
-/// Replaces the server certificate by the user's, and lets clients trust its authority.
+/// Replaces the server certificate with the user's certificate, and lets clients trust its authority.
 pub fn substitute(
     certificates: &mut Certificates,
     cluster: &ValidatedCluster,
@@ -38,9 +39,9 @@ pub fn substitute(
     let Some(tls) = &cluster.spec.tls else { return };
     let current = observed.certificates.server.as_ref();
     let current = current.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
-    // An older agent would refuse the user's certificate, because it expects the leader's host name in it. So
-    // delay the first use (`current` is `None`) until even the last good pod template has the new agent: a
-    // failed roll-out returns to that template.
+    // Older agents expect the leader's host name in the certificate, so they would refuse the user's
+    // certificate. Delay its first use (`current` is `None`) until the last good pod template has the current
+    // agent image. That template matters because a failed roll-out returns to it.
     let containers = observed.last_good_pod().and_then(|pod| pod.init_containers).unwrap_or_default();
     let agent = containers.into_iter().find(|it| it.name == names::INSTALL_CONTAINER).and_then(|it| it.image);
     if current.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {

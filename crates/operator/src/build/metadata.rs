@@ -9,9 +9,9 @@ use crate::validate::cluster::ValidatedCluster;
 
 /// These annotations keep Argo CD from deleting an object and from reporting it as out of sync.
 ///
-/// When Argo CD tracks by label, it assigns an ownerless object to the application named in the label
-/// `app.kubernetes.io/instance`. We set that label to the cluster's name, which is often also an
-/// application's name. Argo CD would then prune the object, because it is not in Git.
+/// Argo CD can track objects by the label `app.kubernetes.io/instance`. An object without an owner then
+/// belongs to the Argo CD application that this label names. We set the label to the cluster's name, and an
+/// application often has the same name. Argo CD would then prune the object, because it is not in Git.
 const FOR_ARGO_CD: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
@@ -27,7 +27,7 @@ pub fn owned(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
     ObjectMeta { owner_references: Some(vec![cluster.owner.clone()]), ..named(cluster, name) }
 }
 
-/// Metadata of an object that stays when its cluster is deleted with `Retain` (K15), so it has no owner.
+/// Metadata without an owner, for an object that outlives its cluster under `deletionPolicy: Retain` (K15).
 pub fn retained(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
     ObjectMeta { annotations: Some(retaining_annotations()), ..named(cluster, name) }
 }

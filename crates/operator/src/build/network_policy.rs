@@ -1,9 +1,10 @@
 //! Builds the NetworkPolicy of a cluster's members.
 //!
-//! Other pods must not be able to flood the ports that a member needs to stay available. So only members and
-//! the operator may reach the peer port 8009. If standbys make backups, the same holds for the backup port.
-//! The liveness port 8007 is closed to all pods; Kubernetes always admits the node's kubelet. All other ports
-//! stay open, because sidecars may use them.
+//! Other pods must not be able to flood the ports that a member's availability depends on:
+//! - The peer port 8009 is open only to members and the operator.
+//! - The backup port 8010 is restricted in the same way if backups are taken from standbys.
+//! - The liveness port 8007 is closed to all pods. Kubernetes always admits the node's kubelet.
+//! - All other ports stay open, because sidecars may use them.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +36,8 @@ pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPoli
     let serves_backups = cluster.spec.backup.as_ref().is_some_and(api::Backup::prefers_standby);
     let last_private = if serves_backups { ports::BACKUP } else { ports::PEER };
     let open = vec![
-        // `POSTGRES` and `HTTP` lie in the open ranges, but are also listed singly: a network plugin without
-        // support for `endPort` opens only the first port of a range.
+        // The ranges below include `POSTGRES` and `HTTP`. These two ports are also listed separately, because
+        // a network plugin without support for `endPort` opens only the first port of a range.
         port(ports::POSTGRES),
         port(ports::HTTP),
         range(1, ports::LIVE - 1),

@@ -36,10 +36,10 @@ pub struct DesiredObjects {
     /// The EndpointSlices of `write` and `read`.
     pub routes: [SliceRoute; 2],
     pub disruption_budget: PodDisruptionBudget,
-    /// `None` when the user disabled it.
+    /// `None` if `spec.networkPolicy.enabled` is false.
     pub network_policy: Option<NetworkPolicy>,
     pub repository: Option<VolumeRepository>,
-    /// The existing claims that are smaller than the spec requests.
+    /// The existing claims that are smaller than `spec.storage.size`.
     pub growing_claims: Vec<PersistentVolumeClaim>,
     pub create_record: bool,
 }

@@ -1,9 +1,9 @@
 //! Decides the next step for the members of a cluster.
 //!
-//! A plan says how many replicas the StatefulSet has, which member must restart or leave the electorate (the
-//! standbys that acknowledge commits), and which pod is deleted. Plans depend only on the observed objects,
-//! never on a remembered phase, so the operator can continue after a crash. The operator never elects a
-//! leader, and never deletes the leader's pod while another member could lead (K16).
+//! A plan says how many replicas the StatefulSet has, which member must restart or leave the electorate, and
+//! which pod is deleted. A plan depends only on the observed objects, never on state in memory. So the
+//! operator can continue after a crash. The operator never elects a leader. It never deletes the pod of a
+//! ready leader while another member could lead (K16).
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ pub struct ClusterPlan {
     pub delete: Option<PodDeletion>,
     /// Name and UID of a volume claim to delete before the pod in `delete` (K14).
     pub delete_claim: Option<(String, String)>,
-    /// A member whose replacement is needed but blocked, and why.
+    /// The pod name of a member whose replacement is blocked, and the reason.
     pub held: Option<(String, String)>,
     pub progress: Progress,
 }
@@ -45,7 +45,7 @@ impl ClusterPlan {
         self
     }
 
-    /// Records that a pod is not replaced, because its copy of the data would be lost with it.
+    /// Notes in the plan that `pod` is not replaced, because deleting it would lose its copy of the data.
     fn keep_copy(&mut self, pod: String) {
         let claim = names::data_claim(&pod);
         let why = format!(
@@ -62,7 +62,8 @@ impl ClusterPlan {
     }
 }
 
-/// `target` is the hash of the active pod template, and `given_up` the hash of a rolled-back template.
+/// `target` is the hash of the pod template that the StatefulSet will use. `given_up` is the hash of a
+/// template that was rolled back.
 pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let mut plan = decide_step(facts, target, given_up);
     if let Some(deletion) = plan.delete.take_if(|deletion| would_lose_copy(facts, &deletion.pod)) {
@@ -72,8 +73,8 @@ pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> 
     plan
 }
 
-/// Whether deleting a pod would lose a good copy of the data. That is the case if a user has deleted the
-/// claim of a ready member, because Kubernetes then keeps the claim only while the pod exists (S6).
+/// Whether deleting `pod` would lose a good copy of the data. This is the case if a user has deleted the
+/// claim of a ready member. Kubernetes keeps a deleted claim only as long as its pod exists (S6).
 fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
     facts
         .members
@@ -84,9 +85,10 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
 fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // With `whenShort: block`, a leader never drops its last electable standby, so shrinking to one member
-    // requires marking the leaving standbys unelectable. They are not marked while the leader accepts no
-    // writes and one of them is ready, because the leader may have failed and need a successor.
+    // With `whenShort: block`, the leader never removes its last electable standby from the electorate. So a
+    // cluster can shrink to one member only if the leaving standbys are marked unelectable. Do not mark them
+    // if the leader accepts no writes and a leaving standby is ready. The leader may have failed, and that
+    // standby could succeed it.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
@@ -135,7 +137,8 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
     match roll_out::decide_roll_out(facts, target) {
         RollOutStep::Done => {}
         RollOutStep::Wait(why) => plan.progress = Progress::Rolling(why),
-        // Check this early, so that the member does not leave the electorate for a blocked replacement.
+        // `make_plan` would block this deletion anyway. Check here already, so that the member does not leave
+        // the electorate for nothing.
         RollOutStep::Replace { pod, .. } if would_lose_copy(facts, &pod) => plan.keep_copy(pod),
         RollOutStep::Replace { pod, delete } => {
             let why = if delete.is_some() { "is replaced" } else { "leaves before it is replaced" };

@@ -1,10 +1,12 @@
 //! Builds the pod template of a cluster's members.
 //!
-//! The pod runs a stock PostgreSQL image under the pod security standard `restricted`, with a read-only root
-//! file system (K9). So everything that PostgreSQL writes is on a volume, and an init container installs the
-//! agent. `/etc/passwd` is generated, because initdb and libpq fail for a user without an entry (P26). Only
-//! PostgreSQL's container gets the service account token. The supervisor (PID 1) answers the liveness probe,
-//! the agent answers the readiness probe, and there is no startup probe (K7).
+//! - The pod runs a stock PostgreSQL image, so an init container installs the agent.
+//! - The pod meets the Pod Security Standard `restricted`. Its root file system is read-only, so everything
+//!   that PostgreSQL writes is on a volume (K9).
+//! - `/etc/passwd` is generated, because initdb and libpq fail for a user without an entry (P26).
+//! - Only PostgreSQL's container gets the service account token.
+//! - The supervisor answers the liveness probe, and the agent answers the readiness probe. There is no
+//!   startup probe (K7).
 
 use std::collections::BTreeMap;
 
@@ -27,10 +29,10 @@ use crate::{
 
 mod token;
 
-/// Time from SIGTERM to SIGKILL. PostgreSQL may have to write a large buffer pool and to archive WAL.
+/// Time from SIGTERM to SIGKILL. At shutdown, PostgreSQL may have to flush many buffers and archive WAL.
 pub const TERMINATION_GRACE_SECONDS: i64 = 1800;
 
-/// The default memory request is at least this much, enough for PostgreSQL's default parameters (K8).
+/// The lower limit of the default memory request. It is enough for PostgreSQL's default parameters.
 const DEFAULT_MEMORY: u64 = 512 << 20;
 /// The default CPU request. Without a guaranteed share, a leader on a busy node could appear to be down.
 const DEFAULT_CPU: &str = "100m";
@@ -61,9 +63,9 @@ pub fn template(cluster: &ValidatedCluster) -> PodTemplateSpec {
     template
 }
 
-/// Hashes every part of the spec whose change requires new pods. The hash does not cover what this module
-/// adds on its own, so that an operator upgrade replaces no pod (K12). For the same reason, the order and
-/// format of the inputs must never change (see the snapshot in `tests/reconciliation/build.rs`).
+/// Hashes the parts of the spec that take effect only in new pods. The hash omits the values that are
+/// hard-coded in this module, so that an operator upgrade replaces no pod (K12). For the same reason, the
+/// order and format of the inputs must never change. `tests/reconciliation/build.rs` has a snapshot.
 pub fn inputs_hash(cluster: &ValidatedCluster) -> String {
     let spec = &cluster.spec;
     let mut inputs = vec![serde_json::json!([
@@ -188,9 +190,9 @@ fn postgres_container(cluster: &ValidatedCluster) -> Container {
             port(ports::PEER_NAME, ports::PEER),
         ]),
         liveness_probe: Some(Probe {
-            // The kubelet keeps counting probe failures across a container restart (kubernetes#46371 fixed
-            // that only for containers that the kubelet killed itself). Without this delay, one early failure
-            // would kill the new container, too.
+            // The kubelet does not reset its count of probe failures when a container restarts
+            // (kubernetes#46371 fixed this only for containers that the kubelet itself killed). Without this
+            // delay, one failed probe during startup could kill the new container.
             initial_delay_seconds: Some(2),
             termination_grace_period_seconds: Some(1),
             ..probe("/livez", ports::LIVE_NAME, 3)
@@ -257,8 +259,8 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
     ]
 }
 
-/// The grace period of the pod, which the user's template may change. The supervisor must know it, so that it
-/// can kill PostgreSQL before the kubelet does.
+/// The pod's termination grace period, which `spec.podTemplate` may override. The supervisor needs this value
+/// to kill PostgreSQL before the kubelet does.
 fn grace_seconds(cluster: &ValidatedCluster) -> i64 {
     let users = cluster.pod_template.as_ref().and_then(|template| template.spec.as_ref());
     users.and_then(|pod| pod.termination_grace_period_seconds).unwrap_or(TERMINATION_GRACE_SECONDS)
@@ -280,9 +282,9 @@ fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     }
 }
 
-/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. The pod can
-/// then pass a quota on limits and qualify for the quality-of-service class `Guaranteed`. Nothing extra is
-/// reserved, because the two containers never run together.
+/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. A quota on
+/// limits and the QoS class `Guaranteed` both require limits on every container. The pod reserves nothing
+/// extra, because the two containers never run at the same time.
 fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     let mut resources = resources(cluster);
     if resources.limits.is_none() {

@@ -1,9 +1,9 @@
-//! Builds the members' RBAC objects. Members may access only the objects of their own cluster, by name (K17).
+//! Builds the members' RBAC objects. The Role names each object of the cluster that members may access (K17).
 //!
 //! A rule with `resourceNames` allows `list` and `watch` if the request has the field selector
-//! `metadata.name=…`. Kubernetes cannot restrict `create` by name, so members get that right for as few kinds
-//! as possible: EndpointSlices and Events. The operator itself needs every right in this file, because
-//! Kubernetes does not let it grant rights that it lacks.
+//! `metadata.name=…`. Kubernetes cannot restrict `create` by name, so members may create only EndpointSlices
+//! and Events. The operator itself needs every right in this file, because Kubernetes does not let it grant
+//! rights that it lacks.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,8 @@ use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
 /// The members' ServiceAccount. Automounting is off, because only PostgreSQL's container gets the token (K9).
-/// Pull secrets are set here instead of in the pod template, so that changing them replaces no pod.
-/// Kubernetes copies them to every new pod that has none of its own.
+/// Image pull secrets are set here instead of in the pod template, so that changing them replaces no pod.
+/// Kubernetes copies them to every new pod that lists no pull secrets itself.
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
     let pull_secrets = cluster.platform.image_pull_secrets.iter();
     let pull_secrets =

@@ -1,7 +1,7 @@
-//! Builds a backup repository on a volume: a pgBackRest server pod, its Service and its certificate.
+//! Builds a backup repository on a volume: a pod that runs a pgBackRest server, a Service and a certificate.
 //!
-//! The volume's claim has neither an owner nor the members' labels, so deleting the cluster never deletes its
-//! backups. Members encrypt what they send, and the server never gets the key.
+//! The volume's claim has neither an owner nor the members' labels, so deleting the cluster never deletes the
+//! backups. Members encrypt the data before they send it, and the server never gets the encryption key.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub struct VolumeRepository {
     pub claim: (String, Size),
 }
 
-/// Returns `None` if the cluster has no repository on a volume of its own.
+/// Returns `None` unless the spec asks the operator to create a repository volume for this cluster.
 pub fn build(
     cluster: &ValidatedCluster,
     observed: &ObservedCluster,
@@ -55,7 +55,8 @@ pub fn build(
     let certificate = certificate(cluster, observed.objects.named_secrets.get(&name), observed.now)?;
     let selector = BTreeMap::from([(labels::REPOSITORY.to_owned(), cluster.name.clone())]);
     let annotations = [
-        // The server reads its certificate only at startup. This digest replaces the pod after a renewal.
+        // The server reads its certificate only at startup. A renewal changes this digest, and the changed
+        // annotation makes Kubernetes replace the pod.
         (labels::TEMPLATE_HASH.to_owned(), short_digest(&text(&certificate, "tls.crt").unwrap_or_default())),
         (EVICTABLE_VOLUMES.0.to_owned(), EVICTABLE_VOLUMES.1.join(",")),
     ];
@@ -89,8 +90,9 @@ pub fn build(
     }))
 }
 
-/// Builds the repository's TLS Secret. Other clusters read it, including the private key, to restore from the
-/// volume. So the certificate comes from a separate authority, which the agents and PostgreSQL do not trust.
+/// Builds the repository's TLS Secret. Other clusters read this Secret, including the private key, to restore
+/// from the volume. The key must not give them access to this cluster's agents or PostgreSQL. So the
+/// certificate comes from a separate authority, which the agents and PostgreSQL do not trust.
 fn certificate(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,

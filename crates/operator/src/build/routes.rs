@@ -1,5 +1,5 @@
-//! Builds the *routes* of the Services `pgwrite` and `pgread`: those fields of their EndpointSlices that
-//! operator and agents must agree on (K2).
+//! Builds the *routes* of the Services `<cluster>-pgwrite` and `<cluster>-pgread`. A route consists of the
+//! EndpointSlice fields that the operator and the agents must agree on (K2).
 
 use api::{
     PostgresCluster,
@@ -17,7 +17,7 @@ pub fn routes(cluster: &ValidatedCluster) -> [SliceRoute; 2] {
     services.map(|service| route(&cluster.namespace, &cluster.name, service, cluster.owner.clone()))
 }
 
-/// Like [`routes`], but works even if the spec is refused. Returns `None` for an object without a UID.
+/// Like [`routes`], but works even if the spec is invalid. Returns `None` if `cluster` has no UID.
 pub fn routes_of_resource(cluster: &PostgresCluster) -> Option<[SliceRoute; 2]> {
     let (namespace, name) = (cluster.namespace()?, cluster.name_any());
     let owner = owner_reference(cluster)?;

@@ -1,8 +1,8 @@
 //! Decides when a restore drill begins, what its state is and when it has ended. A drill tests the backups by
-//! restoring them into a temporary cluster. This module makes no API calls.
+//! restoring them into a temporary cluster with one member. This module makes no API calls.
 //!
-//! A drill has no overall time limit, because the restoring member itself aborts and reports a step that
-//! stalls. A drill fails when it stays blocked for too long.
+//! A drill has no overall time limit, because the restoring member itself aborts a stalled step and reports
+//! the failure. A drill fails only after it has been `DrillState::Blocked` for too long.
 
 use std::time::Duration;
 
@@ -17,20 +17,21 @@ use kube::ResourceExt as _;
 
 use crate::dereference::facts::{pod_phase, scheduling_failure};
 
-/// How long a drill tolerates a failing restore or a refused spec. The object store may be down briefly.
+/// How long a drill tolerates a failing restore or an invalid spec of the temporary cluster. The drill does
+/// not fail at once, because the object store may be down only briefly.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the member may take to start, since a node or a volume may have to be provisioned first.
+/// How long the drill's pod may take to start. A node or a volume may have to be provisioned first.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(Debug, PartialEq)]
 pub(super) enum DrillStep {
-    /// Nothing is due for this long. `None` waits for the next watch event.
+    /// No drill is due for this long. `None` means: wait for the next watch event.
     Wait(Option<Duration>),
     /// A drill is due. This status must be written before the temporary cluster is created.
     Begin(RestoreDrillStatus),
     Continue(RunningDrill),
     CleanUp,
-    /// The spec no longer asks for drills, so their status is removed.
+    /// The spec no longer asks for drills, so `status.restoreDrill` is removed.
     Forget,
 }
 
@@ -67,9 +68,10 @@ pub(super) fn next(cluster: &PostgresCluster, has_temporary: bool, now: Timestam
     if has_temporary {
         return DrillStep::CleanUp;
     }
-    // The validation of the spec already reports an invalid expression.
+    // An invalid cron expression needs no report here, because the spec validation reports it.
     let Ok(cron) = drill.cron.parse::<Cron>() else { return DrillStep::Wait(None) };
-    // There is nothing to restore yet. The first backup changes the status, which triggers a reconciliation.
+    // Wait until there is a backup to restore. The first backup changes the cluster's status, and that change
+    // triggers a reconciliation.
     let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
     let repository =
         backup.and_then(|status| status.repository(&cluster.spec.backup.as_ref()?.drilled()?.name));

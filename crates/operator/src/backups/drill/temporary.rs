@@ -1,6 +1,6 @@
-//! Builds the temporary cluster of a restore drill, a trial restore of a cluster's backups. The temporary
-//! cluster has one member and copies only what a restore needs from the original. It must not be able to
-//! affect the original, its clients or other databases.
+//! Builds the temporary cluster of a restore drill. A drill is a trial restore of the backups of another
+//! cluster, the *original*. The temporary cluster has one member, and its spec copies only the fields that a
+//! restore needs. It must not be able to affect the original, the original's clients or other databases.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(super) fn belongs_to(temporary: &PostgresCluster, cluster: &PostgresCluster)
     temporary.owner_references().iter().any(|owner| owner.controller == Some(true) && is_owner(&owner.uid))
 }
 
-/// Returns `None` until the cluster has reported where its backups are.
+/// Returns `None` until the status of `cluster` says where its backups are.
 pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<PostgresCluster> {
     let (name, spec) = (cluster.name_any(), &cluster.spec);
     let backup = spec.backup.as_ref()?;
@@ -70,22 +70,22 @@ fn postgres(original: &Postgres) -> Postgres {
     const WORKERS: &str = "max_worker_processes";
     let mut parameters = original.parameters.clone();
     parameters.retain(|name, _| !name.eq_ignore_ascii_case(WORKERS));
-    // Disable background workers. Restored subscriptions would consume changes that are meant for the
-    // original, and extensions would run their jobs a second time.
+    // Disable background workers. Otherwise restored logical replication subscriptions would consume changes
+    // that are meant for the original, and extensions would run their jobs a second time.
     parameters.insert(WORKERS.to_owned(), "0".into());
     Postgres {
         parameters,
         shared_preload_libraries: original.shared_preload_libraries.clone(),
-        // Reject all network logins: the restored roles have the original's passwords, but not its
-        // `pg_hba.conf` restrictions. The drill's SQL checks use the Unix socket.
+        // Reject all network logins. The restored roles have the same passwords as in the original, but the
+        // original's `pg_hba.conf` restrictions are not copied. The drill's SQL checks use the Unix socket.
         hba: vec!["host all all all reject".to_owned()],
         hba_secret: None,
         superuser_login: Some(SuperuserLogin::Local),
     }
 }
 
-/// The drill's pod runs on the same kind of nodes as the original, preferably on one where no member of the
-/// original runs. The pod has no priority class, so it preempts no other pod.
+/// The drill's pod runs on the same kind of nodes as the original cluster. It prefers a node without a member
+/// of that cluster. The pod has no priority class, so it preempts no other pod.
 fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     let members = LabelSelector {
         match_labels: Some([(labels::CLUSTER.to_owned(), original.to_owned())].into()),
@@ -116,8 +116,8 @@ fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     }
 }
 
-/// The user's pod template without labels, annotations and sidecars, because these could make other programs
-/// treat the pod as a member of the original. Affinity, spreading and priority are dropped, too.
+/// Returns the user's pod template without labels, annotations and sidecars. They could make other programs
+/// treat the drill's pod as a member of the original. The scheduling fields in `DROPPED` are removed, too.
 fn pod_template(template: &Value) -> Option<Value> {
     const DROPPED: [&str; 4] = ["affinity", "topologySpreadConstraints", "priorityClassName", "priority"];
     let mut spec: BTreeMap<String, Value> = serde_json::from_value(template.get("spec")?.clone()).ok()?;

@@ -1,4 +1,4 @@
-//! The errors of building certificates.
+//! The errors that can occur while a cluster's certificates are built.
 
 use pki::{AuthorityError, BundleError};
 
@@ -6,8 +6,8 @@ use pki::{AuthorityError, BundleError};
 pub enum CertificateError {
     #[error("cannot use the cluster's certificate authority")]
     Authority(#[source] AuthorityError),
-    /// The stored authority is damaged. The operator does not replace it on its own, because members would
-    /// not trust the new one.
+    /// The stored authority is damaged. The operator does not replace it automatically, because members would
+    /// not trust a new authority.
     #[error(
         "the Secret {secret} does not hold a certificate authority; restore it, or delete it to get a new one"
     )]

@@ -1,10 +1,13 @@
 //! Replaces the cluster's certificate authority in two phases, without a restart (K10).
 //!
-//! The first phase publishes the new authority beside the old one, and the second signs with the new one. All
-//! state is in Secrets: one holds the current authority and its successor, and each certificate's Secret
-//! holds the bundle of trusted authorities. A member acknowledges a bundle by reporting the digest of all
-//! published certificates in `status.members[].certificates`. The operator never signs with an authority that
-//! a member does not trust, and never removes an authority while a member still uses a certificate from it.
+//! The first phase publishes the new authority (the *successor*) beside the old one. The second phase signs
+//! certificates with the successor. The operator never signs with an authority that some member does not
+//! trust. It never removes an authority while a member still uses a certificate from that authority.
+//!
+//! All state is in Secrets. One Secret holds the current authority and its successor. The Secret of each
+//! certificate also holds the *bundle*, which lists the trusted authorities. A member acknowledges a bundle
+//! by reporting a digest of all published certificates in `status.members[].certificates`.
+//!
 //! The tests are in `tests/reconciliation/rotation.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,30 +24,30 @@ use crate::{
     build::secrets::text, dereference::objects::CertificateSecrets, validate::cluster::ValidatedCluster,
 };
 
-/// How long clients get to read a new bundle. Unlike members, they cannot acknowledge it. Kubernetes updates
-/// a mounted Secret after 60 to 90 s.
+/// How long clients get to read a new bundle. The operator has to wait a fixed time, because clients cannot
+/// acknowledge a bundle. Kubernetes needs 60 to 90 s to update a mounted Secret.
 pub const TIME_FOR_CLIENTS: SignedDuration = SignedDuration::from_secs(120);
 
-/// This annotation on the authority's Secret holds the time (RFC 3339) since which every member has trusted
-/// the newest authority. [`TIME_FOR_CLIENTS`] counts from then. The annotation is removed when the old
-/// authority is no longer trusted.
+/// An annotation on the authority's Secret. It holds the time (RFC 3339) when every member was first seen to
+/// trust the newest authority. [`TIME_FOR_CLIENTS`] counts from that time. The annotation is removed when the
+/// old authority leaves the bundle.
 pub(super) const PUBLISHED_AT: &str = "matriarch.dev/published-at";
 
-/// This annotation on the authority's Secret holds the value of the user's last fulfilled rotation request,
-/// so that each request causes only one rotation.
+/// An annotation on the authority's Secret. A user requests a rotation by setting `matriarch.dev/rotate-ca`.
+/// The last handled value is stored here, so that each request causes only one rotation.
 pub(super) const ROTATED_FOR: &str = "matriarch.dev/rotated-for";
 
-/// The names of the Secret's entries for the current authority's certificate and private key.
+/// The entries of the authority's Secret that hold the current certificate and private key.
 pub(super) const CURRENT: (&str, &str) = ("ca.crt", "ca.key");
-/// The names of the entries for the successor's certificate and private key.
+/// The entries that hold the successor's certificate and private key.
 pub(super) const NEXT: (&str, &str) = ("next.crt", "next.key");
 
-/// For each member, the digest of the certificates that it uses.
+/// For each member, the digest of the certificates that the member has loaded, if it has reported one.
 pub type Acknowledgements = BTreeMap<String, Option<String>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RotationProgress {
-    /// The message for the condition, or `None` if no rotation is in progress.
+    /// The message for the cluster's status condition, or `None` if no rotation is in progress.
     pub state: Option<String>,
     /// The message for an Event, if a phase has just been completed.
     pub completed: Option<String>,
@@ -63,7 +66,8 @@ pub(super) struct Authorities {
     pub(super) bundle: Bundle,
     /// Whether every member trusts the current authority, and clients have had time to load it.
     pub(super) trusted: bool,
-    /// Members that have not acknowledged the bundle and are listed in the annotation `rotate-ca-without`.
+    /// Members that the rotation does not wait for, although they have not acknowledged the bundle. The user
+    /// lists them in the annotation `rotate-ca-without`.
     left_behind: BTreeSet<String>,
     pub(super) progress: RotationProgress,
 }
@@ -93,7 +97,8 @@ pub(super) fn rotate(
             None => (Authority::create(&cluster.name, now).map_err(made)?, cluster.rotate_ca.clone()),
         };
     let next = stored.map(|secret| read_authority(cluster, secret, NEXT)).transpose()?.flatten();
-    // A Secret that a user restored may contain the same authority twice: then there is no successor.
+    // A Secret that a user has restored may hold the same authority as current and as next. In that case
+    // there is no successor.
     let next = next.filter(|next| next.fingerprint() != current.fingerprint());
     let published_at = stored.and_then(|secret| annotation(secret, PUBLISHED_AT));
     // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.
@@ -101,8 +106,8 @@ pub(super) fn rotate(
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
     let silent = silent_members(existing, members);
-    // A silent member has not acknowledged the bundle. The rotation skips it if the user has listed it in the
-    // annotation `rotate-ca-without`. Such a member reads the current Secrets when it returns.
+    // A member is *silent* if it has not acknowledged the bundle. The rotation skips the silent members that
+    // are listed in the annotation `rotate-ca-without`. They read the current Secrets when they return.
     let left_behind = &silent & &cluster.rotate_ca_without;
     let silent = &silent - &left_behind;
     let mut in_use = issuers(&trusts);
@@ -174,8 +179,8 @@ pub(super) fn rotate(
             ));
         }
         RotationStep::SignWithSuccessor(_) => sign_with_next(cluster, &mut authorities, now),
-        // A certificate of an old authority is still in use, after a rotation or the loss of the authority's
-        // Secret. It is replaced only after clients have had time to read the new authority.
+        // A certificate of an old authority is still in use. This happens after a rotation, or after the
+        // authority's Secret was lost. Give clients time to read the bundle before replacing the certificate.
         RotationStep::AwaitCertificates(_) if silent.is_empty() => {
             let waiting = wait_for_clients(cluster, &mut authorities, now);
             authorities.trusted = waiting.is_none();
@@ -193,7 +198,7 @@ pub(super) fn rotate(
     Ok(authorities)
 }
 
-/// Lets the new authority sign, once clients had time to read the bundle.
+/// Makes the successor the current authority, once clients have had time to read the bundle.
 fn sign_with_next(cluster: &ValidatedCluster, authorities: &mut Authorities, now: Timestamp) {
     authorities.progress.state = wait_for_clients(cluster, authorities, now);
     if authorities.progress.state.is_some() {
@@ -210,7 +215,7 @@ fn sign_with_next(cluster: &ValidatedCluster, authorities: &mut Authorities, now
     };
 }
 
-/// The members that trust the new authority, for a message.
+/// Describes which members trust the new authority, as text for a message.
 fn trusting_members(authorities: &Authorities) -> String {
     if authorities.left_behind.is_empty() {
         "every member".to_owned()
@@ -219,8 +224,8 @@ fn trusting_members(authorities: &Authorities) -> String {
     }
 }
 
-/// Returns a message with the deadline for clients to read the bundle, or `None` once it has passed. The
-/// first call sets `published_at`, from which the deadline counts.
+/// While clients still have time to read the bundle, returns a message with their deadline. Afterwards
+/// returns `None`. The deadline counts from `published_at`, which the first call sets.
 fn wait_for_clients(
     cluster: &ValidatedCluster,
     authorities: &mut Authorities,
@@ -237,8 +242,8 @@ fn wait_for_clients(
     })
 }
 
-/// Returns the members that have not reported the digest of the published certificates. Before anything is
-/// published, that is all members.
+/// Returns the members that have not reported the digest of the published certificates. Returns all members
+/// if nothing is published yet.
 fn silent_members(existing: &CertificateSecrets, members: &Acknowledgements) -> BTreeSet<String> {
     let expected = expected_acknowledgement(existing);
     let is_current = |digest: &Option<String>| digest.is_some() && *digest == expected;
@@ -257,8 +262,8 @@ pub fn expected_acknowledgement(existing: &CertificateSecrets) -> Option<String>
     acknowledgement_digest(&pairs)
 }
 
-/// The authorities that *every* certificate's Secret contains. A new authority counts only when it has been
-/// written to all of them.
+/// Returns the authorities that are in the bundle of *every* certificate's Secret. So a new authority counts
+/// as published only when it has been written to all of these Secrets.
 fn published_bundle(existing: &CertificateSecrets) -> Option<Bundle> {
     let bundles = existing.leaves().into_iter().filter_map(|(_, secret)| {
         let bundle = text(secret?, "ca.crt")?;

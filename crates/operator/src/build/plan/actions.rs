@@ -17,7 +17,7 @@ pub struct MemberInstructions {
     pub zones: BTreeMap<String, String>,
 }
 
-/// The current activity, for the condition `Progressing`.
+/// What the operator is doing to the cluster. It is reported in the condition `Progressing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Progress {
     /// The cluster matches its spec.

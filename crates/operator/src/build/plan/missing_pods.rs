@@ -1,10 +1,10 @@
 //! Makes the StatefulSet controller retry when a pod is missing.
 //!
-//! That controller doubles its backoff after each failure, up to 1000 s. Failures are common: a quota is
-//! exhausted, a webhook is unreachable, or pods of a deleted StatefulSet are still stopping. The controller
-//! does not notice when the cause goes away, so a member could be missing for a quarter of an hour. Any
-//! change of the StatefulSet triggers a retry, so the operator changes an otherwise unused annotation. See
-//! `docs/decisions/0025-asking-for-pods-again.md`.
+//! That controller doubles its backoff after each failure to create a pod, up to 1000 s. Failures are common:
+//! a quota is exhausted, a webhook is unreachable, or pods of a deleted StatefulSet are still stopping. The
+//! controller does not notice when the cause goes away, so a member could be missing for a quarter of an
+//! hour. Any change to the StatefulSet triggers a retry, so the operator changes an annotation that has no
+//! other purpose. See `docs/decisions/0025-asking-for-pods-again.md`.
 
 use jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 

@@ -1,10 +1,13 @@
 //! Decides which member loses its volume and is cloned again on another node (K14).
 //!
-//! A volume on a node's local disk ties its member to that node. The operator deletes such a volume only if
-//! the Node is gone or declared out of service, or after `failover.replaceAfter`. In addition, the member's
-//! copy of the data must provably be unneeded (S6): another member accepts writes, this member is in no
-//! electorate, and enough standbys for a commit are ready. Pods that a kubelet may still be running, for
-//! example on an unreachable node, are left alone. The tests have one case for each precondition.
+//! A volume on a node's local disk ties its member to that node. The operator deletes the volume only if the
+//! Node is gone or declared out of service, or if the pod has been unscheduled for `failover.replaceAfter`.
+//! In addition, all of the following must hold, which proves that the member's copy is not needed (S6):
+//! - Another member accepts writes.
+//! - The member is in no electorate.
+//! - Enough standbys are ready to acknowledge a commit.
+//!
+//! A pod is left alone if a kubelet may still be running it, for example on an unreachable node.
 
 use api::names;
 
@@ -14,7 +17,7 @@ use crate::dereference::facts::{ClaimFacts, ClusterFacts, MemberFacts, VolumeLoc
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplacementStep {
     None,
-    /// The member has to be replaced, but something still blocks that.
+    /// The member has to be replaced, but the replacement is blocked.
     Held {
         pod: String,
         why: String,
@@ -41,8 +44,8 @@ pub fn decide_replacement(facts: &ClusterFacts) -> ReplacementStep {
             continue;
         };
         let Some(claim) = &member.claim else { continue };
-        // The claim is already being deleted. The StatefulSet controller creates the next claim, so the pod
-        // need not be deleted again.
+        // The claim is already being deleted. Once it is gone, the StatefulSet controller creates a new claim
+        // for the pending pod. So the pod need not be deleted again.
         if claim.terminating {
             let claim = names::data_claim(&pod);
             let why = format!(
@@ -71,8 +74,8 @@ pub fn decide_replacement(facts: &ClusterFacts) -> ReplacementStep {
     held
 }
 
-/// Replaces a claim that never got a volume, if the user has changed `spec.storage` since it was created.
-/// This applies only while the cluster has no data.
+/// Finds a claim to recreate: it never got a volume, and it is older than the last change of `spec.storage`.
+/// Claims are recreated for this reason only while the cluster has no data.
 pub fn replace_uncorrected_claim(facts: &ClusterFacts) -> Option<Replacement> {
     if !facts.uninitialised {
         return None;
@@ -93,7 +96,7 @@ fn waits_for_a_node(member: &MemberFacts) -> bool {
     member.unscheduled && member.never_started && !member.terminating && !member.ready
 }
 
-/// Returns why a member has to be replaced, or `None` if it does not.
+/// Returns why a member has to be replaced, or `None` if it needs no replacement.
 fn replacement_cause(facts: &ClusterFacts, member: &MemberFacts, claim: &ClaimFacts) -> Option<String> {
     let waited = facts.replace_after.filter(|bound| member.age >= *bound);
     match claim {
@@ -109,8 +112,8 @@ fn replacement_cause(facts: &ClusterFacts, member: &MemberFacts, claim: &ClaimFa
     }
 }
 
-/// Returns why the member's copy of the data may still be needed (S6). The flag is true if the member must
-/// leave an electorate first.
+/// Returns why the member's copy of the data may still be needed (S6). The returned `bool` is true if the
+/// member must leave an electorate first.
 fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(String, bool)> {
     let is_ready =
         |name: &String| facts.members.get(name).is_some_and(|member| member.ready && !member.terminating);
@@ -124,8 +127,8 @@ fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(String, bool)> 
     if facts.in_any_electorate.contains(pod) {
         return Some(("it is still in the electorate".to_owned(), true));
     }
-    // Readiness is not enough: a record that was restored from a backup can name a former leader, which is
-    // now ready as a standby.
+    // A ready leader is not enough. If the record was restored from a backup, it can name a former leader
+    // that now runs as a ready standby.
     if !facts.writable {
         return Some((format!("the leader {leader} does not accept writes"), false));
     }

@@ -1,15 +1,15 @@
 //! Decides which member restarts PostgreSQL next, for parameters that a reload cannot change.
 //!
-//! Members restart one at a time, while all others are ready: standbys first, in reverse order of name, and
-//! the leader last. The leader restarts in place, which takes about a second. A switchover could not always
-//! avoid that restart: some parameters must be lowered on the primary before its standbys (P19).
+//! A member restarts only while all other members are ready. Standbys go first, in reverse order of name. The
+//! leader goes last and restarts without a switchover, which means about a second of downtime. A switchover
+//! could not always avoid this restart, because some parameters must be lowered on the primary first (P19).
 
 use crate::dereference::facts::ClusterFacts;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestartStep {
     Done,
-    /// A member needs a restart but must wait, for this reason.
+    /// No member may restart yet, for this reason.
     Wait(String),
     Restart(String),
 }
@@ -17,7 +17,8 @@ pub enum RestartStep {
 pub fn decide_restart(facts: &ClusterFacts) -> RestartStep {
     let Some(leader) = &facts.leader else { return RestartStep::Done };
     let members = || facts.members.iter();
-    // A ready member without a report may be restarting: its pod still counts as ready for a moment.
+    // A member that has not reported `pending_restart` may be restarting right now. Its pod can still be
+    // ready, because readiness lags behind for a moment.
     if let Some((pod, _)) = members().find(|(_, member)| member.ready && member.pending_restart.is_none()) {
         return RestartStep::Wait(format!("{pod} has not said yet whether the parameters need a restart"));
     }

@@ -1,8 +1,8 @@
 //! Decides which pod is replaced next when the pod template changes.
 //!
-//! Pods are replaced one at a time, while all others are ready and in the electorate: standbys first, from
-//! the highest ordinal, and the leader last, after a switchover. The StatefulSet has the update strategy
-//! `OnDelete`, so that Kubernetes replaces no pod by itself.
+//! A ready pod is replaced only while all other members are ready and all other standbys are in the
+//! electorate. Standbys go first, starting with the highest ordinal. The leader goes last, after a
+//! switchover. The StatefulSet has the update strategy `OnDelete`, so Kubernetes replaces no pod by itself.
 
 use api::WhenShort;
 
@@ -11,12 +11,12 @@ use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollOutStep {
-    /// Every pod has the active template, the one that the StatefulSet is to use.
+    /// Every pod has the active template, which is the template that the operator chose for the StatefulSet.
     Done,
     /// No pod may be replaced yet, for this reason.
     Wait(String),
-    /// This member is next. It gives up the leadership, if any, and leaves the electorate before its pod is
-    /// deleted.
+    /// This member is next. Before its pod is deleted, the member leaves the electorate. If it is the leader,
+    /// it first switches over.
     Replace {
         pod: String,
         /// `None` until the member may stop.
@@ -24,11 +24,11 @@ pub enum RollOutStep {
     },
 }
 
-/// Finds a pod that is down and does not have the active template. Such a pod is replaced without waiting for
-/// other members, which is how a cluster recovers after a rollback or a correction of the spec (K12).
+/// Finds a pod that is not ready and has an outdated template. The pod is replaced without waiting for other
+/// members. This lets a cluster recover after a rollback or a correction of the spec (K12).
 ///
-/// A member that may just be slow, because it is cloning or recovering, is left alone. `target` is the hash
-/// of the active template, and `given_up` that of a rolled-back one.
+/// A member is left alone if it may still be cloning or recovering. `target` is the hash of the template that
+/// the StatefulSet will use. `given_up` is the hash of a template that was rolled back.
 pub fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Option<PodDeletion> {
     facts.members.iter().find_map(|(pod, member)| {
         if !outdated(member, target) || member.ready || member.terminating {
@@ -93,8 +93,8 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     if !facts.in_any_electorate.contains(pod) {
         return true;
     }
-    // With `whenShort: block`, the leader keeps a standby in the electorate if it needs that standby's
-    // acknowledgements. So the standby is stopped while still in it, and commits wait until its pod is back.
+    // With `whenShort: block`, a standby cannot leave the electorate if commits need its acknowledgements. So
+    // stop the standby while it is still in the electorate. Commits wait until its pod is back.
     let left = facts.in_current_electorate.iter().filter(|name| *name != pod).count();
     facts.when_short == WhenShort::Block && left < facts.acks as usize
 }

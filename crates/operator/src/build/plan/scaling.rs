@@ -1,7 +1,8 @@
 //! Decides how many replicas the StatefulSet has.
 //!
 //! New members are added immediately. They clone the data and join the electorate once they stream. A member
-//! is removed only if it does not lead and has left every electorate, and never while the record is unknown.
+//! is removed only if it is not the leader and has left every electorate. No member is removed while the
+//! record is unknown.
 
 use std::collections::BTreeSet;
 

@@ -13,7 +13,7 @@ use crate::dereference::facts::{ClusterFacts, MemberFacts};
 /// How long the operator waits for a standby to terminate before it stops the leader. The limit is needed
 /// because a pod on a lost node never terminates.
 const STANDBY_STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a member may be unready before the cluster counts as broken. Both members of a switchover are
+/// How long a member may be unready before it counts as broken. A switchover makes the old and the new leader
 /// unready for a moment.
 const UNREADY_TOLERANCE: Duration = Duration::from_secs(60);
 
@@ -30,7 +30,7 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     }
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
     // If the leader or the first member is broken, stop all members at once. The first member may then lack
-    // the newest data, so the next start includes every member that may have it.
+    // the newest data. So `decide_scaling` later starts every member that may have the newest data.
     let Some(leader) =
         facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {
@@ -59,7 +59,7 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     step(0, format!("{first} ends"))
 }
 
-/// Whether a member is ready, or runs and was ready a moment ago.
+/// Whether a member is ready, or is running and has been unready for less than `UNREADY_TOLERANCE`.
 fn is_ready_soon(member: &MemberFacts) -> bool {
     let runs = !member.never_started && !member.terminating && member.obstacle.is_none();
     member.ready || (runs && !member.unready_for.is_zero() && member.unready_for < UNREADY_TOLERANCE)

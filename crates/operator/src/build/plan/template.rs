@@ -1,9 +1,11 @@
 //! Decides which pod template the StatefulSet uses.
 //!
-//! Every new pod gets the StatefulSet's current template, so pausing a roll-out is not enough when that
-//! template is bad. Instead the operator restores the last good template (K12). It retries the new template
-//! after a change to the spec, or to an object that the template refers to. Templates are compared by a hash
-//! of the inputs from which they are built, so that an operator upgrade replaces no pod.
+//! Every new pod gets the StatefulSet's current template, even a bad one. So pausing a failed roll-out is not
+//! enough. The operator rolls back to the *last good template*: the last one with which all members were
+//! ready (K12). It retries the new template when the spec or a referenced ConfigMap or Secret changes.
+//!
+//! Templates are compared by a hash of their inputs, such as fields of the spec. A newer operator may build a
+//! different template from the same inputs, and that must not replace any pod.
 
 use std::time::Duration;
 
@@ -23,9 +25,9 @@ pub const ROLL_OUT_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct ActiveTemplate {
     pub template: PodTemplateSpec,
     pub hash: String,
-    /// The last good template and the one that was rolled back, to be stored in a ConfigMap.
+    /// The last good template and any rolled-back template. The operator stores them in a ConfigMap.
     pub memory: TemplateMemory,
-    /// Why the spec's template was rolled back.
+    /// Why the spec's template was rolled back, if it was.
     pub halted: Option<String>,
 }
 
@@ -74,7 +76,7 @@ pub fn decide_template(
     }
 }
 
-/// Makes the last good template active, regardless of the spec. Returns `None` if there is none yet.
+/// Makes the last good template active, regardless of the spec. Returns `None` if no template is good yet.
 pub fn keep_last_good(memory: &TemplateMemory) -> Option<ActiveTemplate> {
     let template = memory.last_good.clone()?;
     let hash = template_hash(template.metadata.as_ref()).unwrap_or_default().to_owned();

@@ -1,12 +1,12 @@
-//! Builds the volume with the service account token. Kubernetes' automatic mount would give the token to
-//! every container of the pod, including those from the user's template (K9).
+//! Builds the volume with the service account token. Kubernetes' automatic mount is not used, because it
+//! would give the token to every container, including the user's sidecars (K9).
 
 use k8s_openapi::api::core::v1::{
     ConfigMapProjection, DownwardAPIProjection, DownwardAPIVolumeFile, KeyToPath, ProjectedVolumeSource,
     ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
-/// The kubelet renews the token at 80 % of this time. Kubernetes uses the same number for automatic mounts.
+/// Kubernetes uses this lifetime for automatic mounts, too. The kubelet renews the token after 80 % of it.
 const EXPIRATION_SECONDS: i64 = 3607;
 
 /// Provides the token, the certificate authority and the namespace in the files that client libraries expect.
