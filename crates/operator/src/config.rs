@@ -1,4 +1,4 @@
-//! The operator's command line, and the defaults that it sets for clusters.
+//! The operator's command line, and the defaults for clusters that come from its flags.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -16,7 +16,7 @@ pub struct OperatorCli {
 /// The subcommand to run.
 #[derive(Debug, Subcommand)]
 pub enum OperatorCommand {
-    /// Runs the operator until it gets SIGTERM or SIGINT, or loses the leader election's Lease.
+    /// Runs the operator until it gets SIGTERM or SIGINT, or is no longer the leading operator replica.
     Run(RunArgs),
 }
 
@@ -36,15 +36,15 @@ pub struct RunArgs {
     /// The major version for clusters that specify none. Defaults to the highest version with an image.
     #[arg(long, env = "MATRIARCH_DEFAULT_MAJOR")]
     pub default_major: Option<i32>,
-    /// The namespace of the leader election's Lease. Defaults to the operator's own namespace.
+    /// The namespace of the Lease for the operator's leader election. Defaults to the operator's namespace.
     #[arg(long, env = "MATRIARCH_LEADER_ELECTION_NAMESPACE")]
     pub leader_election_namespace: Option<String>,
     /// Name of this replica in the leader election and in Events.
     #[arg(long, env = "POD_NAME", default_value = "matriarch-operator")]
     pub identity: String,
     /// A label of the operator's own pods, as `key=value`; repeat for several. The members' NetworkPolicy
-    /// admits pods with these labels in the operator's namespace, so that the operator can restore a lost
-    /// record. By default, it admits every pod in that namespace.
+    /// admits pods in the operator's namespace that have these labels. Without this flag, it admits every pod
+    /// in that namespace. The operator needs to reach the members to restore a lost record.
     #[arg(long = "pod-label", env = "MATRIARCH_POD_LABELS", value_delimiter = ',')]
     #[arg(value_parser = parse_label)]
     pub pod_labels: Vec<(String, String)>,
@@ -65,7 +65,7 @@ pub struct RunArgs {
 /// Settings that depend on the Kubernetes distribution or installation.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Platform {
-    /// An image pull Secret for members, which must exist in their namespace; repeat for several.
+    /// An image pull Secret for members; repeat for several. It must exist in each cluster's namespace.
     #[arg(long = "image-pull-secret", env = "MATRIARCH_IMAGE_PULL_SECRETS", value_delimiter = ',')]
     pub image_pull_secrets: Vec<String>,
     /// The DNS domain of Services, for the names in certificates. Defaults to the domain in /etc/resolv.conf.

@@ -1,8 +1,8 @@
-//! Forwards PostgresRoles and PostgresDatabases to the leader of their cluster, whose agent creates them.
+//! Forwards PostgresRoles and PostgresDatabases to their cluster's leader, whose agent applies them with SQL.
 //!
-//! One reconciliation handles all of these resources for one cluster, because the leader gets them as one
-//! list. The resources have their own controller, so that they cannot delay the reconciliation of clusters. A
-//! cluster without such resources causes no API requests. The operator itself runs no SQL.
+//! The leader gets all of a cluster's roles and databases as one list, so one reconciliation handles them
+//! all. They have their own controller, so that they cannot delay the reconciliation of clusters. This
+//! controller makes no API requests for a cluster that has neither kind of resource.
 
 mod conditions;
 mod context;

@@ -1,10 +1,10 @@
 //! Deletes a cluster's objects in a safe order, while a finalizer keeps the PostgresCluster (K15).
 //!
-//! Pods stop first, because they still need the Role, the Secrets and the record. With
-//! `deletionPolicy: Delete`, the volume claims are deleted next, then the record and the Secrets with the
-//! passwords and the certificate authority. With `Retain` these stay, and a new cluster of the same name
-//! adopts them. The backup key and backup volume always stay. Kubernetes deletes all other objects, because
-//! the PostgresCluster owns them.
+//! Pods stop first, because they need the RBAC Role, the Secrets and the record while they shut down. With
+//! `deletionPolicy: Delete`, the operator then deletes the volume claims, the record, and the Secrets that
+//! hold the passwords and the certificate authority. With `Retain`, these objects stay, and a new cluster of
+//! the same name adopts them. The backup key and the backup volume always stay. Kubernetes garbage-collects
+//! all other objects, because the PostgresCluster owns them.
 
 use api::{
     DeletionPolicy, PostgresCluster,
@@ -27,7 +27,7 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
     }
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let set = calls.get::<StatefulSet>(&namespace, &names::stateful_set(&name)).await?;
-    // A StatefulSet of the same name that does not belong to the cluster is left alone.
+    // Leave an unrelated StatefulSet alone, even if it has the same name.
     if let Some(set) = set.filter(|set| is_owned_by(set, cluster.metadata.uid.as_deref())) {
         if set.metadata.deletion_timestamp.is_none() {
             calls.delete(&set, Deletion::SAME).await?;
@@ -46,12 +46,12 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
     Ok(true)
 }
 
-/// Deletes the objects that would stay with `Retain`.
+/// Deletes the objects that `deletionPolicy: Retain` would keep.
 async fn delete_retained_objects(calls: &Calls, namespace: &str, name: &str) -> Result<(), CallError> {
     for claim in calls.list::<PersistentVolumeClaim>(namespace, &cluster_selector(name)).await? {
         calls.delete(&claim, Deletion::SAME).await?;
     }
-    // Delete the record after the volumes, because volumes without a record would look like a lost record.
+    // Delete the record after the claims. If claims exist without a record, the record counts as lost.
     if let Some(lease) = calls.get::<Lease>(namespace, &names::lease(name)).await?
         && has_cluster_label(&lease, name)
     {

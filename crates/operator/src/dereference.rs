@@ -1,7 +1,7 @@
-//! Step 1 of a reconciliation: reads all that a decision needs from the API server, and changes nothing.
+//! Step 1 of a reconciliation: reads the objects that the later steps need, and changes nothing.
 //!
-//! EndpointSlices are read *before* pods. A pod that a slice lists existed before the slice was written. So
-//! if the later pod list lacks that pod, it is really gone and not just too new (K3).
+//! EndpointSlices are read *before* pods. Every pod in a slice existed before that slice was written. So a
+//! pod that is in a slice but not in the later pod list is really gone, not just too new to be listed (K3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +53,8 @@ impl ObservedCluster {
     }
 }
 
-/// Reads the objects of a cluster. Unless `allow_host_access` is set, ignores the pod template stored for
-/// rollbacks if it grants more access to the node than the running members have, because it may be forged.
+/// Reads the objects of a cluster. The pod template stored for rollbacks could be forged. So unless
+/// `allow_host_access` is set, it is ignored if it grants more node access than the running members have.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -159,8 +159,8 @@ async fn read_named_secrets(
     Ok(found)
 }
 
-/// For each unscheduled pod, finds the host that its volume is tied to. Scheduled pods are skipped, so a
-/// healthy cluster causes no requests here.
+/// For each unscheduled pod whose volume can be used on only one node, looks up that node. Scheduled pods are
+/// skipped, so a healthy cluster causes no requests here.
 async fn read_hosts(
     calls: &Calls,
     pods: &[Pod],
@@ -192,12 +192,13 @@ async fn read_nodes(calls: &Calls, pods: &[Pod]) -> BTreeMap<String, NodeLookup>
     seen
 }
 
-/// A `FailedCreate` warning older than this counts as resolved. The limit is generous: Kubernetes retries
-/// every minute, but after the first few failures it repeats the warning only every five minutes.
+/// A `FailedCreate` warning older than this counts as resolved. Kubernetes retries creating the pod every
+/// minute. But after the first few failures it repeats the warning only every five minutes, so this limit
+/// must be well above five minutes.
 const MAX_FAILED_CREATE_AGE: SignedDuration = SignedDuration::from_mins(10);
 
-/// Reads the warning Events that say why pods are not created or do not start. A cluster whose pods all run
-/// causes no requests here.
+/// Reads the warning Events that say why pods are not created or do not start. Makes no requests if all pods
+/// are running.
 async fn read_warnings(
     calls: &Calls,
     namespace: &str,
@@ -231,14 +232,14 @@ async fn read_warnings_about(
     reasons: &[&str],
 ) -> Vec<(Timestamp, String)> {
     let warnings = calls.warnings_about(namespace, &uid.unwrap_or_default(), reasons).await;
-    // An older chart or a custom Role may lack the right to read Events.
+    // The operator may lack the right to read Events, if its Role is custom or comes from an older chart.
     warnings.unwrap_or_else(|error| {
         tracing::debug!(namespace, error = error.message(), "cannot read warning Events");
         Vec::new()
     })
 }
 
-/// The pods that a StatefulSet should have and that do not exist.
+/// The names of the StatefulSet's pods that should exist but do not.
 fn missing_pods(stateful_set: &StatefulSet, pods: &[Pod]) -> Vec<String> {
     let replicas = stateful_set.spec.replicas.unwrap_or_default();
     let wanted = (0..u32::try_from(replicas).unwrap_or_default())
@@ -246,8 +247,8 @@ fn missing_pods(stateful_set: &StatefulSet, pods: &[Pod]) -> Vec<String> {
     wanted.filter(|name| !pods.iter().any(|pod| pod.name_any() == *name)).collect()
 }
 
-/// Extracts the error from a warning of the StatefulSet controller, if the warning is about this pod or its
-/// claim. "already exists" is ignored, because it only means that the previous pod is still stopping.
+/// Extracts the error from a warning of the StatefulSet controller, if the warning is about `pod` or its
+/// claim. Ignores the error "already exists", which only means that the previous pod is still stopping.
 fn creation_failure(warning: &str, pod: &str) -> Option<String> {
     let (what, error) = warning.split_once(" failed error: ")?;
     let is_about = what.contains(&format!("Pod {pod} in StatefulSet")) && !error.contains("already exists");

@@ -1,13 +1,13 @@
 //! Finds the fields of a pod template that give the pod access to its node.
 //!
 //! These are the fields that the pod security standard `baseline` forbids. The operator creates pods with its
-//! own rights, so without this check any user who may create a PostgresCluster could become root on a node.
-//! The tests are in `tests/reconciliation/pod_template.rs`.
+//! own rights, not the user's. Without this check, any user who may create a PostgresCluster could become
+//! root on a node. The tests are in `tests/reconciliation/pod_template.rs`.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::Value;
 
-/// The values of a field that give no access to the node.
+/// Which values a field may have without giving access to the node.
 #[derive(Clone, Copy)]
 enum Harmless {
     /// The field must be absent.
@@ -78,7 +78,7 @@ const CONTAINER: [(&str, Harmless); 14] = [
     ("lifecycle.preStop.tcpSocket.host", Harmless::Unset),
 ];
 
-/// Fields that both a pod's spec and a container have.
+/// Fields that exist in both a pod's spec and a container.
 const BOTH: [(&str, Harmless); 6] = [
     ("securityContext.windowsOptions.hostProcess", Harmless::Unset),
     ("securityContext.seccompProfile.type", PROFILES),
@@ -138,7 +138,7 @@ pub fn host_access(template: &PodTemplateSpec) -> Vec<String> {
     found
 }
 
-/// The values at `path` below `value`, each with its full path, which begins with `at`.
+/// Finds the values at `path` inside `value`. Returns each with its full path, prefixed with `at`.
 fn values<'a>(value: &'a Value, at: &str, path: &str) -> Vec<(String, &'a Value)> {
     let (first, rest) = path.split_once('.').map_or((path, None), |(first, rest)| (first, Some(rest)));
     let name = first.trim_end_matches("[]");

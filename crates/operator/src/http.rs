@@ -1,6 +1,6 @@
 //! Serves `/healthz`, `/readyz` and `/metrics`.
 //!
-//! A replica of the operator is ready even while another one leads. Otherwise a rolling update of the
+//! An operator replica reports ready even while another replica leads. Otherwise a rolling update of the
 //! Deployment would hang, because the old leader is stopped only once a new replica is ready.
 
 use std::{
@@ -21,7 +21,7 @@ pub struct HttpState {
     pub metrics: Arc<telemetry::metrics::MetricsRegistry>,
 }
 
-/// At most this many connections may be idle, and as many again may have a request in progress.
+/// The maximum number of idle connections. The same limit applies separately to busy connections.
 const CONNECTION_LIMIT: usize = 64;
 
 /// Serves until the process ends.

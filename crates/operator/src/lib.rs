@@ -1,9 +1,9 @@
 //! The operator: reconciles PostgresClusters, PostgresRoles, PostgresDatabases and PostgresBackups.
 //!
-//! [`reconcile`] shows how a PostgresCluster becomes Kubernetes objects, in five steps with a module each:
+//! [`reconcile`] turns a PostgresCluster into Kubernetes objects. It has five steps, each in its own module:
 //! [`dereference`], [`validate`], [`build`], [`apply`] and [`status`]. A step uses only the modules of the
-//! steps before it. [`databases`] handles roles and databases, and [`backups`] backups. The operator never
-//! decides a failover and is not needed for one.
+//! steps before it. [`databases`] handles roles and databases, and [`backups`] handles backups. Failovers
+//! neither involve nor need the operator.
 
 pub mod admission;
 pub mod apply;

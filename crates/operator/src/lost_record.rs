@@ -1,11 +1,12 @@
 //! Restores a record (leader, epoch and electorates) whose Lease was deleted while the cluster has data (§2).
 //!
-//! Each member keeps a copy of the record. The operator asks all members for their copies and restores the
-//! newest, by the rule in [`ha::lost_record`]. It restores nothing if the record may still exist or a
-//! required member does not answer. Before asking, the operator creates an empty placeholder Lease. It later
-//! replaces only that version of the Lease, so it never overwrites a record that appeared meanwhile. The
-//! tests are in `tests/reconciliation/lost_record.rs`. `tests/operator` and the end-to-end fault
-//! `record-deleted` test the restoration against an API server.
+//! Each member keeps a copy of the record. The operator first creates an empty placeholder Lease. Then it
+//! asks all members for their copies and picks the newest, by the rule in [`ha::lost_record`]. It writes that
+//! copy only if the placeholder is unchanged, so it never overwrites a record that appeared meanwhile. It
+//! restores nothing if the record may still exist, or if a required member does not answer.
+//!
+//! Tested in `tests/reconciliation/lost_record.rs`, and against an API server by `tests/operator` and the
+//! end-to-end fault `record-deleted`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -28,9 +29,9 @@ pub const RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inquiry {
-    /// The members that the spec asks for and that have a volume. All must answer.
+    /// The current members (those within `spec.instances`) that have a volume. All of them must answer.
     pub members: BTreeSet<MemberName>,
-    /// Former members whose volumes still exist. They need not answer if [`ha::lost_record`] allows it.
+    /// Former members whose volumes still exist. [`ha::lost_record`] decides whether they must answer.
     pub former: BTreeSet<MemberName>,
     /// Addresses of the running members.
     pub addresses: BTreeMap<MemberName, IpAddr>,
@@ -38,14 +39,14 @@ pub struct Inquiry {
     pub identity: String,
 }
 
-/// Why a member did not send its copy. The texts continue a sentence that begins with the member's name.
+/// Why a member did not send its copy of the record. Each error text is printed after the member's name.
 #[derive(Debug, thiserror::Error)]
 pub enum NoCopyReason {
     #[error("has no running pod")]
     NoPod,
     #[error(transparent)]
     Unanswered(#[from] AskError),
-    /// The member still sees the record, is writing to it, or cannot tell whether it is gone.
+    /// The member still sees the record, is writing to the record, or cannot tell whether the record is gone.
     #[error("does not say that the record is gone")]
     NoCopy,
     #[error("has an address at which another member answers")]
@@ -57,7 +58,7 @@ pub type Replies = BTreeMap<MemberName, Result<Kept, NoCopyReason>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Restoration {
     NotLost,
-    /// The newest copy was restored.
+    /// The record was restored from the members' newest copy.
     Restored {
         epoch: Epoch,
         /// The record's write counter.
@@ -65,7 +66,7 @@ pub enum Restoration {
         /// How many members answered.
         members: usize,
     },
-    /// A Lease exists now: either the placeholder, or one that another writer created.
+    /// A Lease exists now: either the operator's empty placeholder, or a Lease that another writer created.
     RecordAppeared,
     /// The record stays lost for now.
     Failed {
@@ -73,7 +74,8 @@ pub enum Restoration {
     },
 }
 
-/// Finds the members to ask; `None` when the record may still exist, or the cluster is new and never had one.
+/// Finds the members to ask for their copies of the record. Returns `None` if the record may still exist, or
+/// if the cluster is new or being deleted.
 pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<Inquiry> {
     let gone = matches!(observed.record, RecordRead::Missing | RecordRead::Awaited(_));
     let leaving = cluster.metadata.deletion_timestamp.is_some();
@@ -81,8 +83,8 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
         return None;
     }
     let name = cluster.name_any();
-    // Volume claims are matched by name, not by owner. A leftover claim of another cluster is safe, because
-    // it only adds one more member that must answer.
+    // Volume claims are matched by name, not by owner. Matching another cluster's leftover claim is safe,
+    // because that only adds a member that must answer.
     let member = |claim: &str| {
         let pod = claim.strip_prefix(names::DATA_CLAIM)?.strip_prefix('-')?;
         names::ordinal(&name, pod).map(|_| MemberName(pod.to_owned()))
@@ -101,16 +103,16 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
     Some(Inquiry { members, former, addresses: running.filter_map(address).collect(), identity })
 }
 
-/// Whether a pod belongs to this cluster. Compares owner UIDs, since an older cluster may have had this name.
+/// Whether a pod belongs to this cluster. Compares owner UIDs, since a cluster's name can be reused.
 fn is_ours(cluster: &PostgresCluster, observed: &ObservedObjects, pod: &Pod) -> bool {
     let Some(set) = &observed.stateful_set else { return false };
     is_owned_by(set, cluster.metadata.uid.as_deref()) && is_owned_by(pod, set.metadata.uid.as_deref())
 }
 
-/// Chooses the newest of the members' copies.
+/// Chooses the newest of the members' copies of the record.
 ///
 /// # Errors
-/// Returns a message for the status if no record can be restored.
+/// Returns a message for the cluster's status if no record can be restored.
 pub fn choose_record(inquiry: &Inquiry, replies: &Replies) -> Result<Record, String> {
     let answers =
         replies.iter().filter_map(|(name, reply)| Some((name.clone(), reply.as_ref().ok()?.clone())));

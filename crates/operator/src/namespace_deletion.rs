@@ -1,9 +1,9 @@
 //! Keeps clusters from delaying the deletion of their namespace.
 //!
 //! Kubernetes begins to empty a namespace five seconds after the request to delete it. If member pods still
-//! exist then, it may wait 15 minutes, half their grace period, before it checks again. Emptying also deletes
-//! the Role of a namespaced operator, which then cannot remove its finalizers. So the operator removes both
-//! pods and finalizers within those five seconds.
+//! exist then, Kubernetes may wait half their grace period (15 minutes) before it checks again. Kubernetes
+//! also deletes the RBAC Role of a namespaced operator. Without that Role, the operator cannot remove its
+//! finalizers. So the operator removes both pods and finalizers within the first five seconds.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use kube::{
 };
 use kubernetes::{CallError, Calls, Object, delete::Deletion};
 
-/// How often a namespaced operator reads its namespaces. A Role cannot allow watching them.
+/// How often a namespaced operator polls its Namespace objects. A Role cannot grant a watch on them.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long members get to shut down cleanly and archive their last WAL.
 const ORDERLY_STOP: Duration = Duration::from_secs(3);
@@ -68,7 +68,7 @@ async fn release_if_terminating(calls: &Calls, namespace: &str) {
 
 async fn remove_finalizers(calls: &Calls, namespace: &str) -> Result<(), CallError> {
     // A PostgresRole or PostgresDatabase keeps its finalizer if its cluster is in another namespace. That
-    // cluster survives, and must still drop the role or database.
+    // cluster is not being deleted, so its leader must still drop the role or database.
     let is_here = |cluster: &ClusterReference| cluster.namespace.as_ref().is_none_or(|its| its == namespace);
     remove_finalizer(calls, namespace, FINALIZER, |_: &PostgresCluster| true).await?;
     remove_finalizer(calls, namespace, labels::DROP, |it: &PostgresRole| is_here(&it.spec.cluster)).await?;

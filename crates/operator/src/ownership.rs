@@ -12,8 +12,8 @@ pub(crate) fn owner_reference(cluster: &PostgresCluster) -> Option<OwnerReferenc
         name: cluster.name_any(),
         uid: cluster.uid()?,
         controller: Some(true),
-        // Not needed, because the operator's finalizer orders the deletion. Setting it would require a right
-        // on the subresource `finalizers`.
+        // Not needed, because the operator's finalizer orders the deletion. Setting this field would require
+        // an RBAC permission on the subresource `finalizers`.
         block_owner_deletion: None,
     })
 }

@@ -1,7 +1,7 @@
 //! Starts the parts of the operator: clients, leader election, controllers and HTTP endpoints.
 //!
-//! Only the leading replica reconciles. When it loses the leadership, the process exits and Kubernetes
-//! restarts it, so that no stale in-memory state remains.
+//! Only the leading operator replica reconciles. When it loses the leadership, the process exits and
+//! Kubernetes restarts it, so that no stale in-memory state remains.
 
 use std::{
     sync::{
@@ -37,7 +37,7 @@ use crate::{
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long running reconciliations may take to end after a signal.
+/// How long to wait for unfinished reconciliations after SIGTERM or SIGINT.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 mod leadership;
@@ -135,8 +135,8 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
             tracing::info!(signal, "stopping");
             stop.cancel();
             context.reconcile_slots.close();
-            // Reconciliations end before the leadership is released. Two leaders would do no harm, but they
-            // would repeat each other's writes.
+            // Let the reconciliations of clusters end before releasing the leadership. Two leading operators
+            // would do no harm, but they would repeat each other's writes.
             let last_reconciliations = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {
                 tokio::select! {
                     _ = controllers => {}
@@ -178,7 +178,7 @@ async fn stop_signal() -> &'static str {
     }
 }
 
-/// Logs errors of the watches and the queue. `handle_error` has already logged failed reconciliations.
+/// Logs errors of the watches and the work queue. `handle_error` has already logged failed reconciliations.
 /// `ObjectNotFound` is normal: objects that outlive their deleted cluster still trigger its reconciliation.
 fn log_failed_watch<T, R, Q>(result: Result<T, ControllerError<R, Q>>)
 where

@@ -1,7 +1,7 @@
 //! The program `matriarch-operator`: parses the command line, starts the operator and reports how it ended.
 //!
-//! This is part of the library, so that the operator is compiled only once for both the real binary and the
-//! one that the tests build.
+//! This code is in the library because two binaries use it: the real one and the one in `tests/operator`.
+//! That way, the operator is compiled only once.
 
 use std::process::ExitCode;
 

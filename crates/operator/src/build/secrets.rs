@@ -1,9 +1,9 @@
 //! Builds the Secrets with the passwords of the superuser and the application.
 //!
-//! The operator generates a password only if the Secret has none, and never changes an existing one. A write
-//! succeeds only if the resourceVersion is unchanged since the read, so that it cannot overwrite a user's
-//! concurrent change. Addresses and URIs in the Secret are kept up to date. These Secrets remain when a
-//! cluster is deleted with `Retain` (K15).
+//! The operator generates a password only if the Secret has none, and never changes an existing one. Each
+//! write is conditional on the resourceVersion that was read, so a user's concurrent change is never
+//! overwritten. Addresses and URIs in the Secret are kept up to date. These Secrets outlive a cluster with
+//! `deletionPolicy: Retain` (K15).
 
 use std::collections::BTreeMap;
 
@@ -47,21 +47,22 @@ pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
     secret
 }
 
-/// Without these libpq-only parameters, a connection to a vanished node hangs (K6). `tcp_user_timeout` is
-/// slightly above the default of `failover.detection` (2 s), because a client that reconnects earlier would
-/// be routed to the old primary again and wait for another timeout.
+/// Timeouts that only libpq understands. Without them, a connection to a vanished node hangs (K6).
+/// `tcp_user_timeout` is slightly above the default of `failover.detection` (2 s). A client that gave up
+/// sooner would reconnect before the failover, be routed to the old primary, and wait for another timeout.
 const LIBPQ_TIMEOUTS: &str = "connect_timeout=2&keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3\
                             &tcp_user_timeout=2500";
 
-/// The timeouts for pgjdbc. `socketTimeout` is omitted because it abandons statements that the server then
-/// commits. `loginTimeout` is omitted because it includes the startup time of a slow JVM.
+/// The timeouts for pgjdbc. `socketTimeout` is omitted, because the driver would abandon long statements that
+/// the server then commits. `loginTimeout` is omitted, because a slow JVM's startup time counts against it.
 const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 
-/// The connect timeout in seconds for programs that read libpq's environment variables. It exceeds the 2 s in
-/// the URIs, because some programs apply it to the whole login, which is slow under a small CPU limit.
+/// The connect timeout in seconds for programs that read libpq's environment variables. Some programs apply
+/// this timeout to the whole login, which is slow under a small CPU limit. So the value is higher than the
+/// 2 s in `LIBPQ_TIMEOUTS`.
 const ENVIRONMENT_CONNECT_TIMEOUT: &str = "5";
 
-/// Encrypts connections. The CA is not a public one, so only programs that load `ca.crt` verify the server.
+/// Encrypts connections. The cluster's CA is private, so only programs that load `ca.crt` verify the server.
 const SSL_MODE: &str = "require";
 
 pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) -> Secret {
@@ -84,8 +85,8 @@ impl Login<'_> {
     /// Returns the entries of this login's Secret: URIs for common drivers, the keys of the Service Binding
     /// specification, and libpq's environment variables.
     ///
-    /// `uri` has only the parameter `sslmode`, because most drivers pass parameters that they do not know to
-    /// the server, which then refuses the connection.
+    /// The entry `uri` has no parameter except `sslmode`. Most drivers pass unknown parameters on to the
+    /// server, and the server then refuses the connection.
     pub fn entries(self, host: &str, authority: &str) -> [(&'static str, String); 23] {
         let Login { user, password, database } = self;
         let port = ports::POSTGRES.to_string();
@@ -144,7 +145,7 @@ pub fn bytes<const N: usize>(data: [(&str, String); N]) -> BTreeMap<String, Byte
     data.into_iter().map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes()))).collect()
 }
 
-/// Encodes everything that is not unreserved in a URI, because users may choose any password.
+/// Encodes every byte except a URI's unreserved characters, because users may choose any password.
 fn percent_encode(text: &str) -> String {
     use std::fmt::Write as _;
     let mut encoded = String::with_capacity(text.len());

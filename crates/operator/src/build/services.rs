@@ -1,7 +1,7 @@
 //! Builds the Services of a cluster.
 //!
-//! `pgwrite` and `pgread` have no selector, because the leader's agent writes their EndpointSlices (K1). A
-//! Service and its EndpointSlices must use the same port name, because kube-proxy matches by name (K2).
+//! The write and read Services have no selector, because the leader's agent writes their EndpointSlices (K1).
+//! A Service and its EndpointSlices must use the same port name, because kube-proxy matches by name (K2).
 
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ use k8s_openapi::{
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// The Service that gives members stable host names. It publishes them before members are ready, because
-/// members need them to clone and to join.
+/// The Service that gives members stable host names. The names resolve even before a member is ready, because
+/// a member needs them to clone a peer and to join the cluster.
 pub fn headless(cluster: &ValidatedCluster) -> Service {
     let port = |name: &str, number: u16| ServicePort {
         target_port: Some(IntOrString::String(name.to_owned())),

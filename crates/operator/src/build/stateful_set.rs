@@ -1,8 +1,8 @@
 //! Builds the StatefulSet of a cluster's members.
 //!
 //! Pods start in parallel, so that a broken member does not block others. The update strategy is `OnDelete`,
-//! because the roles of members decide the order of a roll-out. Claims are always retained, because the
-//! operator deletes them itself, by UID (K13).
+//! because the order of a roll-out depends on which member is the leader. The StatefulSet always retains
+//! volume claims, because only the operator may delete them. It does so by UID (K13).
 
 use api::names::{self, DEFAULT_POOL, labels};
 use k8s_openapi::{

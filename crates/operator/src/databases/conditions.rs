@@ -17,14 +17,14 @@ pub(super) enum ResourceOutcome<'a> {
     Requested {
         /// Digest of the requested role or database.
         digest: String,
-        /// The last report of the leader, which may be about an older request.
+        /// The leader's last report on this resource. It may be about an older version of the resource.
         report: Option<&'a Applied>,
-        /// Whether the members' agents have another version than the operator.
+        /// Whether the members' agent image differs from the operator's default, and so may be too old.
         old_agents: bool,
     },
 }
 
-/// Computes the desired status. `secret` names the Secret with which a role's applications connect.
+/// Computes the desired status. For a role, `secret` names the Secret with its login credentials.
 pub(super) fn status(
     resource: &Resource,
     cluster: &str,
@@ -40,7 +40,7 @@ pub(super) fn status(
         }
         ResourceOutcome::Requested { digest, report, old_agents } => {
             match report.filter(|report| report.digest == *digest) {
-                // A new leader has not reported on this request yet. Keep the earlier report in the status.
+                // Only an earlier leader has reported on this request so far. Keep the status.
                 None if before.reported.as_ref() == Some(digest) => {
                     return ObjectStatus { secret, ..before.clone() };
                 }

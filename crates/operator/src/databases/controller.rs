@@ -23,7 +23,7 @@ use super::{
 };
 use crate::watches::{ClusterMetadata, scoped};
 
-/// Reconciles the resources in one namespace, or in all, until `stopped`.
+/// Reconciles the roles and databases in `namespace` (`None` means all namespaces) until `stopped` completes.
 pub async fn run_controller(
     client: Client,
     namespace: Option<String>,
@@ -35,8 +35,9 @@ pub async fn run_controller(
     let roles = note_references(Arc::clone(&context), |role: &PostgresRole| role.spec.cluster.clone());
     let databases =
         note_references(Arc::clone(&context), |database: &PostgresDatabase| database.spec.cluster.clone());
-    // The Secret `<cluster>-databases` lists a cluster's roles and databases for the leader. Watch it too: if
-    // they were all deleted while no operator was running, nothing else triggers the cleanup.
+    // The Secret `<cluster>-databases` lists a cluster's roles and databases for the leader. Watch that
+    // Secret too. If all roles and databases were deleted while no operator was running, only this watch
+    // triggers the deletion of the list.
     let secrets_context = Arc::clone(&context);
     let secrets = move |secret: PartialObjectMeta<Secret>| {
         let of = secret.labels();
@@ -61,8 +62,8 @@ pub async fn run_controller(
             match result {
                 Ok(_) | Err(ControllerError::ReconcilerFailed(..)) => {}
                 Err(ControllerError::ObjectNotFound(cluster)) => {
-                    // The cluster is not in this controller's cache: it does not exist, or the controller of
-                    // another namespace watches it.
+                    // The cluster is not in this controller's cache, so kube did not call `reconcile`. Either
+                    // the cluster does not exist, or it is in a namespace that another controller watches.
                     let key = (cluster.namespace.clone().unwrap_or_default(), cluster.name.clone());
                     let from = missing_context.referenced_clusters().get(&key).cloned().unwrap_or_default();
                     if let Err(error) = reconcile_resources(missing_context, &key.0, &key.1, &from).await {

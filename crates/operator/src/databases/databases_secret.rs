@@ -1,7 +1,7 @@
 //! The Secret `<cluster>-databases` with the list of roles and databases for the leader.
 //!
-//! The operator writes the Secret first, and then its digest into the ConfigMap with the members' settings.
-//! The leader reads the Secret when the digest changes.
+//! The operator writes the Secret first. Then it writes the list's digest into the ConfigMap with the
+//! members' settings. The leader reads the Secret when that digest changes.
 
 use api::{
     PostgresCluster,
@@ -24,7 +24,7 @@ pub(super) fn belongs_to(secret: &Secret, cluster: &PostgresCluster) -> bool {
     secret.labels().get(labels::DATABASES) == Some(&cluster.name_any())
 }
 
-/// Publishes the list. Returns false if the members' settings do not exist yet.
+/// Publishes the list. Returns false if the ConfigMap with the members' settings does not exist yet.
 pub(super) async fn publish_list(
     calls: &Calls,
     cluster: &PostgresCluster,

@@ -28,12 +28,12 @@ use super::{
 };
 
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The requeue interval while the app Secret or the members' settings are missing. This controller gets no
-/// watch event when they are created.
+/// The requeue interval while the Secret `<cluster>-app` or the ConfigMap with the members' settings is
+/// missing. This controller gets no watch event when either is created.
 const SHORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The requeue interval if a password comes from a user's Secret, which the operator does not watch.
 const USER_PASSWORD_INTERVAL: Duration = Duration::from_secs(60);
-/// The requeue interval while the operator lacks rights, since granting them triggers no watch event.
+/// The requeue interval while the operator may not read a namespace. Granting access triggers no watch event.
 const MISSING_RIGHTS_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -65,7 +65,7 @@ pub(super) async fn reconcile(
 }
 
 /// Reconciles all resources of one cluster. Returns `None` if no resource refers to the cluster any more.
-/// `from` has the namespaces of these resources, including namespaces that the cluster does not allow.
+/// `from` lists the namespaces of the resources, even those that `spec.databaseNamespaces` does not allow.
 pub async fn reconcile_resources(
     context: &DatabasesContext,
     namespace: &str,
@@ -77,8 +77,8 @@ pub async fn reconcile_resources(
         Box::pin(report_missing_cluster(calls, namespace, name, from)).await?;
         return Ok(Some(Action::await_change()));
     };
-    // Also read the allowed namespaces that are not in `from`. If a resource were missing from the published
-    // list even once, the leader would treat it as new when it reappears.
+    // Also read every namespace that the cluster allows. If a resource were missing from the published list
+    // even once, the leader would treat it as new when it reappears.
     let from: BTreeSet<String> = from.iter().chain(&cluster.spec.database_namespaces).cloned().collect();
     let (mut roles, mut databases, unreadable) =
         Box::pin(read_resources(calls, namespace, name, &from)).await?;
@@ -157,7 +157,8 @@ pub async fn reconcile_resources(
     })))
 }
 
-/// Completes the deletion of a resource whose role or database was dropped, and deletes a role's Secret.
+/// Removes a resource's finalizer after the leader has dropped its role or database. For a role, first
+/// deletes the Secret with the login credentials.
 async fn finish_deletion(calls: &Calls, resource: &Resource) -> Result<(), CallError> {
     if resource.kind == Kind::Role {
         let namespace = resource.metadata.namespace.as_deref().unwrap_or_default();
@@ -179,8 +180,8 @@ async fn remove_finalizers(calls: &Calls, resources: &[Resource]) -> Result<(), 
 }
 
 /// Returns the roles and databases of one cluster, and the namespaces that the operator may not read.
-/// Resources are sorted oldest first, because the oldest wins if several request the same name. A deleted
-/// resource is included until its role or database has been dropped.
+/// Resources are sorted oldest first, because the oldest wins if several request the same name. A terminating
+/// resource is included only while it has the finalizer `labels::DROP`.
 async fn read_resources(
     calls: &Calls,
     namespace: &str,

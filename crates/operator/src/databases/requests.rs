@@ -1,5 +1,5 @@
-//! Builds the list of roles and databases that a cluster's leader must create or drop, from the PostgresRole
-//! and PostgresDatabase resources.
+//! Turns PostgresRoles and PostgresDatabases into the list of roles and databases that a cluster's leader
+//! must create or drop.
 
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
@@ -17,16 +17,16 @@ use super::{
     resource::{RequestedNames, Resource, ResourceRefusal},
 };
 
-/// The part of the list that comes from one resource.
+/// What one PostgresRole or PostgresDatabase requests from the leader.
 pub(super) struct ResourceRequest {
     pub(super) resource: Resource,
-    /// The name of the Secret, if the resource is a role that can log in.
+    /// The name of the Secret with the login credentials, if the resource is a role that can log in.
     pub(super) secret: Option<String>,
     /// The digest of the requested role or database, or why the resource is refused.
     pub(super) digest: Result<String, ResourceRefusal>,
 }
 
-/// Builds the list, and writes the Secrets of the roles.
+/// Builds the list for the leader, and writes the Secret of each role that can log in.
 pub(super) async fn gather_requests(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -88,9 +88,9 @@ fn wanted_database(
     wanted
 }
 
-/// Builds the mark by which the leader identifies a resource. Only a resource in the cluster's own namespace
-/// may adopt an existing role or database. Adoption gives no new rights, because users who can write to that
-/// namespace can usually read the superuser's Secret, too.
+/// Builds the `Mark`, which tells the leader which resource a request comes from. Only a resource in the
+/// cluster's own namespace may adopt an existing role or database. Users who can write to that namespace can
+/// usually read the superuser's Secret too, so adoption gives them no new rights.
 fn mark(resource: &Resource) -> Mark {
     Mark {
         uid: resource.uid().to_owned(),
@@ -100,9 +100,9 @@ fn mark(resource: &Resource) -> Mark {
     }
 }
 
-/// Returns the UID of the owning PostgresRole, for a database outside the cluster's namespace. The role must
-/// be in the database's namespace. Otherwise users could give rights to another tenant's role, or create
-/// extensions in that role's name.
+/// For a PostgresDatabase outside the cluster's namespace, returns the UID of the PostgresRole that
+/// `spec.owner` names. Both resources must be in the same namespace. Otherwise users could give rights to
+/// another tenant's role, or create extensions in that role's name.
 fn owner_of(roles: &[PostgresRole], database: &PostgresDatabase) -> Result<String, ResourceRefusal> {
     let owner = &database.spec.owner;
     let same = |role: &&PostgresRole| {
@@ -118,8 +118,8 @@ fn owner_of(roles: &[PostgresRole], database: &PostgresDatabase) -> Result<Strin
     roles.iter().find(same).and_then(kube::ResourceExt::uid).ok_or_else(refusal)
 }
 
-/// Builds the request to create a role. For a role that can log in, this first writes the Secret, so that the
-/// password is stored before the leader sets it.
+/// Builds the request to create a role. For a role that can log in, first writes the role's Secret, so that
+/// the password is stored before the leader sets it.
 async fn wanted_role(
     calls: &Calls,
     role: &PostgresRole,

@@ -17,9 +17,9 @@ pub(super) struct Resource {
     pub(super) metadata: ObjectMeta,
     /// The name in PostgreSQL.
     pub(super) name: String,
-    /// The resource is not in its cluster's namespace.
+    /// Whether the resource is outside its cluster's namespace.
     pub(super) foreign: bool,
-    /// The role or database is dropped when the resource is deleted.
+    /// Whether deleting the resource drops the role or database.
     pub(super) drops: bool,
     pub(super) status: ObjectStatus,
 }
@@ -83,8 +83,8 @@ impl ResourceRefusal {
 pub(super) struct RequestedNames(HashMap<(Kind, String), String>);
 
 impl RequestedNames {
-    /// Records the name that the resource requests. Refuses the resource if its namespace is not allowed, if
-    /// the name is reserved or taken, or if `Applied::MOST` names are recorded already.
+    /// Records the name that the resource requests. Refuses the resource if the cluster does not allow its
+    /// namespace, or if the name is invalid, reserved or taken. Accepts at most `Applied::MOST` names.
     pub(super) fn check(
         &mut self,
         cluster: &PostgresCluster,

@@ -27,36 +27,36 @@ pub struct ClusterFacts {
     pub cluster: String,
     /// How many members the user wants; 0 stops the cluster.
     pub instances: u32,
-    /// The members that the settings ConfigMap lists now. Only needed while `instances` is 0.
+    /// The members listed in the ConfigMap with the members' settings. Used only while `instances` is 0.
     pub planned_members: BTreeSet<String>,
-    /// How many replicas the StatefulSet has; `None` when there is none.
+    /// `spec.replicas` of the StatefulSet, or `None` if there is no StatefulSet.
     pub replicas: Option<u32>,
     /// Members by pod name.
     pub members: BTreeMap<String, MemberFacts>,
-    /// Why Kubernetes does not create the pods that are missing, by pod name.
+    /// Why Kubernetes refuses to create each missing pod, by pod name.
     pub refused_pods: BTreeMap<String, PodObstacle>,
     /// The leader in the record; `None` when there is none or the record is not known.
     pub leader: Option<String>,
     /// Whether `leader` accepts writes.
     pub writable: bool,
-    /// Whether the record is known and says that there never was data.
+    /// Whether the record is known and says that the cluster has never had data.
     pub uninitialised: bool,
     /// The members in any of the record's electorates (the sets of standbys that acknowledge commits).
     pub in_any_electorate: BTreeSet<String>,
-    /// If the record is unknown, every current or former member with a volume, because any of them may have
-    /// the newest data. Empty otherwise.
+    /// Empty if the record is known. Otherwise lists every current or former member that has a volume,
+    /// because any of them may have the newest data.
     pub unrecorded_copies: BTreeSet<String>,
-    /// The members in the newest electorate, or the streaming standbys in asynchronous mode.
+    /// The members in the newest electorate. In asynchronous mode, the streaming standbys instead.
     pub in_current_electorate: BTreeSet<String>,
     /// How many acknowledgements a commit needs from the newest electorate.
     pub acks: u32,
     /// What the primary does when too few standbys are available.
     pub when_short: WhenShort,
-    /// How long a pod may stay unscheduled before its volume is deleted. `None` means forever.
+    /// How long a pod may stay unscheduled before the operator deletes its claim. `None` means forever.
     pub replace_after: Option<Duration>,
-    /// For each existing or expected member, the digest of the certificates that it has reported using.
+    /// For each existing or expected member, the digest of the certificates that it uses, as last reported.
     pub certificates: BTreeMap<String, Option<String>>,
-    /// Zones of the members' nodes, as far as the operator may read them.
+    /// The zone of each member's node, by pod name. Omits nodes that the operator cannot read.
     pub zones: BTreeMap<String, String>,
     /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names. When they change, the
     /// operator retries a pod template that it had rolled back.
@@ -73,7 +73,7 @@ pub struct MemberFacts {
     pub terminating: bool,
     /// How long ago the pod's deletion was requested.
     pub terminating_for: Duration,
-    /// No container other than init containers has run, so replacing the pod loses nothing.
+    /// At most the init containers have run, so replacing the pod loses nothing.
     pub never_started: bool,
     /// The reason why the pod does not become ready, if one is known.
     pub obstacle: Option<PodObstacle>,
@@ -100,7 +100,7 @@ pub struct ClaimFacts {
     pub location: VolumeLocation,
 }
 
-/// The node that a volume ties its member to.
+/// Which node can use a member's volume, and therefore run the member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum VolumeLocation {
     /// Any node can use the volume, or the operator could not find out.
@@ -221,8 +221,8 @@ pub fn pod_phase(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.phase.as_deref()
 }
 
-/// Whether the leader is ready and `pgwrite` routes to it in the record's epoch. A leader publishes that
-/// route only after a write of its own has succeeded (§4 step 8).
+/// Whether the leader is ready, and the write Service's EndpointSlice lists it with the record's epoch. A
+/// leader publishes its address there only after its own first write has succeeded (§4 step 8).
 fn is_writable(
     cluster: &PostgresCluster,
     observed: &ObservedObjects,
@@ -257,7 +257,7 @@ fn streaming_standbys(cluster: &PostgresCluster, record: &ha::Record) -> BTreeSe
         .collect()
 }
 
-/// The names of the pods that the claims were made for.
+/// The names of the pods for which a volume claim exists. The pods themselves may be gone.
 fn claim_owners(observed: &ObservedObjects) -> BTreeSet<String> {
     let prefix = names::data_claim("");
     let claims = observed.claims.iter().filter_map(|claim| claim.metadata.name.as_deref());
@@ -281,8 +281,8 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     claim.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some())
 }
 
-/// Whether a claim predates the current claim template. Changing that template recreates the StatefulSet, so
-/// the claim is compared with the StatefulSet's creation time (K13).
+/// Whether a claim predates the current claim template. To change that template, the operator recreates the
+/// StatefulSet. So a claim counts as outdated if it is older than the StatefulSet (K13).
 fn is_outdated(claim: &PersistentVolumeClaim, observed: &ObservedObjects) -> bool {
     let made = claim.metadata.creation_timestamp.as_ref();
     let set = observed.stateful_set.as_ref().and_then(|set| set.metadata.creation_timestamp.as_ref());
@@ -299,7 +299,7 @@ fn zones(observed: &ObservedObjects) -> BTreeMap<String, String> {
 }
 
 /// The certificate digest that each member last reported. A report still counts while the pod is gone,
-/// because the member starts with the certificates on its volume.
+/// because the next pod starts with the same certificates, which are stored on the member's volume.
 fn reported_certificates(
     cluster: &PostgresCluster,
     replicas: Option<u32>,
@@ -316,10 +316,10 @@ fn reported_certificates(
         .collect()
 }
 
-/// The annotation in which `kubectl rollout restart` writes the time. Kubernetes copies it to new pods.
+/// The annotation in which `kubectl rollout restart` writes a timestamp. New pods inherit the annotation.
 const KUBECTL_RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
-/// Older restart requests are ignored. Earlier versions of the operator ignored this annotation altogether,
-/// and an upgrade must not restart members for a long-forgotten request.
+/// A `kubectl rollout restart` older than this is ignored. Earlier operator versions never acted on that
+/// command, and an operator upgrade must not restart members for a long-forgotten request.
 const MAX_RESTART_REQUEST_AGE: SignedDuration = SignedDuration::from_hours(24);
 
 /// The timestamp of a recent `kubectl rollout restart`, if there was one.
@@ -347,7 +347,8 @@ fn member_facts(
             let ready = seen.ready == Some(true) && !seen.finished;
             let report = reported.iter().find(|member| member.name == seen.name);
             // Ignore a report about an older spec, because the parameters may have changed since. Accept a
-            // report without `observedGeneration`: old agents, which outlive an operator upgrade, omit it.
+            // report without `observedGeneration`. Old agents omit that field, and they keep running after an
+            // operator upgrade.
             let pending = report
                 .filter(|member| {
                     member.observed_generation.is_none_or(|seen| Some(seen) >= cluster.metadata.generation)
@@ -376,14 +377,14 @@ fn member_facts(
         .collect()
 }
 
-/// When the pod's deletion was requested. `deletionTimestamp` is later than that by the grace period.
+/// When the pod's deletion was requested. `deletionTimestamp` is the request time plus the grace period.
 fn deletion_requested_at(pod: &Pod) -> Option<Time> {
     let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds?);
     pod.metadata.deletion_timestamp.as_ref()?.0.checked_sub(grace).ok().map(Time)
 }
 
-/// The later of the PostgreSQL container's start and the pod's last readiness change, or `None` if the
-/// container is not running.
+/// When the PostgreSQL container started or the pod's readiness last changed, whichever is later. `None` if
+/// the container is not running.
 fn unready_since(pod: &Pod) -> Option<&Time> {
     let status = pod.status.as_ref()?;
     let container = status.container_statuses.iter().flatten().find(|it| it.name == names::CONTAINER)?;

@@ -32,24 +32,26 @@ pub struct ObservedObjects {
     pub superuser: Option<Secret>,
     /// The Secret with the application's password.
     pub app: Option<Secret>,
-    /// The Secrets that only some specs need, by name: those of `spec.tls` and of a volume repository.
+    /// Optional Secrets, by name: those that `spec.tls` names, and the Secret of the pgBackRest server that
+    /// stores the cluster's backups on a volume.
     pub named_secrets: BTreeMap<String, Secret>,
-    /// The cluster that `bootstrap.restore.cluster` names. It is read only while this cluster has no data.
+    /// The cluster that `bootstrap.restore.cluster` names. Fetched only while the new cluster has no data.
     pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
-    /// Maps the claim of each unscheduled pod to the node label that ties its volume to one host, and to the
-    /// node with that label. The label's value may differ from the node's name.
+    /// Where the volumes of unscheduled pods can be used, by claim name. `VolumeHost` is the node label that
+    /// the volume requires, and `NodeLookup` is the node with that label. The label's value may differ from
+    /// the node's name.
     pub hosts: BTreeMap<String, (VolumeHost, NodeLookup)>,
     /// The newest Kubernetes warning event for each pod that is missing or does not start, by pod name.
     pub warnings: BTreeMap<String, String>,
     /// The resourceVersions of the ConfigMaps and Secrets that `spec.podTemplate` refers to.
     pub references: String,
-    /// The ConfigMap in which the operator stores both pod templates and the defaults that it chose for
-    /// fields that the spec omits. Members cannot write it.
+    /// The ConfigMap `<cluster>-template`. It stores the last good pod template for rollbacks, and the values
+    /// that the operator chose for omitted spec fields (`Choices`). Members cannot write it.
     pub templates: Option<ConfigMap>,
-    /// The members' settings. Fetched only if `templates` holds no chosen defaults or `spec.instances` is 0;
-    /// otherwise `None`.
+    /// The ConfigMap with the members' settings. Fetched only if `templates` holds no `Choices`, or if
+    /// `spec.instances` is 0.
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices with the cluster's label, by name.
     pub slices: BTreeMap<String, SliceState>,
@@ -68,7 +70,7 @@ pub struct CertificateSecrets {
 }
 
 impl CertificateSecrets {
-    /// The leaf certificates, each with the name that members use for it.
+    /// The leaf certificates, each with its key in the certificate digest that members report.
     pub fn leaves(&self) -> [(&'static str, Option<&Secret>); 3] {
         [("server", self.server.as_ref()), ("client", self.client.as_ref()), ("peer", self.peer.as_ref())]
     }
@@ -83,7 +85,7 @@ impl ObservedObjects {
         MemberSettings::from_json(self.settings.as_ref()?.data.as_ref()?.get(names::SETTINGS_KEY)?).ok()
     }
 
-    /// The record, unless it is missing, damaged or could not be read.
+    /// The record, or `None` if it is missing, damaged or unreadable.
     pub fn known_record(&self) -> Option<&ha::Record> {
         let RecordRead::Known(snapshot) = &self.record else { return None };
         Some(snapshot.record())
@@ -102,7 +104,7 @@ impl ObservedObjects {
         matches!(self.record, RecordRead::Missing) && self.claims.is_empty() && self.stateful_set.is_none()
     }
 
-    /// The UID that identifies the cluster's data: the record has it, and the labels of the claims repeat it.
+    /// The UID that identifies the cluster's data. Taken from the record, or else from a claim's label.
     pub fn data_identity(&self) -> Option<String> {
         if let Some(record) = self.known_record() {
             return Some(record.cluster_uid.clone());
@@ -122,12 +124,12 @@ impl ObservedObjects {
         self.template_memory().last_good?.spec
     }
 
-    /// Discards the last good template if it grants more access to the node than the running members have.
-    /// Any user who may write ConfigMaps could have forged that template.
+    /// Discards the pod template that is stored for rollbacks, if it grants more access to the node than the
+    /// running members have. Any user who may write ConfigMaps could have forged that template.
     pub fn forget_untrusted_template(&mut self) {
         let Some(last_good) = self.template_memory().last_good else { return };
         let in_force = self.stateful_set.as_ref().map(|set| set.spec.template.clone());
-        // Check the pods, too, because the StatefulSet is missing while it is being recreated.
+        // Compare with the pods too, because the StatefulSet is missing while it is being recreated.
         let of_pods = self
             .pods
             .iter()

@@ -1,7 +1,7 @@
 //! Finds out why a member's pod is not ready, and whether its template is the cause.
 //!
-//! A pod that waits for a node, a volume or an image is not broken: an autoscaler needs minutes for a node.
-//! So a change is rolled back only when the pod template itself is wrong (K12).
+//! A pod that waits for a node, a volume or an image is not broken. For example, an autoscaler needs minutes
+//! to add a node. So the operator rolls a change back only if the pod template itself is wrong (K12).
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::admission::advise;
 /// No obstacle is reported until a pod is this old, because most startup problems resolve themselves.
 pub const REPORTED_AFTER: Duration = Duration::from_secs(30);
 
-/// Reasons of the kubelet's warnings about a pod whose containers cannot start yet.
+/// The `reason` values of the kubelet's warning Events for a pod whose containers cannot start yet.
 pub const NOT_STARTED: [&str; 3] = ["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"];
 
 /// Substrings of permanent registry errors: the image or registry does not exist, or access is denied.
@@ -78,7 +78,7 @@ fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
 }
 
 /// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the
-/// spec: other messages contain ports and back-off times, which would change the status again and again.
+/// spec. Other messages contain ports and back-off times, so the cluster's status would keep changing.
 fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let (name, image) = (&container.name, &container.image);
@@ -132,7 +132,7 @@ fn missing_volume(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
     Some(format!("the claim {name} has no volume: {class}; correct spec.storage"))
 }
 
-/// What a scheduled pod waits for: volumes and a network first, then the image of each container in turn.
+/// What a scheduled pod waits for. The kubelet sets up volumes and the network first, then pulls each image.
 fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<PodObstacle> {
     if !is_starting(pod) {
         return None;

@@ -1,8 +1,8 @@
 //! The ConfigMaps and Secrets that `spec.podTemplate` names.
 //!
-//! The operator rolls back a pod template whose pods fail. Such a template may work once one of these objects
-//! is created or corrected. So the operator stores their resourceVersions with the template, and retries the
-//! template when they change (K12).
+//! The operator rolls back a pod template whose pods fail. That template may work later, once a ConfigMap or
+//! Secret that it names is created or corrected. So the operator stores the resourceVersions of these
+//! objects, and retries the template when a version changes (K12).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ struct ReferencedObjects {
 }
 
 impl ReferencedObjects {
-    /// Collects the names in a part of a pod template.
+    /// Collects the names of ConfigMaps and Secrets from a part of a pod template.
     fn collect(&mut self, part: &Value) {
         let fields = match part {
             Value::Object(fields) => fields,
@@ -38,7 +38,7 @@ impl ReferencedObjects {
     }
 }
 
-/// The versions of all objects that a pod template names, as text. Empty when it names none.
+/// The resourceVersions of the ConfigMaps and Secrets that a pod template names, joined into one string.
 pub(super) async fn read_versions(
     calls: &Calls,
     namespace: &str,

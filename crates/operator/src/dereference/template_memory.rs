@@ -8,8 +8,8 @@ pub const LAST_GOOD: &str = "good.json";
 const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
 const GIVEN_UP_REFERENCES: &str = "bad-references";
-/// A stored rollback with this text in its reason is ignored. It comes from an older operator, which also
-/// rolled back when a pod was merely waiting for a node.
+/// A stored rollback with this text in its reason is ignored. Only older operator versions wrote this text:
+/// they rolled a template back even if a pod was merely waiting for a node.
 const WAITED_FOR_A_NODE: &str = ": Unschedulable: ";
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -25,12 +25,12 @@ pub struct GivenUpTemplate {
     pub hash: String,
     pub why: String,
     /// The versions of the ConfigMaps and Secrets that the template refers to. When they change, the template
-    /// is tried again. `None` if an older operator rolled the template back.
+    /// is tried again. `None` if the rollback was stored by an older operator version without this field.
     pub references: Option<String>,
 }
 
 impl TemplateMemory {
-    /// Reads the ConfigMap's data. Data that cannot be parsed is ignored, since no member needs it to run.
+    /// Reads the ConfigMap's data. Ignores a template that cannot be parsed, since members run without it.
     pub fn from_data(data: &BTreeMap<String, String>) -> Self {
         let given_up = data.get(GIVEN_UP_HASH).map(|hash| GivenUpTemplate {
             hash: hash.clone(),

@@ -13,7 +13,7 @@ const LEASE: &str = "matriarch-operator";
 /// Another replica takes over if the Lease is not renewed for this long.
 const TTL: Duration = Duration::from_secs(15);
 
-/// This replica's part in the election. `lead` is set once it has won.
+/// This replica's part in the election. `lead` is set once the replica has won.
 #[derive(Debug)]
 pub(super) struct ReplicaLeadership {
     elector: Elector,
@@ -24,8 +24,8 @@ impl ReplicaLeadership {
     pub(super) fn join_election(clients: &Clients, namespace: &str, identity: &str) -> anyhow::Result<Self> {
         let mut settings = Settings::new(LEASE, namespace, identity);
         settings.ttl = TTL;
-        // The chart creates an empty Lease, which the first replica may acquire without waiting for one TTL.
-        // This is safe because two leading operators would do no harm.
+        // The Helm chart creates an empty Lease. Let the first replica acquire it at once, instead of after
+        // `TTL`. This is safe because two leading operators would do no harm.
         settings.fresh_is_free = true;
         Ok(Self { elector: Elector::start(clients, settings)?, lead: None })
     }
