@@ -28,14 +28,18 @@ pub use context::ReconcileContext;
 pub use election_pause::ElectionPauses;
 pub use error::Error;
 
-/// This is more than twice what the requests of one reconciliation take in the worst case.
+/// More than twice the worst-case time of all API requests in one reconciliation.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The requeue interval during a change, whose next step may depend on time alone, such as a pod's age.
+/// The requeue interval while the cluster is changing. The next step may become due without a watch event,
+/// for example when a pod reaches a certain age.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The requeue interval while the cluster depends on something that is not watched: an admission policy that
-/// refused a write, the user's certificate, or the objects that a failed, rolled-back pod template refers to.
+/// The requeue interval while the cluster depends on something that the operator does not watch:
+/// - an admission policy that refused a write,
+/// - the user's certificate in `spec.tls`, or
+/// - the ConfigMaps and Secrets named by a pod template that was rolled back.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
-/// The requeue interval of a settled cluster, to renew certificates and catch changes that watches missed.
+/// The requeue interval of a cluster that matches its spec. These reconciliations renew certificates and
+/// catch changes that the watches missed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Moves the cluster one step closer to its spec.
@@ -64,7 +68,7 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
     schedule_next(&results, applied)
 }
 
-/// Decides when to reconcile the cluster again, if no watch event comes before.
+/// Decides when to reconcile the cluster again, unless a watch event arrives first.
 fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Action, Error> {
     if let Some(error) = applied.error {
         return Err(Error::Apply(error));
@@ -103,7 +107,7 @@ pub async fn reconcile(
     if let Some(rest) = context.election_pauses.remaining(&uid) {
         return Ok(Action::requeue(rest));
     }
-    // Read the object again, because a stale spec from the cache would undo the work for a newer spec.
+    // Read the cluster again. The cached spec may be stale, and applying it would undo a newer spec.
     let (namespace, name) = (cached.namespace().unwrap_or_default(), cached.name_any());
     let read = || context.calls().get::<PostgresCluster>(&namespace, &name).map_err(Error::Dereference);
     if cached.status.is_none()

@@ -1,5 +1,6 @@
-//! Writes additional keys into the ConfigMap with the members' settings. The controllers for backups and for
-//! databases each own one key. The cluster controller's server-side apply leaves these keys alone.
+//! Writes additional keys into the ConfigMap that holds the members' settings. The backup controller and the
+//! database controller each own one key. The cluster controller writes the rest of the ConfigMap with
+//! server-side apply, which leaves these keys alone.
 
 use std::collections::BTreeMap;
 

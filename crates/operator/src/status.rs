@@ -1,8 +1,8 @@
 //! Step 5 of a reconciliation: reports the outcome in the cluster's status and in Events.
 //!
-//! The status is computed from what was observed, never from what was intended. The operator writes phase,
-//! counts, electorates, `pinned` (the defaults that it chose) and conditions. The leading agent writes
-//! `master`, `epoch`, `timeline`, `members` and `lastFailover` (K19).
+//! The status is computed from what was observed, never from what was intended. The operator writes the
+//! phase, the member counts, the electorates, the conditions and `pinned` (the defaults that it chose). The
+//! leader's agent writes `master`, `epoch`, `timeline`, `members` and `lastFailover` (K19).
 
 use api::{
     Phase, PostgresCluster, PostgresClusterStatus,
@@ -49,8 +49,8 @@ pub async fn report_status(
     Ok(())
 }
 
-/// Writes a first status, which shows that the operator has seen a new cluster. If many clusters are created
-/// at once, their first reconciliation may have to wait for a while.
+/// Writes a first status, which shows that the operator has seen a new cluster. This matters when many
+/// clusters are created at once, because their first reconciliations then wait in a queue.
 pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(), CallError> {
     let message = "the operator is about to check the spec and create the cluster's objects";
     let ready = WantedCondition::new(types::READY, false, reasons::INITIALISING, message);

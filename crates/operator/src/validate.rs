@@ -1,9 +1,10 @@
 //! Step 2 of a reconciliation: accepts or refuses the spec, and chooses values for omitted fields. Makes no
 //! API calls.
 //!
-//! This step checks what the CRD schema cannot, such as parameters, `pg_hba.conf` lines and the pod template.
-//! A refused spec leaves the running cluster unchanged. The installed CRD may be older than this operator, so
-//! the code does not rely on the schema's limits. `tests/reconciliation/validate.rs` lists all refusals.
+//! This step checks what the CRD schema cannot check, such as parameters, `pg_hba.conf` lines and the pod
+//! template. A refused spec leaves the running cluster unchanged. The installed CRD may be older than this
+//! operator, so the code does not rely on the schema's limits. `tests/reconciliation/validate.rs` lists all
+//! refusals.
 
 use std::collections::BTreeSet;
 
@@ -55,8 +56,8 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     Validation { image: image.unwrap_or_default(), cluster }
 }
 
-/// While the cluster has no data yet, refuses the spec's storage class if a bound claim has another one,
-/// because a volume cannot change its class.
+/// Refuses the spec's storage class if a bound claim has a different class, because a volume cannot change
+/// its class. This check applies only while the cluster has no data yet.
 fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     let Some(wanted) = &observed.cluster.spec.storage.storage_class else { return Ok(()) };
     if !observed.facts.uninitialised {
@@ -69,8 +70,9 @@ fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     other.map_or(Ok(()), Err)
 }
 
-/// Validates the spec. If its only error is that the pod template gives access to the node, a running cluster
-/// is accepted with its last good template, so that certificates, size and other settings stay managed.
+/// Validates the spec. One error is tolerated in a running cluster: a pod template that gives access to the
+/// node. The cluster then keeps its last good template, and the operator goes on managing its certificates,
+/// size and other settings.
 fn validate_or_keep_template(
     observed: &ObservedCluster,
     defaults: &Defaults,
@@ -91,8 +93,8 @@ fn validate_or_keep_template(
     }
 }
 
-/// Accepts a spec, or refuses it and lists all its errors. `identity` is the UID that identifies the
-/// cluster's data, or `None` if there is no data.
+/// Accepts a spec, or refuses it and lists all its errors. `identity` is the UID of the PostgresCluster that
+/// created the data, or `None` if there is no data.
 pub fn validate_spec(
     cluster: &PostgresCluster,
     identity: Option<&str>,
@@ -172,8 +174,8 @@ fn parse_rotate_ca_without(cluster: &PostgresCluster) -> BTreeSet<String> {
     text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// Reads the annotation that forces a promotion. All its fields are required, because the promotion loses
-/// data.
+/// Reads the annotation that forces a promotion. A forced promotion loses data, so the user must write out
+/// every field.
 fn parse_forced_promotion(cluster: &PostgresCluster) -> Result<Option<ForcedPromotion>, SpecRefusal> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]

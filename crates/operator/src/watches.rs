@@ -1,8 +1,8 @@
 //! The watches that trigger reconciliations: on PostgresClusters, and on the metadata of their objects.
 //!
-//! Objects are matched to their cluster by the label `matriarch.dev/cluster`, because objects that must
-//! outlive their cluster have no owner reference (K15). The Lease is renewed every few seconds, so it
-//! causes a reconciliation only when the record in its annotation changes or when it is deleted.
+//! The label `matriarch.dev/cluster` maps an object to its cluster. Owner references would not work, because
+//! objects that must outlive their cluster have none (K15). The Lease is renewed every few seconds, and
+//! renewals are ignored. The Lease triggers a reconciliation only when its record changes or it is deleted.
 
 use std::{
     collections::HashMap,
@@ -28,7 +28,7 @@ use kube::{
     runtime::{Controller, reflector::ObjectRef, watcher},
 };
 
-/// The guard keeps one PostgresCluster that cannot be parsed from breaking the watch for all clusters.
+/// With `DeserializeGuard`, one unparsable PostgresCluster does not break the watch for all clusters.
 pub type Root = DeserializeGuard<PostgresCluster>;
 
 /// The controllers for backups and databases watch only the metadata of clusters.
@@ -60,7 +60,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
     let root = root.watches(
         scoped::<PartialObjectMeta<NetworkPolicy>>(client, namespace),
         watcher::Config::default(),
-        // No label filter: the operator deletes its own policy if a user's policy selects the cluster's pods.
+        // Users' policies have no cluster label, so watch all policies. The operator deletes its own policy
+        // if a user's policy selects the cluster's pods.
         move |policy: PartialObjectMeta<NetworkPolicy>| {
             let clusters = clusters.state().into_iter();
             let near = clusters.filter(|cluster| cluster.namespace() == policy.namespace());
@@ -75,8 +76,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
             relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
             lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
             let now = hasher.finish();
-            // Skip mere renewals: they change `managedFields` (hashed in `written`) but not the hash `now`.
-            // An event that changes neither hash is a deletion or a relist, and must trigger a
+            // Skip renewals. A renewal changes `written` (the hash of `managedFields`) but not `now` (the
+            // hash of the record). A deletion or a relist changes neither hash, and must trigger a
             // reconciliation.
             let mut hasher = DefaultHasher::new();
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
@@ -90,8 +91,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
     )
 }
 
-/// The record in the annotation without the fields that each renewal changes. An annotation that cannot be
-/// parsed is returned unchanged.
+/// Returns the record from the Lease's annotation, minus the field that each renewal changes. An annotation
+/// that cannot be parsed is returned unchanged.
 fn relevant_record(annotation: Option<&String>) -> Option<String> {
     let text = annotation?;
     let record = serde_json::from_str::<Record>(text).ok();

@@ -1,4 +1,4 @@
-//! Write requests that [`Calls`] does not offer. They use the operator's field manager and the usual timeout.
+//! Write requests that [`Calls`] does not offer. They use the operator's field manager and `Calls`' timeout.
 
 use kube::{
     Api, ResourceExt as _,

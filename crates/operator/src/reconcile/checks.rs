@@ -1,4 +1,4 @@
-//! The checks at the start of a cluster's reconciliation. Each can end or postpone it.
+//! The checks that run before a cluster is reconciled. Each check can end or postpone the reconciliation.
 
 use std::{ops::ControlFlow, time::Duration};
 
@@ -17,8 +17,8 @@ use crate::{
 
 const UNTIL_NEXT_DELETION_STEP: Duration = Duration::from_secs(5);
 
-/// Continues the deletion of a cluster that is being deleted. Any other cluster gets the finalizer, which
-/// lets the operator delete its objects in order later.
+/// If the cluster is being deleted, takes the next step of the deletion. Otherwise adds the finalizer, which
+/// later lets the operator delete the cluster's objects in the right order.
 pub(super) async fn check_deletion(
     cluster: &PostgresCluster,
     context: &ReconcileContext,
@@ -52,8 +52,8 @@ pub(super) async fn read_record(cluster: &PostgresCluster, context: &ReconcileCo
 
 /// Postpones the reconciliation while members elect a leader.
 ///
-/// This reads only the Lease and the leader's pod: during an election, the 80 requests of a full
-/// reconciliation would slow the members down.
+/// This check needs only the record and the leader's pod. A full reconciliation makes about 80 API requests,
+/// which would slow the election down.
 pub(super) async fn check_election(
     cluster: &PostgresCluster,
     record: &RecordRead,
@@ -66,9 +66,10 @@ pub(super) async fn check_election(
     Ok(pause.map(Action::requeue))
 }
 
-/// Restores a lost record if every member sends the last record that it knows. `Continue(Some(why))` means
-/// that the record is lost and could not be restored; `why` goes into the status. `Continue(None)` means that
-/// the record is not lost.
+/// Restores a lost record from the members' copies, if every member sends its copy. Returns:
+/// - `Continue(None)` if the record is not lost,
+/// - `Continue(Some(why))` if it is lost and could not be restored (`why` goes into the status),
+/// - `Break` if the record is back, so that the reconciliation starts over.
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,
@@ -78,7 +79,7 @@ pub(super) async fn check_record(
         return Ok(ControlFlow::Continue(None));
     }
     let calls = context.calls();
-    // A new cluster has no record either. Rule that out with two requests before reading all objects.
+    // A new cluster also has no record. Two requests detect that case, which is cheaper than `read_objects`.
     if !dereference::has_members(calls, cluster).await.map_err(Error::Dereference)? {
         return Ok(ControlFlow::Continue(None));
     }

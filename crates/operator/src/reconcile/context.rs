@@ -13,15 +13,15 @@ use crate::{
 pub struct ReconcileContext {
     pub applier: Applier,
     pub events: EventRecorder,
-    /// The pods of this operator, which members allow to connect.
+    /// Identifies the operator's pods, so that the members' network policy can let them connect.
     pub operator_pods: OperatorPods,
     pub defaults: Defaults,
     pub metrics: ReconcileMetrics,
     pub backoff: Backoff,
     pub election_pauses: ElectionPauses,
-    /// Limits how many clusters are reconciled at once. The limit is here and not in the controller, so that
-    /// a new cluster can get its first status before it waits for a slot. The semaphore is closed when the
-    /// operator stops.
+    /// Limits how many clusters are reconciled at once. The `Controller`'s own concurrency limit is not used,
+    /// because a new cluster should get its first status before it waits for a slot. The semaphore is closed
+    /// when the operator stops.
     pub reconcile_slots: Semaphore,
 }
 

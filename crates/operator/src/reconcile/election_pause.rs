@@ -1,8 +1,8 @@
 //! Postpones reconciliations while members elect a leader.
 //!
-//! A change of leader triggers several reconciliations. Their API requests would delay the members' own
-//! requests, and with them the clients. Members need nothing from the operator for an election. Each election
-//! causes only one pause, so that the status is still updated during a long election.
+//! A change of leader triggers several reconciliations. Their API requests would slow down the members' own
+//! requests, so clients would wait longer. Members need nothing from the operator for an election. Each
+//! election causes only one pause, so that the status is still updated during a long election.
 //! `tests/operator/tests/api_server/slices.rs` measures the pause.
 
 use std::{
@@ -17,11 +17,11 @@ use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
 /// Longer than most elections, and as long as the kubelet needs to stop a force-deleted pod.
 ///
-/// During the pause, the EndpointSlice keeps pointing to a force-deleted leader (K3), which helps clients:
-/// until the pod has stopped, its address refuses connections at once, so they can retry immediately. With an
-/// empty slice they would wait longer, because Linux then rejects connections with ICMP errors, and soon
-/// sends each client only one error per second. After the pause, the operator empties the slice unless the
-/// new leader has already rewritten it.
+/// If the leader's pod was force-deleted, the EndpointSlice keeps pointing to it during the pause. This helps
+/// clients: until the pod has stopped, its address refuses connections at once, so clients can retry
+/// immediately. An empty slice would make them wait longer. Linux then rejects connections with ICMP errors,
+/// and soon limits these errors to one per client per second. After the pause, the operator empties the slice
+/// unless the new leader has already rewritten it (K3).
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers when the operator first saw each running election, by the cluster's UID.
@@ -79,8 +79,8 @@ pub(super) async fn is_electing(
     Ok(pod.is_none_or(|pod| pod.terminating || pod.finished))
 }
 
-/// Whether the record announces a switchover, or has a new epoch that does not accept writes yet. The first
-/// epoch does not count, because the members of a new cluster wait for objects that the operator creates.
+/// Whether the record announces a switchover, or has a new epoch whose leader does not accept writes yet.
+/// Epoch 1 does not count, because the members of a new cluster wait for the operator to create objects.
 fn is_change_recorded(record: &Record) -> bool {
     record.handover.is_some() || (record.epoch > Epoch(1) && record.fence_xid.is_none())
 }

@@ -1,4 +1,4 @@
-//! The conditions `BackupHealthy` and `ArchiveGap`, from what the leader reports of each repository.
+//! Computes the conditions `BackupHealthy` and `ArchiveGap` from the leader's report on each repository.
 
 use api::backups::StoredBackup;
 use api::conditions::{reasons, types};
@@ -6,14 +6,15 @@ use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
 use kube::ResourceExt as _;
 use kubernetes::conditions::WantedCondition;
 
-/// Returns no conditions for a cluster that makes no backups. `ArchiveGap` exists only while there is a gap.
+/// Returns no conditions for a cluster that makes no backups. `ArchiveGap` exists only while WAL is missing
+/// from an archive.
 pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<WantedCondition> {
     let Some(backup) = cluster.spec.backup.as_ref().filter(|backup| backup.is_written()) else {
         return Vec::new();
     };
     let status = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
     let unreported = RepositoryStatus::default();
-    // Joins the findings of all repositories into one message, if there are any.
+    // Calls `find` on each repository's report, and joins the results, if any, into one message.
     let collect = |find: &dyn Fn(&RepositoryStatus) -> Option<String>| {
         let findings = backup.written().filter_map(|repository| {
             let report = status.and_then(|status| status.repository(&repository.name));

@@ -38,7 +38,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
         }),
     );
     if inputs.is_stopped() {
-        // No member runs, so their last reports are out of date.
+        // No member runs, so the conditions that depend on the members' last reports are out of date.
         let message = "spec.instances is 0, so no member runs; the data is kept, and a higher number starts the cluster";
         let of_members = [types::READY, types::DEGRADED, types::QUORUM_AVAILABLE, types::BACKUP_HEALTHY];
         for type_ in of_members {
@@ -108,8 +108,8 @@ fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
     })
 }
 
-/// The condition `Ready` before the cluster has data. There is no leader to summarize problems yet, so this
-/// lists the problems of all members. If there are none, it lists what the members are waiting for.
+/// The condition `Ready` while the cluster has no data yet. No leader exists that could summarize problems,
+/// so the message lists the problems of all members. Without problems, it lists what the members wait for.
 fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
     let refusal = inputs.refusal.iter().map(|(_, why)| (None, why.as_str()));
     let reported = inputs.reported_members().iter();
@@ -134,7 +134,7 @@ fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
     WantedCondition::new(types::READY, false, reasons::INITIALISING, message)
 }
 
-/// Lists problems, each once, with the members that have it.
+/// Formats (pod, problem) pairs as one message. Each problem appears once, with the pods that have it.
 fn describe<'a>(all: impl Iterator<Item = (Option<&'a str>, &'a str)>) -> String {
     let mut problems: Vec<(&str, Vec<&str>)> = Vec::new();
     for (pod, problem) in all {
@@ -275,9 +275,11 @@ fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
     ))
 }
 
-/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. `why` is
-/// about a line if it contains `spec.postgres.hba` (refused by the agent) or `pg_hba.conf` (refused by
-/// PostgreSQL). `in_force` says whether the cluster is running with earlier values.
+/// Builds the message about refused parameters or `pg_hba.conf` lines, and names the field to correct.
+///
+/// `why` is the member's error text. It contains `spec.postgres.hba` if the agent refused a line, and
+/// `pg_hba.conf` if PostgreSQL refused a line. Any other error is about parameters. `in_force` says whether
+/// the cluster is still running with earlier values.
 fn refused_parameters_message(pod: &str, why: &str, in_force: bool) -> String {
     let (what, field) = if why.contains("spec.postgres.hba[") && why.contains(" Secret ") {
         ("lines of pg_hba.conf", "the Secret or spec.postgres.hba")
@@ -340,8 +342,8 @@ fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
     }
 }
 
-/// Reports diverged WAL that a member saved before a rewind or a clone. The report stays until a user deletes
-/// that WAL (§4 step 10).
+/// Reports WAL that is not in the leader's history, and that a member saved before it was rewound or cloned.
+/// The condition stays true until a user deletes that WAL (§4 step 10).
 fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
     let members = inputs.reported_members().iter();
     let kept: Vec<String> = members

@@ -47,7 +47,7 @@ pub(super) async fn send_events(
         let Some(now) = of(status).filter(|condition| condition.status == bad) else { continue };
         let before = cluster.status.as_ref().and_then(of);
         let known = before.is_some_and(|before| before.status == now.status && before.reason == now.reason);
-        // A new cluster is not ready yet, which is no reason for a warning.
+        // Do not warn twice, and do not warn about a new cluster that is not ready yet.
         if known || now.reason == reasons::INITIALISING {
             continue;
         }

@@ -19,7 +19,7 @@ pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedConditio
     Some(WantedCondition::new(types::UPDATE_WAITING, true, postponed.postponement.reason, message))
 }
 
-/// Compares the members' minor versions with the newest one that the operator knows.
+/// Compares each member's PostgreSQL version with the version in the tag of the operator's default image.
 pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
     let unknown =
         |message: String| WantedCondition::unknown(types::IMAGE_OUTDATED, reasons::UNKNOWN, message);

@@ -20,15 +20,15 @@ pub struct StatusInputs<'a> {
     pub halted: Option<String>,
     /// A member whose replacement is needed but blocked, and why.
     pub held: Option<(String, String)>,
-    /// Why the spec or an object was refused: reason and message.
+    /// The condition's reason and message, if the spec or one of the cluster's objects was refused.
     pub refusal: Option<(&'static str, String)>,
     /// Why a lost record was not restored.
     pub lost_record: Option<String>,
     pub image: ImageReport,
-    /// Why the superuser can log in over the network although the spec does not ask for it: reason and
-    /// message.
+    /// The condition's reason and message, if the superuser can log in over the network although the spec
+    /// does not ask for that.
     pub superuser: Option<(&'static str, String)>,
-    /// What a rotation of the certificate authority does or waits for.
+    /// Describes the current step of a rotation of the certificate authority.
     pub rotation: Option<String>,
 }
 

@@ -1,8 +1,8 @@
-//! Chooses values for omitted fields: the version, the images (K24), and from where the superuser may log in.
+//! Chooses values for omitted fields: the version, the images, and where the superuser may log in from (K24).
 //!
-//! Earlier choices are stored ([`Choices`]). They are missing if an older operator created the cluster or a
-//! user deleted the ConfigMap that holds them. The operator then derives them from the StatefulSet and the
-//! members' settings. Both are safe sources, because a compromised member cannot write them.
+//! The operator stores its [`Choices`] in a ConfigMap. They are missing if an older operator created the
+//! cluster, or if a user deleted the ConfigMap. The operator then derives the choices from the StatefulSet
+//! and the members' settings. These two sources are safe, because a compromised member cannot write them.
 
 use api::{PostgresCluster, PostgresClusterSpec, SuperuserLogin, names};
 use k8s_openapi::api::core::v1::Container;
@@ -34,9 +34,9 @@ impl EarlierChoices {
         let has_data = !facts.uninitialised && !objects.is_new_cluster();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
-        // Once every member has been ready with `spec.image`, forget the image that the operator chose
-        // earlier. Removing `spec.image` before then brings that image back; removing it later selects the
-        // newest default.
+        // `choices.image` is the image that the operator chose before the user set `spec.image`. Removing
+        // `spec.image` brings that image back. Clear `choices.image` once every member has been ready with
+        // `spec.image`. From then on, removing `spec.image` selects the newest default image.
         let proved = || image_of(&objects.last_good_pod()?.containers, names::CONTAINER);
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
@@ -86,9 +86,9 @@ pub fn choose(
     Ok((choices, active_image))
 }
 
-/// The lowest agent revision (a number that grows with the agent's features) that supports this spec. Members
-/// with an older agent are replaced. `postgres.superuserLogin` also needs a newer agent, but does not count
-/// here: for that field, a status condition asks the user to replace the members.
+/// The lowest agent revision that supports this spec. The revision is a number that grows as the agent gains
+/// features. Members with an older agent are replaced. `postgres.superuserLogin` also needs a newer agent,
+/// but is left out here: a status condition asks the user to replace the members instead.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }
@@ -98,8 +98,9 @@ fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
     SpecRefusal::NoImage { major, known }
 }
 
-/// Derives the choices of a cluster that has none stored. The major version is read from the status only as a
-/// last resort, because members can forge it. At worst, that selects another of the operator's own images.
+/// Derives the choices for a cluster without stored choices. The major version is read from the status only
+/// as a last resort, because members can forge the status. At worst, a forged version selects a different one
+/// of the operator's own images.
 fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choices {
     let ObservedCluster { cluster, objects, .. } = observed;
     let settings = objects.member_settings();
@@ -113,7 +114,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
     Choices {
         version,
         image: image_of(&pod.containers, names::CONTAINER).filter(|_| cluster.spec.image.is_none()),
-        // The revision is known only for the operator's own agent image. Assume the oldest for any other.
+        // The operator knows the revision of its own agent image only. Assume revision 0 for other images.
         agent_revision: if agent_image.as_ref().is_none_or(|image| *image == defaults.agent_image) {
             AGENT_REVISION
         } else {

@@ -27,11 +27,11 @@ pub struct ValidatedCluster {
     /// The validated PostgreSQL parameters.
     pub parameters: BTreeMap<String, String>,
     pub pod_template: Option<PodTemplateSpec>,
-    /// Why `pod_template` is refused. The last good template stays in effect then.
+    /// Why `pod_template` is refused. If this is set, members keep the last pod template that worked.
     pub pod_template_refusal: Option<String>,
     /// The value of the annotation that requests a restart of all members.
     pub restarted_at: Option<String>,
-    /// The value of the annotation that requests another certificate authority.
+    /// The value of the annotation that requests a rotation of the certificate authority.
     pub rotate_ca: Option<String>,
     /// Members that a rotation of the certificate authority does not wait for.
     pub rotate_ca_without: BTreeSet<String>,

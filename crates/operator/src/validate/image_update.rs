@@ -2,8 +2,8 @@
 //!
 //! The operator's default image for a major version follows PostgreSQL's minor releases. Clusters without
 //! `spec.image` get the new image when `spec.update` allows it. Once an update has begun, the new image is
-//! stored in the cluster's [`Choices`], so the update continues outside the maintenance window. An operator
-//! upgrade without a new default image starts no update (K12).
+//! stored in the cluster's [`Choices`], so the update continues after the maintenance window closes.
+//! Upgrading the operator starts no update unless the default image changes (K12).
 
 use api::{PostgresCluster, UpdateStrategy, conditions::reasons, names::labels};
 use jiff::{Timestamp, Zoned};
@@ -23,7 +23,8 @@ use crate::{
 pub enum ImageUpdate {
     /// Both the PostgreSQL and the agent image, because the user requested a restart of all members.
     All,
-    /// The PostgreSQL image, if the operator's default has changed. The agent image is then updated with it.
+    /// The PostgreSQL image, if the operator's default has changed. A new PostgreSQL image also brings the
+    /// operator's current agent image.
     #[default]
     DefaultImage,
     Postponed(Postponement),
@@ -44,7 +45,7 @@ pub struct Postponement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostponedImage {
     pub image: String,
-    /// The image that members run until then.
+    /// The image that members run until the roll-out begins.
     pub current: String,
     pub postponement: Postponement,
 }
@@ -84,8 +85,8 @@ pub fn parse_windows(cluster: &PostgresCluster) -> Result<Vec<MaintenanceWindow>
     texts.map(|(index, text)| text.parse().map_err(|why| SpecRefusal::Window { index, why })).collect()
 }
 
-/// Decides which images may change now. No update begins while the maintenance windows cannot be parsed.
-/// Validation reports that error.
+/// Decides which images may change now. If the maintenance windows cannot be parsed, the update is postponed,
+/// and `validate_spec` reports the parse error.
 pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     let cluster = &observed.cluster;
     let postponed =

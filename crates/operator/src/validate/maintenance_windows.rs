@@ -6,7 +6,8 @@
 
 use jiff::{Timestamp, ToSpan as _, Zoned, civil::Date, tz::TimeZone};
 
-/// Every window opens within this many days, even if a daylight saving change skips it once.
+/// How far to search for a window's next opening. Two weeks are needed, because a change to daylight saving
+/// time can skip a weekly window once.
 const SEARCH_DAYS: i64 = 15;
 const MINUTES_PER_DAY: u16 = 24 * 60;
 const WEEK: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
@@ -21,7 +22,7 @@ pub struct WindowError {
 /// A period that repeats every week.
 #[derive(Clone, Debug)]
 pub struct MaintenanceWindow {
-    /// The weekdays on which the window opens, starting with Monday.
+    /// Whether the window opens on each weekday. Index 0 is Monday.
     days: [bool; 7],
     /// Minutes after midnight.
     begin: u16,
@@ -114,7 +115,7 @@ fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
 }
 
 impl MaintenanceWindow {
-    /// The times at which the window opens and closes, from the day before `now` on.
+    /// The opening and closing time of each occurrence of the window, starting on the day before `now`.
     fn times(&self, now: Timestamp) -> impl Iterator<Item = (Zoned, Zoned)> {
         let today = now.to_zoned(self.zone.clone()).date();
         let at = |date: Date, minutes: u16| {
@@ -167,7 +168,7 @@ mod tests {
         time.parse().unwrap()
     }
 
-    /// The next opening after Thursday noon, in UTC.
+    /// When the window `text` next opens after noon on Thursday, 2026-12-24. All times are in UTC.
     fn next(text: &str) -> String {
         next_opening(&windows(&[text]), at("2026-12-24T12:00:00Z")).unwrap().timestamp().to_string()
     }

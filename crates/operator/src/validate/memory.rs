@@ -1,21 +1,21 @@
-//! Estimates how much memory PostgreSQL needs with its parameters, and checks the limit of the container.
+//! Estimates how much memory PostgreSQL needs with its parameters, and checks the container's memory limit.
 //!
 //! Shared buffers, WAL buffers and the agent always use memory. A limit below their sum is refused, because
-//! it would get every member killed under load. `work_mem` and `maintenance_work_mem` apply to operations
-//! that may never run, so this check leaves them out. The default memory request and the warning about a node
-//! with too little memory count each of the two once.
+//! every member would be OOM-killed under load. `work_mem` and `maintenance_work_mem` apply to operations
+//! that may never run, so the limit check leaves them out. [`needed`] includes each of them once. Its result
+//! is used for the default memory request, and to warn about a node with too little memory.
 //!
-//! The limit is not checked if the pod uses huge pages or the user's pod template sets its own limits. A
-//! parameter value that cannot be parsed counts as the default, because PostgreSQL validates it later.
+//! The limit is not checked if the pod uses huge pages or the user's pod template sets its own limits. If a
+//! parameter's value cannot be parsed, the estimate uses the default. PostgreSQL validates the value later.
 
 use std::collections::BTreeMap;
 
 use api::{PostgresClusterSpec, Size};
 
 const MIB: u64 = 1 << 20;
-/// Memory of the agent, the supervisor and a server with the smallest parameters.
+/// The memory that the agent, the supervisor and PostgreSQL use together, with minimal parameters.
 const BASE: u64 = 64 * MIB;
-/// How many leading entries of [`parts`] are always in use.
+/// How many entries at the start of [`parts`] are always in use.
 const SURELY_USED: usize = 3;
 
 pub(super) fn parameters_as_text(spec: &PostgresClusterSpec) -> BTreeMap<String, String> {

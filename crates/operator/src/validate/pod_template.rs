@@ -49,7 +49,8 @@ pub(super) fn check(
     Ok(Some(template))
 }
 
-/// Returns the first field of `written` that deserialization dropped, such as a misspelled one.
+/// Returns the path of the first field that deserialization dropped, such as a misspelled field. `written` is
+/// the user's JSON, and `understood` is the same JSON after parsing and serializing it again.
 fn unknown_field(path: &str, written: &Value, understood: &Value) -> Option<String> {
     let says_nothing = |value: &Value| match value {
         Value::Null => true,

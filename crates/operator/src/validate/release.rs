@@ -1,4 +1,4 @@
-//! Parses releases of PostgreSQL, such as 17.12, from the versions of servers and the tags of images.
+//! Parses PostgreSQL releases, such as 17.12, from server version strings and image tags.
 
 use std::fmt;
 
@@ -15,8 +15,8 @@ impl fmt::Display for PostgresRelease {
 }
 
 impl PostgresRelease {
-    /// Parses `17.12` and texts that begin with it, such as `17.12-bookworm`. `17`, `17-alpine` and `19rc1`
-    /// name no minor version.
+    /// Parses `17.12`, also with a suffix as in `17.12-bookworm`. Returns `None` if the text has no minor
+    /// version, such as `17`, `17-alpine` or `19rc1`.
     pub fn parse(text: &str) -> Option<Self> {
         let (major, rest) = text.split_once('.')?;
         let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());

@@ -5,7 +5,8 @@ use api::{PostgresCluster, Repository};
 use super::refusal::SpecRefusal;
 use crate::dereference::ObservedCluster;
 
-/// Returns a copy of the cluster whose spec names the source cluster's repository directly.
+/// Returns a copy of the cluster. If the cluster is to be restored from another PostgresCluster (the source),
+/// the copy's spec names the source's repository directly.
 pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, SpecRefusal> {
     let mut cluster = observed.cluster.clone();
     let spec = &mut cluster.spec;
@@ -14,8 +15,8 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     else {
         return Ok(cluster);
     };
-    // The pod template has pgBackRest only if `spec.backup` is set. Keep it set after the restore too,
-    // because a change of the template would replace all pods.
+    // A restore needs pgBackRest, and pods have pgBackRest only if `spec.backup` is set. The field stays set
+    // after the restore, because removing it would change the pod template and replace all pods.
     let backup = spec.backup.get_or_insert_default();
     if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
         return Ok(cluster);
@@ -38,7 +39,7 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     if restore.cluster_uid.is_none() {
         restore.cluster_uid = Some(status.backup.ok_or_else(|| refuse(NO_BACKUP))?.cluster_uid);
     }
-    // Users cannot put a slash into a repository's name, so this name cannot collide.
+    // A user's repository names cannot contain a slash, so this name cannot collide with them.
     let own_name = restore.repository.insert(format!("{name}/{}", repository.name)).clone();
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
     spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));

@@ -28,7 +28,7 @@ async fn a_password_that_was_changed_since_it_was_read_is_not_put_back() {
     let error = applier.apply(&cluster, &secrets::app(&cluster, Some(&read), "CA")).await.unwrap_err();
     assert_eq!(error.call().unwrap().class(), ErrorClass::Conflict, "the stale write is refused");
 
-    // With the current version, three applies cause one write (L2).
+    // With the current `resourceVersion`, the first apply writes and the next two write nothing (L2).
     for _ in 0..3 {
         applier.apply(&cluster, &secrets::app(&cluster, Some(&changed), "CA")).await.unwrap();
     }

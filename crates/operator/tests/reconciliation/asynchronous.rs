@@ -1,5 +1,5 @@
-//! Roll-outs, replacements and the quorum in asynchronous mode. The electorate is empty there, so the
-//! standbys that the current leader reports as streaming count as copies of the data.
+//! Tests roll-outs, replacements and the quorum in asynchronous mode. In this mode the electorate is empty.
+//! Instead, a standby counts as a copy of the data if the current leader reports that it is streaming.
 
 use crate::common::{MINIMAL, cluster, led_by_pg_0, member_pod, nothing, observed_at, parse, record};
 use api::PostgresCluster;
@@ -19,7 +19,7 @@ fn now() -> Timestamp {
     "2026-01-01T00:10:00Z".parse().unwrap()
 }
 
-/// A cluster whose status, written by the leader of `epoch`, says which members stream.
+/// A cluster whose status says which members are streaming. The leader of `epoch` wrote that status.
 fn reporting(epoch: i64, streaming: [bool; 3]) -> PostgresCluster {
     let members: Vec<_> = (0..3)
         .zip(streaming)

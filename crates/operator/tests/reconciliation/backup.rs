@@ -1,4 +1,4 @@
-//! Tests how `spec.backup` changes a cluster's objects, and that nothing changes without it.
+//! Tests that `spec.backup` adds to a cluster's objects, and that nothing is added if the field is omitted.
 
 use std::collections::BTreeSet;
 

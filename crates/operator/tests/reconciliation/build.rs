@@ -216,7 +216,7 @@ fn passwords_and_uris_of_the_application() {
     assert!(secret.metadata.owner_references.is_none(), "K15: it outlives the cluster");
 }
 
-/// The key names follow the Service Binding specification, Spring Cloud Bindings and libpq's environment.
+/// The Secret's keys are those of the Service Binding specification, Spring Cloud Bindings and libpq.
 #[test]
 fn the_application_finds_every_part_under_the_names_that_tools_expect() {
     let there = Secret { data: Some(secrets::bytes([("password", "p/w".to_owned())])), ..Secret::default() };

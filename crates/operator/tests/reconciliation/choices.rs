@@ -1,6 +1,6 @@
 //! The operator's *choices* are the values that it picks for fields that the user left out, such as the major
-//! version and the images. They are stable, and members cannot change them (K24). The PostgreSQL image
-//! follows the operator's default when `spec.update` allows that.
+//! version and the images. The choices are stable, and members cannot change them (K24). The PostgreSQL image
+//! follows the operator's default when `spec.update` allows an update.
 
 use crate::common::{
     MINIMAL, accepted, cluster, defaults, member_pod, nothing, observed_at, plain_settings, rolled_out,
@@ -21,7 +21,7 @@ const IN_WINDOW: &str = "2026-12-27T03:00:00Z";
 const AFTER_IT: &str = "2026-12-27T05:00:00Z";
 const NEW: &str = "registry.test/postgres:17.12";
 
-/// The defaults of an operator that was upgraded, with the same images of PostgreSQL.
+/// The defaults of an upgraded operator: a newer major version and agent, but the same PostgreSQL images.
 fn newer_operator() -> Defaults {
     let mut newer = defaults();
     newer.major = 18;
@@ -45,7 +45,7 @@ fn left_by(made: &ValidatedCluster) -> ObservedObjects {
     }
 }
 
-/// The choices and objects of a cluster that has data and was created before the operator's upgrade.
+/// The choices and objects of a cluster that has data and was created before the operator was upgraded.
 fn made() -> (Choices, ObservedObjects) {
     let first = accepted("");
     let observed = left_by(&first);
@@ -89,12 +89,13 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
     let mut cluster = with_spec("  update: {strategy: manual}");
     cluster.status = Some(reported(18));
     let (first, there) = made();
-    // No other object stores `agent_revision`, so it falls back to the oldest revision, 0.
+    // Only the stored choices hold `agent_revision`. Without them it falls back to 0, the oldest revision.
     let first = Choices { agent_revision: 0, ..first };
     let without_map = ObservedObjects { templates: None, ..there.clone() };
     assert_eq!(choices(&cluster, &without_map, &newer_image()), first, "a user deleted the ConfigMap");
 
-    // Changing a claim template recreates the StatefulSet, and the operator may crash while it is missing.
+    // The StatefulSet can be missing too. The operator deletes and recreates it when a claim template
+    // changes, and may crash between the two steps.
     let mut without_set =
         ObservedObjects { stateful_set: None, claims: vec![PersistentVolumeClaim::default()], ..there };
     without_set.templates.as_mut().unwrap().data.as_mut().unwrap().remove("choices.json");

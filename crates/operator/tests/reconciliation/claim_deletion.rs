@@ -19,8 +19,8 @@ fn pod(uid: &str, node: Option<&str>) -> Value {
         "status": {"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": scheduled}]}})
 }
 
-/// The API server's objects right before the deletion, and the status code with which it answers the
-/// deletion.
+/// What the fake API server holds right before the claim is deleted. `deletion` is the HTTP status code with
+/// which it answers the DELETE request.
 struct ServerState {
     epoch: u64,
     pod: Option<Value>,
@@ -34,7 +34,8 @@ impl Default for ServerState {
     }
 }
 
-/// Returns whether the claim was deleted, and the preconditions of the request if one was sent.
+/// Returns whether the claim was deleted, and the preconditions of the DELETE request if it was sent. `node`
+/// is the volume's node as the operator saw it when it decided to delete the claim.
 async fn try_to_delete(node: NodeLookup, now: ServerState) -> (bool, Option<Value>) {
     let (calls, requests) = fake_api(move |request| {
         let path = request.uri().path();
@@ -103,7 +104,8 @@ async fn s6_the_claim_is_kept_if_anything_has_changed() {
     for (what, now) in changed {
         assert_eq!(Box::pin(try_to_delete(NodeLookup::Missing, now)).await, (false, None), "{what}");
     }
-    // A node that already existed at the decision (as with `failover.replaceAfter`) is not a change.
+    // With `failover.replaceAfter`, the operator may decide to delete a claim while its node exists. Finding
+    // that node again is not a change, so the claim is deleted.
     let facts = kubernetes::nodes::NodeFacts::default();
     let now = ServerState { nodes: vec![node()], ..ServerState::default() };
     assert!(Box::pin(try_to_delete(NodeLookup::Known(facts), now)).await.0);

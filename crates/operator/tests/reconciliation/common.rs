@@ -18,7 +18,7 @@ use operator::{
 };
 use serde_json::{Value, json};
 
-/// The smallest manifest, with what an API server adds.
+/// The smallest valid manifest, plus the metadata that an API server adds.
 pub(crate) const MINIMAL: &str = "
 apiVersion: matriarch.dev/v1alpha1
 kind: PostgresCluster
@@ -90,7 +90,7 @@ pub(crate) fn rolled_out(cluster: &ValidatedCluster) -> ObservedObjects {
     }
 }
 
-/// A cluster with these objects, as the first step of a reconciliation returns it.
+/// A cluster with these objects, as `dereference` (step 1 of a reconciliation) would return it.
 pub(crate) fn observed_at(
     now: Timestamp,
     cluster: &PostgresCluster,
@@ -99,7 +99,7 @@ pub(crate) fn observed_at(
     ObservedCluster::new(cluster.clone(), objects.clone(), now)
 }
 
-/// The objects of a new cluster, of which none exists yet.
+/// What the operator observes for a new cluster: no object exists yet.
 pub(crate) fn nothing() -> ObservedObjects {
     ObservedObjects {
         record: RecordRead::Missing,

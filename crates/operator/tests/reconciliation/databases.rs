@@ -1,5 +1,6 @@
-//! Tests how the operator turns PostgresRoles and PostgresDatabases into login Secrets, conditions, and the
-//! list of roles and databases that the leader applies in PostgreSQL. The API server is in memory.
+//! Tests how the operator reconciles PostgresRoles and PostgresDatabases, against an in-memory API server.
+//! The operator writes login Secrets, conditions, and a list of roles and databases. The leader applies that
+//! list in PostgreSQL.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,8 +46,8 @@ impl InMemoryApiServer {
             return state.0.remove(&key);
         }
         let mut object = state.0.get(&key).cloned().unwrap_or_else(|| json!({"metadata": {"uid": key}}));
-        // These tests can treat a write as replacing entire fields. Only metadata and the data of ConfigMaps
-        // are merged by key.
+        // A write replaces whole top-level fields, which is accurate enough for these tests. Only `metadata`
+        // and the `data` of ConfigMaps are merged by key.
         for (field, value) in sent.as_object().unwrap() {
             match (field.as_str(), value) {
                 ("metadata", Value::Object(metadata)) => {
@@ -131,8 +132,8 @@ impl InMemoryApiServer {
         (ready["reason"].as_str().unwrap().to_owned(), ready["message"].as_str().unwrap().to_owned())
     }
 
-    /// Simulates a leader that reports on every listed role and database. Each report also gets the fields of
-    /// `more`, such as an error.
+    /// Simulates the leader: writes a report into the cluster's status for every role and database in
+    /// `wanted`. The fields of `more`, such as an error, are added to each report.
     fn report(&self, more: &Value) {
         let wanted = self.wanted();
         let marks = wanted.roles.iter().map(|role| &role.mark);
@@ -174,7 +175,8 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     assert!(data["databases.json"].is_string() && data["settings.json"] == "{}", "{data}");
     assert_eq!(server.ready("postgresroles/orders").0, "Waiting");
 
-    // The leader reports success. The conditions stay when its report vanishes, as after a change of leader.
+    // The leader reports success. Then its report vanishes, as after a change of leader. The conditions must
+    // stay unchanged.
     server.report(&json!({}));
     server.reconcile().await;
     let (reason, message) = server.ready("postgresroles/orders");
@@ -376,7 +378,7 @@ async fn a_role_that_was_not_passed_on_for_a_while_comes_back_with_the_same_veri
     server.reconcile().await;
     assert_eq!(server.wanted().roles, before);
 
-    // The Secret with the list is gone, as when the cluster is deleted and created again.
+    // Delete the Secret that lists roles and databases, as happens when the cluster is deleted and recreated.
     server.0.lock().unwrap().0.remove("secrets/pg-databases");
     server.reconcile().await;
     assert_eq!(server.wanted().roles, before);

@@ -1,4 +1,4 @@
-//! The API server checks a new pod template before any pod gets it (K22).
+//! Tests the dry run in which the API server checks a new pod template before any pod gets it (K22).
 
 use jiff::Timestamp;
 use kubernetes::{CallError, Calls};
@@ -19,7 +19,7 @@ fn api_server(code: u16, message: &'static str) -> (Calls, RequestLog) {
     api_server_for(&["statefulsets", "pods"], code, message)
 }
 
-/// Simulates an API server that refuses requests for these kinds with this message, and accepts all others.
+/// Simulates an API server that refuses requests for `kinds` with `code` and `message`, and accepts the rest.
 fn api_server_for(kinds: &'static [&str], code: u16, message: &'static str) -> (Calls, RequestLog) {
     fake_api(move |request| {
         if code != 200 && kinds.iter().any(|kind| request.uri().path().contains(kind)) {
@@ -43,7 +43,7 @@ fn at_rest() -> ObservedObjects {
     objects
 }
 
-/// The desired state of the cluster of `at_rest`, after its spec has changed to `spec`.
+/// Takes the cluster from `at_rest`, adds the lines `spec` to its spec, and returns its desired state.
 fn desired(spec: &str) -> DesiredCluster {
     let observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(spec), &at_rest());
     let validation = validate(&observed, &defaults());

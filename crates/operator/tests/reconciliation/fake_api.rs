@@ -11,10 +11,10 @@ use kube::{Client, client::Body};
 use kubernetes::Calls;
 use serde_json::{Value, json};
 
-/// All requests so far. A body that is not JSON is `null`.
+/// All requests so far. A body that is not JSON is logged as `null`.
 pub(crate) type RequestLog = Arc<Mutex<Vec<Request<Value>>>>;
 
-/// Returns a client whose requests `answer` handles, by returning a status code and a body.
+/// Returns a client and its request log. `answer` returns the status code and the body for each request.
 pub(crate) fn fake_api(
     answer: impl Fn(&Request<Value>) -> (u16, Value) + Send + Sync + 'static,
 ) -> (Calls, RequestLog) {

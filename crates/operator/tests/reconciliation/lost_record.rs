@@ -1,4 +1,4 @@
-//! Tests the restoration of a lost record (the Lease's content): who is asked, and whose record is chosen.
+//! Tests how the operator restores a lost record: which members it asks, and whose copy it uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Which states of a pod count as a mistake in its template, and which only as waiting (K12).
+//! Tests which pod states mean that the pod template is wrong, and which mean that the pod only waits (K12).
 
 use operator::dereference::{
     objects::ObservedObjects,

@@ -46,8 +46,9 @@ fn pod_fields_of_newer_kubernetes_versions_are_accepted() {
     accepted(&format!("  podTemplate: {{spec: {{containers: [{{name: side, {rules}}}]}}}}"));
 }
 
-/// Reconciles the server certificate. Returns the host name in the user's certificate (`None` if the members
-/// use none of the user's), and why the certificate in `spec.tls` is refused (empty if it is not).
+/// Reconciles the server certificate. Returns:
+/// - the host name in the user's certificate, or `None` if the members do not use a user's certificate,
+/// - why the certificate in `spec.tls` is refused, or an empty string if it is accepted.
 fn reconcile(
     cluster: &PostgresCluster,
     objects: &mut ObservedObjects,

@@ -1,4 +1,4 @@
-//! A pod template must not give access to the node, unless the chart allows it.
+//! A pod template must not give access to the node, unless the Helm chart sets `podTemplate.allowHostAccess`.
 
 use crate::common::{defaults, rolled_out, validated, with_spec};
 use operator::{
@@ -138,8 +138,8 @@ fn ordinary_side_cars_are_accepted() {
     validated(&with_spec(spec)).unwrap();
 }
 
-/// Whether the operator still trusts the pod template `remembered` as its rollback target (`last_good`) while
-/// the members run with the template `running`.
+/// Whether the operator would still roll back to the pod template `remembered`, which is stored as
+/// `last_good`. The members currently run with the template `running`.
 fn is_trusted(running: &str, remembered: &str) -> bool {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let accepted =

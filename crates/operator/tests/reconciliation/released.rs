@@ -1,5 +1,6 @@
-//! The current operator takes over clusters created by earlier releases. It finds their objects under the
-//! same names, reads their content, and changes nothing that Kubernetes, old members or clients depend on.
+//! Tests that the current operator can take over clusters that earlier releases created. It must find their
+//! objects under the same names and read them. It must change nothing that Kubernetes, old members or clients
+//! depend on.
 
 #[cfg(test)]
 #[path = "../../../../tests/released/samples.rs"]
@@ -38,8 +39,8 @@ use serde_json::Value;
 const IMMUTABLE: [&str; 4] =
     ["/spec/serviceName", "/spec/podManagementPolicy", "/spec/selector", "/spec/volumeClaimTemplates"];
 
-/// Validates the cluster in `folder` as a newer operator with the same PostgreSQL images would. First forges
-/// the version and images in `status.pinned`, as a compromised member could.
+/// Validates the cluster in `folder` with the defaults of a newer operator that has the same PostgreSQL
+/// images. The version and images in `status.pinned` are forged first, to simulate a compromised member.
 fn found(folder: &Path) -> ValidatedCluster {
     let mut cluster: PostgresCluster = read(&folder.join("postgrescluster.json"));
     let defaults = Defaults { major: 18, agent_image: "newer".to_owned(), ..defaults() };
@@ -64,7 +65,8 @@ fn clusters() -> impl Iterator<Item = (PathBuf, ValidatedCluster)> {
     })
 }
 
-/// Asserts that `today` keeps every value that `sample` has in its API version, kind, metadata and `fields`.
+/// Asserts that the object `today` keeps every value of the released object in the file `sample`. Only
+/// `apiVersion`, `kind`, `metadata` and the JSON pointers in `fields` are compared.
 fn assert_replaces(sample: &Path, today: &impl Serialize, fields: &[&str]) {
     let (released, today): (Value, _) = (read(sample), serde_json::to_value(today).unwrap());
     for field in ["/apiVersion", "/kind", "/metadata"].iter().chain(fields) {
@@ -80,7 +82,7 @@ fn the_stateful_set_keeps_its_immutable_fields_and_template_hash() {
         let released: StatefulSet = read(&sample);
         let set = stateful_set::build(&cluster, 3, pod::template(&cluster));
         assert_replaces(&sample, &set, &IMMUTABLE);
-        // Another hash would replace every pod when the operator is upgraded.
+        // If the hash changed, upgrading the operator would replace every pod.
         let hash = |set: &StatefulSet| {
             let template = &set.spec.template;
             template_hash(template.metadata.as_ref()).unwrap().to_owned()
@@ -203,7 +205,8 @@ fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
 
 #[test]
 fn a_rotation_of_the_certificate_authority_goes_on_where_it_was() {
-    // The samples' `published-at`: when the released operator saw that all members trust the new authority.
+    // This time equals the annotation `published-at` in the samples. It records when the released operator
+    // saw that all members trust the new authority.
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     for (folder, cluster) in clusters() {
         let existing = certificates_in(&folder, now);

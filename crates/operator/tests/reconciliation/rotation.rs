@@ -1,5 +1,5 @@
-//! Rotations of the certificate authority, with an operator that may die after any write and members that
-//! load certificates late (K10).
+//! Tests rotations of the certificate authority (K10). The simulated operator may crash after any write, and
+//! members may load certificates late.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -218,8 +218,8 @@ fn k10_a_rotation_skips_a_listed_silent_member_which_can_return_later() {
         completed.extend(world.next().rotation.completed);
         world.reconcile();
         world.now += SignedDuration::from_hours(1);
-        // The annotation lists pg-1 and pg-2, but pg-2 acknowledges its certificates, so it still takes part.
-        // pg-1 is absent: remove it while `reload_all` reloads the members and checks their mutual trust.
+        // The annotation lists pg-1 and pg-2, but only pg-1 is absent. pg-2 acknowledges its certificates, so
+        // it still takes part in the rotation. Hide pg-1 from `reload_all`, which would reload and check it.
         world.members.remove("pg-1");
         world.reload_all();
         world.members.insert("pg-1".into(), away.clone());
@@ -238,8 +238,8 @@ fn k10_clients_have_time_to_read_the_new_authority() {
     world.request_rotation("now");
     world.reconcile();
     world.reconcile();
-    // Clients get two minutes to read the new authority. That time begins when every member trusts it, not
-    // when it is created.
+    // Clients get two minutes to read the new authority. The two minutes begin when every member trusts the
+    // authority, not when the authority is created.
     world.now += SignedDuration::from_hours(1);
     world.reload_all();
     assert_eq!(world.published_at(), None);
