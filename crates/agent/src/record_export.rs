@@ -1,8 +1,8 @@
-//! Prints this member's copy of the record as a Lease that an administrator can create.
+//! Prints the record that this member has stored, as a Lease manifest for an administrator to create.
 //!
-//! An administrator needs this if the cluster's Lease was deleted and a member is permanently gone: the
-//! operator does not rebuild a lost record until *all* members have answered. Without a record, the cluster
-//! neither elects a leader nor initializes a database (§2).
+//! An administrator needs this command if the cluster's Lease was deleted and a member is permanently gone.
+//! The operator rebuilds a lost record only after *all* members have sent it their stored record, so it would
+//! wait forever. Without a record, the cluster neither elects a leader nor initializes a database (§2).
 //!
 //! The command only reads the volume. It must never talk to the API server, and only a person may run it. The
 //! scenario `record-restored-by-hand` of `cargo xtask test e2e --all` tests it.
@@ -18,10 +18,11 @@ use postgres::durable_file::DurableFile;
 
 use crate::config::AgentConfig;
 
-/// Prints the Lease as JSON to standard output, and the record's epoch and generation to standard error.
+/// Prints the Lease as JSON to standard output. Prints the record's epoch and generation (its number of
+/// writes) to standard error.
 ///
 /// # Errors
-/// The volume has no copy of the record, or the copy cannot be read.
+/// The volume holds no record, or the promise file cannot be read.
 pub(crate) fn print_lease(config: &AgentConfig) -> anyhow::Result<()> {
     let file = DurableFile::<Promise>::new(Layout::new(&config.places.volume).promise());
     let promise = file.load()?.context("this volume holds no promise yet")?;

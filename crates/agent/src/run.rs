@@ -1,4 +1,4 @@
-//! The agent itself: connects the peer channel, the HTTP server, the supervisor and the driver (main loop).
+//! The agent's entry point. Connects to the supervisor, opens the HTTP and peer ports, and runs the driver.
 //!
 //! The agent runs on a single thread, because it waits nearly all the time and its file system calls are
 //! short. Calls that may take long run on other threads (`postgres::durable`).
@@ -19,7 +19,7 @@ use crate::postmaster::{LoopProgress, Postmaster};
 /// # Errors
 /// The agent cannot start, or its main loop failed. The supervisor then restarts it.
 pub fn run(config: AgentConfig, api_server: Origin) -> anyhow::Result<()> {
-    // An agent without its supervisor must not act on anything.
+    // The agent must not act without its supervisor, so have the kernel kill it when the supervisor dies.
     set_parent_process_death_signal(Some(Signal::KILL)).context("cannot tie the agent to its supervisor")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(4)

@@ -1,8 +1,8 @@
-//! PID 1: the part of a member that must survive when the agent or PostgreSQL fails.
+//! The supervisor (PID 1): the process of a member that must survive when the agent or PostgreSQL fails.
 //!
 //! The supervisor is one thread with one loop, which blocks only in `poll`. It starts the agent and, on the
 //! agent's request, PostgreSQL. It reaps all processes, holds the volume's lock and answers the liveness
-//! probe. It kills every PostgreSQL process when the agent has been silent for two seconds (§5).
+//! probe. It kills every PostgreSQL process when the agent has sent no heartbeat for two seconds (§5).
 //!
 //! The supervisor keeps running when PostgreSQL or the agent exits (K8), and never blocks on another process.
 //! It reports PostgreSQL as gone only when no PostgreSQL process is left (P7). `tests/supervisor` tests this.
@@ -73,10 +73,10 @@ struct Supervisor {
     postgres: PostgresProcesses,
     postgres_log: ChildLog,
     mark: Option<ServerMark>,
-    /// In asynchronous mode: when the leader's lease began, as the agent last reported. A restarted agent
-    /// gets this value back.
+    /// When the leader's time-limited lease began, as the agent last reported. Only asynchronous replication
+    /// uses this lease. The supervisor stores the time only to pass it to a restarted agent.
     lease_from: Option<Instant>,
-    /// The nonce of the agent's last `Kill`, which the next `AllGone` repeats.
+    /// The nonce of the agent's last `Kill` request. The answer, `AllGone`, carries the same nonce.
     nonce: u64,
     /// Whether a dead agent's child processes are being killed. The next agent starts once they are gone.
     sweeping: bool,
@@ -138,11 +138,12 @@ impl Supervisor {
         }
     }
 
-    /// Ends the container if the runtime's process for it (the shim) has died. Otherwise the container would
-    /// live on without a network and keep the volume's lock, so its replacement could never start PostgreSQL.
+    /// Ends the container if its shim has died. The shim is the process of the container runtime that manages
+    /// this container. Without it, the container would keep running with no network and hold the volume's
+    /// lock. A replacement container could then never start PostgreSQL.
     ///
-    /// The shim holds the reading end of the log pipe, so its death is visible immediately. A mere restart of
-    /// the container runtime keeps the pipe open.
+    /// The shim reads the supervisor's standard output through a pipe, so its death closes that pipe at once.
+    /// A restart of the container runtime leaves the pipe open.
     fn end_if_abandoned(&mut self) {
         if self.is_finished() || !self.output.is_abandoned() {
             return;
@@ -166,7 +167,7 @@ impl Supervisor {
             self.sweeping.then(|| now.after(Duration::from_millis(20))),
         ];
         let due = dues.into_iter().flatten().min().map_or(MAX_POLL_TIMEOUT, |due| due.since(now));
-        // Overdue work may be blocked on something else, so wait at least 1 ms to avoid spinning.
+        // A deadline can stay in the past while its work is blocked. Wait at least 1 ms to avoid a busy loop.
         let due = due.clamp(Duration::from_millis(1), MAX_POLL_TIMEOUT);
         let timeout = Timespec {
             tv_sec: i64::try_from(due.as_secs()).unwrap_or(1),
@@ -291,7 +292,8 @@ impl Supervisor {
         }
     }
 
-    /// Kills PostgreSQL and the agent if the agent is silent. A silent agent cannot fence a primary (§5).
+    /// Kills PostgreSQL and the agent if heartbeats have stopped. An agent that hangs or is dead cannot fence
+    /// its primary, so the supervisor has to (§5).
     fn kill_if_agent_is_silent(&mut self) {
         let running = self.postgres.is_running();
         let now = clock::now();

@@ -1,4 +1,4 @@
-//! `archive_command` succeeds only when the agent confirms the file.
+//! Tests that `archive_command` succeeds only when the agent confirms that it has archived the WAL file.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;

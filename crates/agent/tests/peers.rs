@@ -1,5 +1,5 @@
-//! Tests the channel over which members announce their state to each other. Runs on loopback, with one
-//! address per member (127.0.0.x), one shared port, and certificates of a real authority.
+//! Tests the channel over which members announce their state to each other. Each member has its own loopback
+//! address (127.0.0.x), and all use the same port. The connections use real TLS certificates.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic, too")]
 
@@ -84,7 +84,7 @@ impl PeerCluster {
         pki::Bundle::from_pem(self.authority.certificate_pem()).unwrap()
     }
 
-    /// Two members that announce to each other: `pg-0` with boot 1, and `pg-1` with boot 2.
+    /// Two members that exchange announcements: `pg-0` with boot 1, and `pg-1` with boot 2.
     fn pair(&self) -> (Channel, Channel) {
         (self.member(0, 1, &[0, 1]), self.member(1, 2, &[0, 1]))
     }
@@ -195,7 +195,8 @@ async fn changes_wake_the_driver_immediately_and_heartbeats_do_not() {
     assert!(total / 20 < Duration::from_millis(50), "{:?} on average", total / 20);
 }
 
-/// One stranger connects and listens with a certificate of another authority; a second uses no TLS (K10).
+/// There are two strangers. The first acts like a member, but its certificate comes from another certificate
+/// authority. The second connects without TLS (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_can_neither_send_nor_receive_announcements() {
     let cluster = PeerCluster::new();
@@ -203,7 +204,7 @@ async fn a_stranger_can_neither_send_nor_receive_announcements() {
     let theirs = authority();
     let stranger = cluster.unconfigured_member(1, 6);
     let leaf = peer_leaf(&theirs);
-    // The stranger trusts both authorities, but its own certificate comes from the wrong one.
+    // The stranger trusts both authorities, but the cluster does not trust the stranger's certificate.
     let all_authorities = cluster.authority.certificate_pem().to_owned() + theirs.certificate_pem();
     stranger.set_tls(&all_authorities, leaf.certificate_pem(), leaf.key_pem()).unwrap();
     stranger.announce(announcement(1, 6));
@@ -220,7 +221,7 @@ async fn a_stranger_can_neither_send_nor_receive_announcements() {
     assert!(zero.heard().is_empty() && stranger.heard().is_empty());
 }
 
-/// A client like the operator, which asks questions but is not a member.
+/// A client that asks members questions without being a member, as the operator does.
 fn client(trusted: &Authority, certificate: &IssuedCertificate) -> MemberClient {
     MemberClient::new(trusted.certificate_pem(), certificate.certificate_pem(), certificate.key_pem())
         .unwrap()
@@ -255,7 +256,8 @@ fn kept(ordinal: u8) -> Kept {
     }
 }
 
-/// Asked about a lost record, a member gives the answer that its driver set last, unless it has expired (§2).
+/// When the Lease was deleted, the operator asks each member for its stored record. The member returns the
+/// answer that its driver set last. That answer expires after 2 s (§2).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authenticated_client_may_ask_about_a_lost_record() {
     let cluster = PeerCluster::new();

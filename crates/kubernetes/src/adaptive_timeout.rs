@@ -1,8 +1,9 @@
 //! A timeout that adapts to the API server: twice the duration of the last call, within limits.
 //!
-//! A call without an answer must be abandoned eventually, because its connection may be dead. But if the
-//! timeout were fixed and the API server slightly slower than it, every call would fail, and no member could
-//! learn that it has won an election. So each call that times out doubles the next timeout, up to a limit.
+//! A call without an answer must time out eventually, because its connection may be dead. But with a fixed
+//! timeout, every call would fail if the API server were slightly too slow. No member could then learn that
+//! it has won an election. So each call that times out doubles the next timeout, up to a limit.
+//!
 //! `bench failover --faults api-slow --then postmaster` tests this: it kills a postmaster while the API
 //! server answers two seconds late.
 
@@ -30,7 +31,7 @@ impl AdaptiveTimeout {
         Duration::from_millis(self.millis.load(Ordering::Relaxed))
     }
 
-    /// Adapts the timeout to a call that took this long, whether it was answered or abandoned.
+    /// Adapts the timeout after a call that lasted `time`. Calls that timed out count too.
     pub(crate) fn adapt(&self, time: Duration) {
         self.set(time.saturating_mul(2));
     }

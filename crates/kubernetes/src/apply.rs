@@ -1,7 +1,7 @@
 //! Typed server-side apply, for fields that have a single writer.
 //!
-//! Apply only objects that were *built* locally. A writer that applied one read from the API server would
-//! also own that object's defaults, status and managedFields. A field that is left at `None` is not owned.
+//! Apply only objects that were *built* locally. Applying an object that was read from the API server would
+//! take ownership of its defaults, status and managedFields too. A field that is left at `None` is not owned.
 
 use crate::call::{CallError, Calls, Object, namespace_and_name};
 use kube::api::{Patch, PatchParams, PostParams};
@@ -11,19 +11,21 @@ use kube::api::{Patch, PatchParams, PostParams};
 pub struct FieldManager(&'static str);
 
 impl FieldManager {
-    /// The operator, for the objects that it builds.
+    /// Used by the operator for the objects that it builds.
     pub const OPERATOR: Self = Self("matriarch.dev/operator");
-    /// The operator, for its fields of a status.
+    /// Used by the operator for the status fields that it owns.
     pub const OPERATOR_STATUS: Self = Self("matriarch.dev/operator-status");
-    /// The leader's agent, for its fields of a status (K19).
+    /// Used by the leader's agent for the status fields that it owns (K19).
     pub const AGENT_STATUS: Self = Self("matriarch.dev/agent-status");
-    /// The operator, for the state of restore drills, which it writes apart from its other status fields.
+    /// Used by the operator for the status of restore drills (scheduled test restores). The operator writes
+    /// these fields separately from its other status fields.
     pub const DRILL_STATUS: Self = Self("matriarch.dev/drill-status");
-    /// Agents, for the point at which the restore of a new cluster ended (`status.restored`).
+    /// Used by agents for `status.restored`, the point up to which a new cluster was restored from backup.
     pub const RESTORE_STATUS: Self = Self("matriarch.dev/restore-status");
-    /// Agents, for the record, EndpointSlices and labels, which they write by compare-and-swap or patch.
+    /// Used by agents for the record, EndpointSlices and labels. They use compare-and-swap or patch for these
+    /// writes, not apply.
     pub const AGENT: Self = Self("matriarch.dev/agent");
-    /// Candidates of a leader election.
+    /// Used by the candidates of a Lease-based leader election ([`crate::leader_election`]).
     pub const ELECTION: Self = Self("matriarch.dev/election");
 
     pub const fn as_str(self) -> &'static str {

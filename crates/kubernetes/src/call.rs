@@ -11,16 +11,16 @@ use crate::adaptive_timeout::AdaptiveTimeout;
 /// What the error of a call proves about the Kubernetes object that was read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
-    /// The object has another version, or a field has another owner. The cause may be an earlier request of
-    /// this process that took effect although its answer was lost.
+    /// The object has a different resourceVersion, or a field has a different owner. This process may have
+    /// caused the conflict itself: an earlier write may have succeeded although its answer was lost.
     Conflict,
     /// An object of that name already exists.
     AlreadyExists,
     NotFound,
     /// The API server refuses the request as invalid (400, 422) and has written nothing.
     Invalid,
-    /// 401 or 403. This says nothing about the object: the caller's token may have become invalid, which
-    /// happens as soon as its pod is deleted (K11).
+    /// 401 or 403. This says nothing about the object, because the caller's token may be invalid. A token
+    /// becomes invalid as soon as its pod is deleted (K11).
     Denied,
     /// The outcome is unknown: a timeout, a broken connection, 410, 429, 5xx or an unreadable body.
     Unknown,
@@ -67,7 +67,7 @@ pub enum CallError {
         #[source]
         source: Box<kube::Error>,
     },
-    /// The object cannot be written, because it lacks its name, its namespace or a precondition.
+    /// The request was not sent, because the object lacks a required field, such as its name or namespace.
     #[error("{call}: the object has no {field}")]
     Incomplete { call: &'static str, field: &'static str },
 }
@@ -88,7 +88,7 @@ impl CallError {
         status.details.as_ref().is_some_and(|details| details.causes.iter().any(|cause| cause.field == field))
     }
 
-    /// The error as text. Uses the API server's own message if there is one, which names field and reason.
+    /// The error as text. Prefers the API server's own message, which names the field and the reason.
     pub fn message(&self) -> String {
         match self {
             Self::Api { source, .. } => match source.as_ref() {
@@ -113,7 +113,7 @@ pub async fn bounded<T>(
     }
 }
 
-/// A namespaced kind whose type is known at compile time. This project writes only such kinds.
+/// A namespaced Kubernetes kind whose type is known at compile time. This project writes no other kinds.
 pub trait Object:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
     + Clone
@@ -138,7 +138,7 @@ impl<K> Object for K where
 {
 }
 
-/// A client whose every call has a timeout.
+/// A Kubernetes client that puts a timeout on every call.
 #[derive(Clone)]
 pub struct Calls {
     client: Client,
@@ -195,7 +195,7 @@ impl Calls {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// Awaits a request with the current timeout, and adapts the timeout to its duration.
+    /// Awaits a request with the current timeout. Then adapts the timeout to how long the request took.
     pub(crate) async fn send<T>(
         &self,
         call: &'static str,

@@ -1,8 +1,8 @@
-//! Builds clients that have timeouts and never retry automatically.
+//! Builds Kubernetes clients that have timeouts and never retry automatically.
 //!
-//! By default, kube retries every request up to fifteen times after 429, 503 and 504, and waits for an answer
-//! without limit. The renewal of a Lease could then end after its deadline, and a write that took effect
-//! despite a 504 would be repeated and conflict with itself. So every client has `default_retry` off.
+//! By default, the `kube` crate waits forever for an answer, and retries a request up to fifteen times after
+//! 429, 503 or 504. A Lease renewal could then finish after its deadline. Also, a write can succeed despite a
+//! 504, and its retry would then fail with a conflict. So every client has `default_retry` off.
 //!
 //! Watches get their own client, because the read timeout for single requests would end every idle watch.
 
@@ -32,7 +32,7 @@ pub enum ClientError {
     InCluster(#[source] kube::config::InClusterError),
     #[error("cannot read the kubeconfig {0}")]
     ReadKubeconfig(PathBuf, #[source] Box<KubeconfigError>),
-    /// The kubeconfig refers to a context, cluster or user that it does not have.
+    /// The kubeconfig refers to a context, cluster or user that it does not define.
     #[error("cannot use the kubeconfig {0}")]
     UseKubeconfig(PathBuf, #[source] Box<KubeconfigError>),
     #[error("cannot build a client for the API server")]
@@ -44,7 +44,7 @@ pub enum ClientError {
 pub enum Origin {
     /// Only the pod's service account.
     InCluster,
-    /// The kubeconfig of the environment if there is one, otherwise the pod's service account.
+    /// `$KUBECONFIG` or `~/.kube/config` if available, otherwise the pod's service account.
     Infer,
 }
 
@@ -68,7 +68,7 @@ impl std::fmt::Debug for Clients {
 impl Clients {
     /// Builds both clients. `read_timeout` applies to `calls`.
     ///
-    /// This reads the credentials from disk, so calling it again renews them after a 401 (K11).
+    /// Each call reads the credentials from disk. Call it again after a 401 to get new credentials (K11).
     pub async fn build(origin: Origin, read_timeout: Duration) -> Result<Self, ClientError> {
         let base = match origin {
             Origin::InCluster => Config::incluster().map_err(ClientError::InCluster)?,
@@ -77,7 +77,7 @@ impl Clients {
         Self::from_config(base, read_timeout)
     }
 
-    /// Reads a kubeconfig and builds both clients from `context`, by default from the current context.
+    /// Builds both clients from the kubeconfig `file`. Without `context`, uses the file's current context.
     pub async fn from_kubeconfig(
         file: &Path,
         context: Option<&str>,

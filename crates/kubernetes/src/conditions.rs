@@ -1,5 +1,5 @@
-//! Builds conditions whose `lastTransitionTime` changes only when their status does. Otherwise each write
-//! would cause a watch event, which would cause another write.
+//! Builds conditions whose `lastTransitionTime` changes only when their status does. If the time changed on
+//! every write, each write would cause a watch event, and that event would cause another write.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -32,8 +32,8 @@ impl WantedCondition {
     }
 }
 
-/// Returns the wanted conditions, sorted by type. Each keeps the `lastTransitionTime` of the condition in
-/// `current` with the same type and status. If there is none, it gets `now`.
+/// Returns the wanted conditions, sorted by type. If `current` has a condition with the same type and status,
+/// its `lastTransitionTime` is kept. Otherwise `lastTransitionTime` is set to `now`.
 pub fn merge(
     current: &[Condition],
     wanted: Vec<WantedCondition>,

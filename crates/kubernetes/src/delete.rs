@@ -1,4 +1,4 @@
-//! Deletes exactly the object that was read, never another one of the same name.
+//! Deletes exactly the object that the caller has read, never a different object with the same name.
 
 use crate::call::{CallError, Calls, ErrorClass, Object};
 use kube::api::{DeleteParams, Preconditions, PropagationPolicy};
@@ -12,10 +12,10 @@ pub enum Deleted {
     Changed,
 }
 
-/// The preconditions of a deletion, and its effect on owned objects.
+/// The preconditions of a deletion, and its effect on dependents (objects that the deleted object owns).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
-    /// Whether owned objects stay. Otherwise they are deleted in the background.
+    /// Whether dependents are kept. If false, Kubernetes deletes them in the background.
     pub orphan: bool,
     /// Whether the deletion fails if the object has changed since it was read. The UID is always compared.
     pub unchanged: bool,
@@ -24,12 +24,12 @@ pub struct Deletion {
 }
 
 impl Deletion {
-    /// Deletes this version of this object, and its dependents after it.
+    /// Deletes the object only if its UID and resourceVersion are unchanged. Dependents are deleted too.
     pub const UNCHANGED: Self = Self { orphan: false, unchanged: true, grace_seconds: None };
-    /// Deletes this object in any version, and its dependents after it.
+    /// Deletes the object if its UID is the same, even if it was modified. Dependents are deleted too.
     pub const SAME: Self = Self { orphan: false, unchanged: false, grace_seconds: None };
-    /// Deletes this version of this object but keeps its dependents, such as the pods of a StatefulSet whose
-    /// claim templates change (K13).
+    /// Like `UNCHANGED`, but keeps the dependents. The operator uses this to replace a StatefulSet without
+    /// deleting its pods, when the immutable claim templates must change (K13).
     pub const ORPHAN: Self = Self { orphan: true, unchanged: true, grace_seconds: None };
 }
 

@@ -1,10 +1,11 @@
-//! Writes the EndpointSlices of `pgwrite` and `pgread`. These Services have no selector, so the slices alone
-//! decide where connections go (K1–K4).
+//! Writes the EndpointSlices of a cluster's Services `pgwrite` and `pgread`. These Services have no selector,
+//! so the slices alone decide where connections go (K1–K4).
 //!
-//! Only the leader adds endpoints. A slice stores the epoch of its writer. A leader replaces the slice by
-//! compare-and-swap, only if the stored epoch is at most its own. So it never overwrites a slice of a later
-//! leader (S5, `tests::an_older_leader_never_writes`). The operator creates missing slices without endpoints,
-//! and removes the endpoints of pods that no longer exist.
+//! Only the leader adds endpoints. A slice stores the epoch of its writer. A leader replaces a slice by
+//! compare-and-swap, and only if the stored epoch is not later than the leader's epoch. So a former leader
+//! never overwrites the slice of a later leader (S5, `tests::an_older_leader_never_writes`).
+//!
+//! The operator creates an empty slice if none exists, and removes the endpoints of pods that are gone.
 
 use crate::{
     apply::FieldManager,
@@ -29,7 +30,7 @@ pub const EPOCH_ANNOTATION: &str = "matriarch.dev/epoch";
 /// The boot of the leader that wrote a slice: a random number that changes whenever its supervisor starts.
 pub const BOOT_ANNOTATION: &str = "matriarch.dev/boot";
 
-/// A write fails after this many conflicts with other writers in a row.
+/// A write gives up after this many consecutive conflicts with other writers.
 const MAX_ATTEMPTS: usize = 4;
 
 /// The IP family of a slice. All addresses in a slice are of one family.
@@ -47,7 +48,7 @@ impl IpFamily {
         }
     }
 
-    /// The name in `spec.ipFamilies` and `addressType`.
+    /// The family's name in a Service's `spec.ipFamilies` and in a slice's `addressType`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::V4 => "IPv4",
@@ -61,7 +62,7 @@ impl IpFamily {
 pub struct SliceRoute {
     pub namespace: String,
     pub service: String,
-    /// The *name* of the Service's port, which kube-proxy matches (K2).
+    /// The *name* of the Service's port. kube-proxy matches a slice's port to the Service by this name (K2).
     pub port_name: String,
     /// The port number on the pods.
     pub port: u16,
@@ -98,7 +99,7 @@ pub struct SliceState {
     /// The epoch of the leader that wrote the slice; `None` if the annotation is missing or unreadable.
     pub epoch: Option<Epoch>,
     pub boot: Option<Boot>,
-    /// The pod's UID and the addresses of each endpoint.
+    /// For each endpoint: the UID of its pod, and its addresses.
     pub endpoints: Vec<(Option<String>, Vec<String>)>,
     slice: EndpointSlice,
 }
@@ -167,7 +168,7 @@ impl Slices {
         Ok(read.map(SliceState::of))
     }
 
-    /// Creates a slice without endpoints if none exists, and returns whether it did. The operator calls this.
+    /// Creates an empty slice if none exists. Returns whether it created the slice. The operator calls this.
     pub async fn create_missing(&self, route: &SliceRoute, family: IpFamily) -> Result<bool, CallError> {
         if self.read(route, family).await?.is_some() {
             return Ok(false);
@@ -179,9 +180,9 @@ impl Slices {
         }
     }
 
-    /// Makes `targets` the endpoints of the slice, unless a leader of a later epoch has written it. Only the
-    /// leader calls this. It creates the slice again if it was deleted. After an error, the content of the
-    /// slice is unknown.
+    /// Makes `targets` the endpoints of the slice, unless a leader of a later epoch has written the slice.
+    /// Creates the slice if it is missing. Only the leader calls this. After an error, the slice may or may
+    /// not have been written.
     pub async fn publish(
         &self,
         route: &SliceRoute,
@@ -222,7 +223,8 @@ impl Slices {
     }
 
     /// Removes all endpoints but keeps the epoch. The operator calls this when an endpoint's pod is gone or
-    /// has another address (K3). Returns false and writes nothing if the slice changed after `seen` was read.
+    /// its address has changed (K3). The write is a compare-and-swap against `seen`, an earlier read of the
+    /// slice. Returns false if the swap fails because the slice has changed since.
     pub async fn empty(
         &self,
         route: &SliceRoute,
@@ -251,8 +253,9 @@ impl Slices {
         create: bool,
         mut seen: Option<SliceState>,
     ) -> Result<Published, CallError> {
-        // `seen` may be outdated. A write would detect that by a conflict, but the results `Unchanged` and
-        // `Superseded` involve no write. So use `seen` only if it leads to a write, and otherwise read again.
+        // `seen` may be outdated. That is harmless if a write follows, because the write then fails with a
+        // conflict. But `Unchanged` and `Superseded` are returned without a write. If `seen` would lead to
+        // one of these results, discard it and read the slice again.
         seen = seen.filter(|current| {
             current.epoch.is_none_or(|at| at <= epoch) && !contains(&current.slice, &wanted)
         });
@@ -296,7 +299,8 @@ impl Slices {
         self.calls.send(CALL, api.create(&self.manager.post_params(), slice)).await.map(drop)
     }
 
-    /// Replaces the slice only if it still has the version `current`. Keeps others' labels and annotations.
+    /// Replaces the slice, unless it has changed since `current` was read. Keeps the labels and annotations
+    /// that other writers have added.
     async fn replace(&self, current: &SliceState, wanted: EndpointSlice) -> Result<(), CallError> {
         const CALL: &str = "replace slice";
         let (namespace, name) = crate::call::namespace_and_name(CALL, &wanted)?;

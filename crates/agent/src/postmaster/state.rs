@@ -7,14 +7,14 @@ use crate::control::Exit;
 pub enum PostmasterState {
     /// No PostgreSQL process runs.
     Gone {
-        /// How the last postmaster of this supervisor ended.
+        /// How the previous postmaster ended, if that is known.
         last: Option<Exit>,
     },
     Running {
         pid: u32,
     },
-    /// The postmaster has exited or is being killed. Its child processes may still run, because they can
-    /// outlive it (P7).
+    /// The postmaster has exited or is being killed. Its child processes can outlive it, so they may still
+    /// be running (P7).
     Ending {
         /// How the postmaster ended, if it has ended already.
         last: Option<Exit>,

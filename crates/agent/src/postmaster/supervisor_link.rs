@@ -1,4 +1,4 @@
-//! Exchanges packets with the supervisor, and sends the heartbeat.
+//! The agent's connection to the supervisor. It carries requests, state reports and the agent's heartbeat.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,7 +20,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The agent cannot talk to its supervisor.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Only the supervisor may start `matriarch-agent run`.
+    /// This happens if anything other than the supervisor starts `matriarch-agent run`.
     #[error("standard input is not the supervisor's control channel")]
     Open(#[source] io::Error),
     #[error("cannot read from the supervisor")]
@@ -31,7 +31,7 @@ pub enum LinkError {
     NoHello,
 }
 
-/// Publishes what the supervisor reports to the other tasks of the agent.
+/// The channels that pass the supervisor's reports on to the other tasks of the agent.
 pub(super) struct StateSenders {
     pub(super) state: watch::Sender<PostmasterState>,
     pub(super) start_errors: watch::Sender<String>,
@@ -42,13 +42,14 @@ pub(super) struct StateSenders {
 }
 
 pub(super) struct SupervisorLink {
-    /// Really `SOCK_SEQPACKET`: it keeps packet boundaries, and reports end of file if the supervisor dies.
+    /// Despite its Rust type, this is a `SOCK_SEQPACKET` socket. It keeps packet boundaries, and reports end
+    /// of file if the supervisor dies.
     socket: Arc<UnixDatagram>,
     buffer: Vec<u8>,
 }
 
-/// Takes the socket to the supervisor from file descriptor 0 and puts `/dev/null` there, so that child
-/// processes do not inherit the socket.
+/// Returns the control socket, which the supervisor passes as standard input. Replaces standard input with
+/// `/dev/null`, so that child processes do not inherit the socket.
 pub(super) fn from_standard_input() -> Result<OwnedFd, LinkError> {
     let take = || {
         let stdin = io::stdin();

@@ -1,4 +1,4 @@
-//! The agent as a child process: its start, messages, heartbeat and delayed restarts (K8).
+//! Starts the agent as a child process, exchanges messages with it, and tracks its heartbeats (K8).
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,8 +17,8 @@ use super::restart_backoff::RestartBackoff;
 use crate::clock;
 use crate::control::{HEARTBEAT_TIMEOUT, MAX_PACKET, ToAgent, ToSupervisor};
 
-/// While PostgreSQL is not running, an agent that is silent this long is killed. The timeout is long, because
-/// the agent may start slowly on a busy node.
+/// While PostgreSQL is not running, the agent is killed after this long without a heartbeat. The timeout is
+/// long because the agent may start slowly on a busy node.
 const IDLE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_PACKETS_PER_ITERATION: usize = 64;
 
@@ -38,7 +38,8 @@ struct RunningAgent {
     pid: i32,
     socket: OwnedFd,
     since: Instant,
-    /// The agent has closed its end. The socket is no longer polled, because `poll` would return at once.
+    /// The agent has closed its end of the socket. `poll` would now always return at once, so the socket is
+    /// no longer polled.
     closed: bool,
 }
 
@@ -62,7 +63,8 @@ impl AgentProcess {
         self.running.is_none().then(|| self.backoff.due())
     }
 
-    /// Starts the agent with the control socket as standard input, and sends it the current state, `hello`.
+    /// Starts the agent with the control socket as standard input. Then sends `hello`, which tells the agent
+    /// the current state.
     pub(super) fn start(&mut self, log: &ChildLog, hello: &ToAgent) -> io::Result<u32> {
         let started = self.spawn(log);
         if started.is_err() {
@@ -133,20 +135,20 @@ impl AgentProcess {
         messages
     }
 
-    /// Sends a message without blocking. If that fails, the caller must restart the agent, which would
-    /// otherwise act on an outdated state.
+    /// Sends a message without blocking. After an error the caller must restart the agent, because the agent
+    /// has missed the message and would act on outdated state.
     pub(super) fn send(&self, message: &ToAgent) -> io::Result<()> {
         let Some(running) = &self.running else { return Ok(()) };
         let packet = serde_json::to_vec(message)?;
         match rustix::net::send(&running.socket, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
-            // After these errors the agent has ended and will be reaped.
+            // `EPIPE` and `ECONNRESET` mean that the agent has exited. The supervisor's loop will reap it.
             Ok(_) | Err(Errno::PIPE | Errno::CONNRESET) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// When the agent counts as silent. While PostgreSQL runs, that is two seconds after the last heartbeat,
-    /// even if no agent process runs (§5).
+    /// The time at which the agent counts as silent unless another heartbeat arrives. While PostgreSQL runs,
+    /// this is two seconds after the last heartbeat, even if no agent process is running (§5).
     pub(super) fn silent_at(&self, postgres_runs: bool) -> Option<Instant> {
         if postgres_runs {
             return Some(self.last_heartbeat.after(HEARTBEAT_TIMEOUT));

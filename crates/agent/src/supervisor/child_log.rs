@@ -1,4 +1,4 @@
-//! The log of a child process: keeps draining its pipe, and turns each message into one JSON object.
+//! Reads the log of a child process from a pipe, and turns each message into one JSON object.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,7 +17,7 @@ use super::start_errors::StartErrors;
 const MAX_LINE: usize = 32 * 1024;
 /// Limits the work of one loop iteration, so that a busy log cannot starve the supervisor.
 const MAX_BYTES_PER_ITERATION: usize = 256 * 1024;
-/// Leaves room for a burst of log lines. This is the usual maximum for unprivileged processes.
+/// Leaves room for a burst of log lines. 1 MiB is the usual maximum for unprivileged processes.
 const PIPE_SIZE: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(super) enum LogSource {
     Postgres,
 }
 
-/// Both ends of the log pipe. The writing end stays open for the next child, so reads never see EOF.
+/// Both ends of the log pipe. The write end stays open for the next child process, so `read` never gets EOF.
 #[derive(Debug)]
 pub(super) struct ChildLog {
     source: LogSource,
@@ -55,18 +55,19 @@ impl ChildLog {
         })
     }
 
-    /// The writing end, for a child's standard output or error.
+    /// The write end of the pipe, to use as a child's standard output or standard error.
     pub(super) fn stdio(&self) -> io::Result<Stdio> {
         Ok(self.write.try_clone()?.into())
     }
 
-    /// Call this before a postmaster starts. Drains the pipe, whose lines belong to an earlier postmaster.
+    /// Call this before a postmaster starts. Drains the pipe first, so that lines of the previous postmaster
+    /// do not count as start errors of the new postmaster.
     pub(super) fn begin_start(&mut self, output: &mut Output) {
         self.forward(output);
         self.start_errors.begin();
     }
 
-    /// The errors of the last postmaster, if it never accepted connections.
+    /// The errors that the last postmaster logged. Empty if that postmaster ever accepted connections.
     pub(super) fn start_errors(&self) -> String {
         self.start_errors.text()
     }
@@ -90,7 +91,8 @@ impl ChildLog {
                 Err(_) => break,
             }
         }
-        // PostgreSQL writes all lines of a message at once, so it is complete unless a line is half read.
+        // PostgreSQL writes all lines of a message at once. So if no line is half read, no continuation line
+        // will follow, and the buffered message is complete.
         if self.partial.is_empty() {
             self.end_message(output);
         }
@@ -174,7 +176,7 @@ fn level(severity: &str) -> Level {
     }
 }
 
-/// Parses `%n` of `log_line_prefix`: seconds since 1970, with milliseconds.
+/// Parses the timestamp that `%n` in `log_line_prefix` produces: seconds since 1970, with milliseconds.
 fn parse_time(text: &str) -> Option<jiff::Timestamp> {
     let (seconds, millis) = text.split_once('.')?;
     let (seconds, millis): (i64, i64) = (seconds.parse().ok()?, millis.parse().ok()?);

@@ -1,9 +1,9 @@
 //! Answers the kubelet's liveness probe. An answer shows only that the supervisor's loop runs. It says
 //! nothing about PostgreSQL or the agent (K7).
 //!
-//! This server runs inside the supervisor's loop, so it never blocks. Any pod may connect, so connections,
-//! request size and time are limited. At the connection limit the oldest connection is closed, so that idle
-//! connections never delay a probe.
+//! This server runs inside the supervisor's loop, so it must never block. Any pod can connect, so the server
+//! limits the number of connections, the size of a request and the time to send it. At the connection limit,
+//! it closes the oldest connection, so that idle connections never delay a probe.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -48,15 +48,15 @@ impl Livez {
         fds.extend(self.connections.iter().map(|connection| PollFd::new(&connection.stream, PollFlags::IN)));
     }
 
-    /// Accepts connections and answers requests without blocking. Fails only if the port cannot be bound,
-    /// which a later call retries.
+    /// Accepts connections and answers requests without blocking. Fails only if the port cannot be bound. A
+    /// later call then tries to bind it again.
     pub(super) fn serve_ready(&mut self) -> std::io::Result<()> {
         let now = clock::now();
         if self.listener.is_none() && now >= self.bind_at {
             self.bind_at = now.after(BIND_RETRY_INTERVAL);
             self.listener = Some(listener::bind_std(self.address)?);
         }
-        // Answer complete requests first, because accepting a connection may evict the oldest one.
+        // Answer complete requests first, because a new connection may evict the oldest open connection.
         self.connections.retain_mut(|connection| connection.read_and_answer(now));
         let Some(listener) = &self.listener else { return Ok(()) };
         for _ in 0..MAX_ACCEPTS_PER_ITERATION {
@@ -78,7 +78,7 @@ impl Livez {
 }
 
 impl ProbeConnection {
-    /// Returns whether the connection stays open because its request is still incomplete.
+    /// Returns true if the request is still incomplete and the connection must stay open.
     fn read_and_answer(&mut self, now: Instant) -> bool {
         let mut chunk = [0; 256];
         loop {

@@ -1,7 +1,7 @@
-//! The container's standard output. Only the supervisor writes to it, and it never blocks.
+//! Writes to the container's standard output without ever blocking. Only the supervisor writes there.
 //!
-//! The container runtime may stop reading, which must not block PostgreSQL, the agent's heartbeat or the
-//! supervisor. So lines that do not fit into the backlog are dropped, and their number is logged.
+//! The container runtime may stop reading the output. That must not block PostgreSQL, the agent's heartbeat
+//! or the supervisor. So lines wait in a bounded backlog. Lines that do not fit are dropped and counted.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use crate::clock;
 
 const MAX_BACKLOG_BYTES: usize = 1 << 20;
-/// A write of this size to a pipe that polls as writable never blocks (`PIPE_BUF`).
+/// `PIPE_BUF`. Once `poll` reports a pipe as writable, a write of up to this size never blocks.
 const CHUNK: usize = 4096;
-/// How long the supervisor waits at its exit for the last lines to be read.
+/// How long an exiting supervisor waits for the container runtime to read the last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The level of a line, named as in the agent's own log.
@@ -52,7 +52,8 @@ pub(super) struct Output {
 impl Output {
     pub(super) fn to_stdout() -> io::Result<Self> {
         let stdout = io::stdout();
-        // Reopen the pipe, so that making it non-blocking does not affect other processes that hold it.
+        // If stdout is a pipe, reopen it. Setting `O_NONBLOCK` on the inherited descriptor would also affect
+        // other processes that share the descriptor.
         let own = rustix::fs::fstat(&stdout)
             .ok()
             .filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo && !stdout.is_terminal())
@@ -106,7 +107,7 @@ impl Output {
         fds.push(PollFd::new(&self.to, room));
     }
 
-    /// Whether no process holds the reading end of the pipe any more. A slow or paused reader still holds it.
+    /// Whether the read end of the pipe has been closed. A slow or paused reader does not close it.
     pub(super) fn is_abandoned(&self) -> bool {
         let mut fds = [PollFd::new(&self.to, PollFlags::empty())];
         matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1))

@@ -1,7 +1,7 @@
 //! Starts PostgreSQL and kills all its processes on request.
 //!
-//! When a postmaster ends, its backends keep running until they notice. So the supervisor kills them all, and
-//! PostgreSQL counts as gone only when no process is left (P7).
+//! When a postmaster exits, its backends keep running until they notice the exit. So the supervisor kills
+//! them all. PostgreSQL counts as gone only when no process is left (P7).
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -18,7 +18,8 @@ use crate::clock;
 use crate::control::{PostmasterCommand, PostmasterSignal};
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(5);
-/// How many consecutive scans must find nothing. A single scan can miss a process that forks meanwhile.
+/// PostgreSQL counts as gone after this many consecutive scans of `/proc` have found none of its processes.
+/// A single scan can miss a process that is forked during the scan.
 const REQUIRED_EMPTY_SCANS: u32 = 2;
 
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl PostgresProcesses {
         }
     }
 
-    /// Whether the current kill includes the agent. Such a kill would also hit a newly started agent.
+    /// Whether a kill is in progress that includes the agent. It would also kill a newly started agent.
     pub(super) fn ends_agent(&self) -> bool {
         matches!(self, Self::Ending(ending) if ending.with_agent)
     }
@@ -101,8 +102,8 @@ impl PostgresProcesses {
         Ok(pid)
     }
 
-    /// Begins to kill all PostgreSQL processes and, if `with_agent` is set, the agent and its tools. If a
-    /// kill is already under way, the only possible effect is to extend it to the agent.
+    /// Begins to kill all PostgreSQL processes. With `with_agent`, also kills the agent and its child
+    /// processes. If a kill is already in progress, this call can only add the agent to that kill.
     pub(super) fn kill_all(&mut self, with_agent: bool) {
         let now = clock::now();
         match self {
@@ -135,7 +136,7 @@ impl PostgresProcesses {
         }
     }
 
-    /// If a scan is due, kills the processes that it finds.
+    /// If a scan is due, searches `/proc` for the remaining processes and kills them.
     pub(super) fn continue_kill(
         &mut self,
         supervisor: i32,
@@ -184,8 +185,8 @@ impl PostgresProcesses {
     }
 }
 
-/// Kills the processes that a dead agent has left, such as an unfinished clone or rewind, and returns whether
-/// there were any. Spares a running postmaster and its children.
+/// Kills the child processes of a dead agent, such as an unfinished clone or rewind. Returns whether there
+/// were any. Spares a running postmaster and its children.
 pub(super) fn sweep_orphans(supervisor: i32, postmaster: Option<i32>) -> io::Result<bool> {
     let roots = RootPids { supervisor, agent: None, postmaster };
     let orphans = ProcessTable::list()?.select(roots, None, &[ProcessOrigin::Orphan]);

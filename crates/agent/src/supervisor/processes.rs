@@ -1,8 +1,8 @@
 //! Lists the processes in this container and finds those that belong to PostgreSQL.
 //!
-//! PostgreSQL's processes are identified by their ancestors: each backend calls `setsid`, so no process group
-//! or session contains them all. A process started from outside (`kubectl exec`) belongs to PostgreSQL if it
-//! runs PostgreSQL's binary in PostgreSQL's working directory.
+//! Each backend calls `setsid`, so no process group or session contains all PostgreSQL processes. They are
+//! identified by their ancestors instead. A process can also be started from outside, with `kubectl exec`. It
+//! then belongs to PostgreSQL if it runs PostgreSQL's binary in PostgreSQL's working directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_s
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ProcessStat {
     parent: i32,
-    /// Start time in ticks since the kernel's boot. Together with the PID it identifies the process.
+    /// The start time, in clock ticks since the kernel booted. PID and start time identify a process.
     started: u64,
     /// Whether the process is a zombie.
     ended: bool,
@@ -41,7 +41,7 @@ pub(super) enum ProcessOrigin {
     Unclear,
 }
 
-/// The processes from which the others descend.
+/// The processes whose descendants [`ProcessOrigin`] tells apart.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RootPids {
     pub(super) supervisor: i32,
@@ -49,8 +49,8 @@ pub(super) struct RootPids {
     pub(super) postmaster: Option<i32>,
 }
 
-/// PostgreSQL's binary and working directory, by device and inode. A process started from outside belongs to
-/// PostgreSQL if it has *both*.
+/// PostgreSQL's binary and working directory, each as device and inode. A process that was started from
+/// outside belongs to PostgreSQL if its binary *and* its working directory match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ServerMark {
     program: (u64, u64),
@@ -109,8 +109,8 @@ impl ProcessTable {
         ProcessOrigin::Unclear
     }
 
-    /// Returns the live processes with one of these origins, and the outside processes that match `mark`.
-    /// Never returns the supervisor.
+    /// Returns the live processes whose origin is in `origins`. Also returns the `Outside` processes that
+    /// match `mark`. Never returns the supervisor.
     pub(super) fn select(
         &self,
         roots: RootPids,
@@ -191,7 +191,7 @@ mod tests {
     }
 
     /// Orphans and all descendants of the postmaster belong to PostgreSQL, even after `setsid`. The agent's
-    /// tools, outside processes and the supervisor do not (§5).
+    /// children, processes started from outside and the supervisor do not belong to it (§5).
     #[test]
     fn processes_are_selected_by_their_ancestors() {
         let tree = [

@@ -1,23 +1,25 @@
 //! Decides how soon an agent that has exited is restarted.
 //!
-//! A killed agent must restart well before the supervisor kills PostgreSQL for missing heartbeats (§5). But
-//! an agent in a crash loop must not keep PostgreSQL alive: it sends a heartbeat at each start, yet never
-//! runs long enough to fence a primary (I15). So each short run doubles the pause, up to [`MAX_PAUSE`], which
-//! exceeds the heartbeat timeout.
+//! The supervisor kills PostgreSQL when the agent's heartbeats stop (§5). So an agent that dies once must
+//! restart well within the heartbeat timeout.
+//!
+//! An agent in a crash loop, however, must not keep PostgreSQL alive. It sends a heartbeat at each start, but
+//! never runs long enough to fence a primary (I15). So each short run doubles the pause before the restart,
+//! up to [`MAX_PAUSE`], which exceeds the heartbeat timeout.
 
 use std::time::Duration;
 
 use ha::Instant;
 
-/// The first restart is immediate. This is the pause before the second.
+/// The pause before the second restart. The first restart is immediate.
 const INITIAL_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// A run of this length resets the pause: it is long enough to fence a primary with the default settings.
+/// An agent that runs this long has time to fence a primary (with default settings), so the pause is reset.
 const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct RestartBackoff {
-    /// The number of short runs in a row, plus one if a healthy run came before them.
+    /// How many runs have ended since the last reset, including the healthy run that caused the reset.
     failures: u32,
     due: Instant,
 }

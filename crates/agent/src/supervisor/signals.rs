@@ -7,7 +7,7 @@ use rustix::event::{PollFd, PollFlags};
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 use signal_hook::low_level::pipe;
 
-/// The sockets that become readable on SIGCHLD (`child`), and on SIGTERM or SIGINT (`end`).
+/// Two sockets: `child` becomes readable on SIGCHLD, and `end` on SIGTERM or SIGINT.
 #[derive(Debug)]
 pub(super) struct Signals {
     child: UnixStream,

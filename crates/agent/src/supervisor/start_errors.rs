@@ -1,17 +1,17 @@
 //! The errors that PostgreSQL logs when it does not start.
 //!
-//! Only the log shows why a server exited before it accepted connections, so the supervisor sends these
-//! errors to the agent. They contain no client input, because they are collected only from the postmaster and
-//! the startup process, and only until the server accepts connections.
+//! If a server exits before it accepts connections, only its log shows why. So the supervisor sends the
+//! logged errors to the agent. These errors contain no client input: collection skips client backends, and
+//! stops as soon as the server accepts connections.
 
 use std::collections::VecDeque;
 
 use postgres::log_line::LogLine;
 
-/// Only the last lines are kept, because they name the cause.
+/// Only the last lines are kept, because they name the cause of the failure.
 const MAX_LINES: usize = 6;
 const MAX_LINE_CHARS: usize = 300;
-/// The only backend types that run before the server accepts connections.
+/// The backend types whose errors are kept.
 const STARTUP_BACKENDS: [&str; 2] = ["postmaster", "startup"];
 /// The prefix of the message that a primary or standby logs when it begins to accept connections.
 const READY_MESSAGE: &str = "database system is ready to accept";
@@ -42,7 +42,8 @@ impl StartErrors {
                     self.keep(text);
                 }
             }
-            // These lines come from the dynamic linker, or from before PostgreSQL read `log_line_prefix`.
+            // Lines without our `log_line_prefix` come from the dynamic linker, or from PostgreSQL before it
+            // has read its configuration.
             LogLine::Other(text) => self.keep(postgres::log_line::without_prefix(text)),
             LogLine::Continuation(_) => {}
         }

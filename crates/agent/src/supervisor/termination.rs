@@ -1,5 +1,5 @@
-//! Ends a pod after SIGTERM. The agent first gets time for a switchover. Then PostgreSQL is asked for a fast
-//! shutdown, and after another timeout every process is killed.
+//! Ends a pod after SIGTERM. The agent first gets time for a switchover. When that time is up, the supervisor
+//! orders a fast shutdown of PostgreSQL. After a second timeout, it kills every process.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Termination {
         Self { fast_at, kill_at: fast_at.after(kill), fast: false, killed: false, finished: None }
     }
 
-    /// Call this when the agent has reported `Finished`, or the container has to end without a switchover.
+    /// Call this when the agent has reported `Finished`, or when the container must end without a switchover.
     pub(super) fn finish(&mut self) {
         self.finished.get_or_insert_with(clock::now);
     }
@@ -56,7 +56,8 @@ impl Termination {
     pub(super) fn step(&mut self, postgres_gone: bool, agent_runs: bool) -> TerminationStep {
         let now = clock::now();
         let exit_overdue = self.finished.is_some_and(|at| now >= at.after(AGENT_EXIT_TIMEOUT));
-        // Once PostgreSQL is gone, a restarted agent would have nothing to do, so a dead one ends the pod.
+        // Once PostgreSQL is gone, a restarted agent would have nothing to do. So if the agent has exited
+        // too, end the pod.
         if postgres_gone && (!agent_runs || exit_overdue || self.fast) {
             return TerminationStep::End;
         }

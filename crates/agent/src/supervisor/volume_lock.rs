@@ -1,8 +1,8 @@
 //! The exclusive lock on the volume, held for the supervisor's lifetime (§2, §5).
 //!
 //! Two pods on one node can mount the same volume, for example when the containers of a force-deleted pod
-//! still run. Only the lock's holder may start PostgreSQL. The lock is an `flock`, so it ends with the
-//! process, and a leftover file blocks nothing.
+//! still run. Only the lock's holder may start PostgreSQL. The lock is an `flock`, so the kernel releases it
+//! when the holder exits. A leftover lock file blocks nothing.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) enum LockAttempt {
     Obtained,
-    /// The file system has no locks, so no other process can hold the lock either.
+    /// The file system does not support locks. No other process can hold the lock, so PostgreSQL may start.
     Unsupported,
     Failed(io::Error),
     NotDue,

@@ -1,5 +1,5 @@
-//! Tests the real supervisor binary (as a subreaper instead of PID 1) with a scripted agent. The fake
-//! PostgreSQL processes misbehave: they start their own sessions, leave orphans and ignore signals.
+//! Tests the real supervisor binary with a scripted agent. The supervisor runs as a subreaper, not as PID 1.
+//! The fake PostgreSQL processes misbehave: they call `setsid`, leave orphans and ignore signals.
 //!
 //! The scripted agent is this test binary. The supervisor starts it with the argument `run`, which the test
 //! harness treats as a name filter. So no other test may have `run` in its name.
@@ -28,7 +28,7 @@ fn zombies_of(parent: u32) -> usize {
     all_pids().filter(is_zombie).filter(|number| stat_field(*number, 1) == Some(parent.to_string())).count()
 }
 
-/// The kill also reaches orphans and backends that called `setsid`. The supervisor survives (§5, P7, K8).
+/// Orphans and backends that called `setsid` are killed too. The supervisor keeps running (§5, P7, K8).
 #[test]
 fn a_frozen_agent_gets_every_postgres_process_killed() {
     let pod = SupervisedPod::with_scene("freeze");
@@ -223,8 +223,8 @@ fn the_log_of_postgres_becomes_json_with_whole_messages() {
     assert_eq!(line["timestamp"], "2023-11-14T22:13:20.123000Z");
 }
 
-/// When the container's runtime process dies, the supervisor's stdout is closed. The supervisor must then
-/// exit, because the replacement container needs the volume's lock (S6).
+/// When the container runtime's shim process dies, the supervisor's stdout pipe closes. The supervisor must
+/// then exit, because the replacement container needs the volume's lock (S6).
 #[test]
 fn an_orphaned_container_ends_and_leaves_the_lock() {
     let mut pod = SupervisedPod::start(PodOptions { scene: "steady", unread: true, ..PodOptions::default() });
@@ -250,7 +250,7 @@ fn an_unread_log_blocks_no_process() {
     assert!(pod.livez("/livez").unwrap().starts_with("HTTP/1.1 200"));
 }
 
-/// The PostgreSQL processes of this data directory, each with its session ID.
+/// The processes that run `program` in `pgdata`, each with its Unix session ID.
 fn servers(program: &Path, pgdata: &Path) -> Vec<(u32, String)> {
     let ours = all_pids().filter(|number| {
         let link = |name: &str| fs::read_link(format!("/proc/{number}/{name}")).unwrap_or_default();
@@ -259,7 +259,7 @@ fn servers(program: &Path, pgdata: &Path) -> Vec<(u32, String)> {
     ours.map(|number| (number, stat_field(number, 3).unwrap_or_default())).collect()
 }
 
-/// Each backend of a real server calls `setsid`, so killing the postmaster's process group would miss it.
+/// Each real backend calls `setsid`, so killing the postmaster's process group would miss the backends.
 #[test]
 fn a_frozen_agent_gets_every_process_of_a_real_postgres_killed() {
     let Some(bin) = fs::read_dir("/usr/lib/postgresql").ok().and_then(|versions| {
@@ -301,7 +301,8 @@ fn a_frozen_agent_gets_every_process_of_a_real_postgres_killed() {
         distinct.len() >= 14
     });
 
-    // The scripted agent freezes once this file has three PIDs. A real server writes none, so use dummies.
+    // The scripted agent freezes once the file `pids` lists three PIDs. Only the fake postmaster writes that
+    // file, so write three dummy PIDs here.
     fs::write(dir.join("pids"), "0\n0\n0\n").unwrap();
     pod.eventually("it is silent", 10 * SECOND, |pod| pod.logged(AGENT_IS_SILENT) == 1);
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! Starts a real supervisor with a scripted agent and a fake PostgreSQL, and inspects processes and log.
+//! Starts a real supervisor with a scripted agent and a fake PostgreSQL. Inspects their processes and log.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// A fake postmaster. It starts a child and an orphan, and writes their PIDs and then its own to `$DIR/pids`.
+/// A fake postmaster. It writes three PIDs to `$DIR/pids`, in this order: a child, an orphan and itself.
 const POSTGRES: &str = r#"#!/bin/sh
 env > "$DIR/environment"
 setsid sleep 30 & echo $! >> "$DIR/pids"
@@ -41,13 +41,13 @@ pub(crate) struct SupervisedPod {
 pub(crate) struct PodOptions {
     pub(crate) scene: &'static str,
     pub(crate) volume: Option<PathBuf>,
-    /// Replaces the scripted agent.
+    /// A program to run instead of the scripted agent.
     pub(crate) agent: Option<&'static str>,
     pub(crate) env: Vec<(&'static str, String)>,
     pub(crate) grace: Option<u64>,
     /// Whether the test leaves the supervisor's output unread.
     pub(crate) unread: bool,
-    /// Replaces the fake postmaster.
+    /// A program to run instead of the fake postmaster.
     pub(crate) program: Option<&'static str>,
     pub(crate) dir: Option<tempfile::TempDir>,
     pub(crate) user: Option<u32>,
@@ -66,8 +66,9 @@ impl SupervisedPod {
     }
 
     pub(crate) fn start(options: PodOptions) -> Self {
-        // The scripted agent is this test binary, started with `SCENE` set and `run` as its test filter. Any
-        // other test that matches the filter would start another supervisor and agent, endlessly.
+        // The supervisor starts this test binary as the scripted agent, with `SCENE` set and `run` as the
+        // test filter. If another test has `run` in its name, each agent would run that test and start a new
+        // supervisor, endlessly. Abort in that case.
         if std::env::var("SCENE").is_ok() {
             eprintln!("a test with `run` in its name is taken for the scripted agent");
             std::process::abort();
@@ -85,7 +86,7 @@ impl SupervisedPod {
         let mut agent = options.agent.map_or_else(|| std::env::current_exe().unwrap(), PathBuf::from);
         let mut supervisor = PathBuf::from(env!("CARGO_BIN_EXE_matriarch-agent"));
         if options.user.is_some() {
-            // Another user may have no access to the build directory.
+            // `options.user` may have no access to the build directory, so run copies of the binaries.
             for (program, name) in [(&mut agent, "agent"), (&mut supervisor, "supervisor")] {
                 fs::copy(&program, dir.join(name)).unwrap();
                 *program = dir.join(name);
@@ -198,7 +199,7 @@ pub(crate) fn all_pids() -> impl Iterator<Item = u32> {
     fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// A field of `/proc/PID/stat` after the name: 0 is the state, 1 the parent and 3 the session.
+/// A field of `/proc/PID/stat`, counted after the process name: 0 is the state, 1 the parent, 3 the session.
 pub(crate) fn stat_field(number: u32, index: usize) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{number}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.split(' ').nth(index).map(str::to_owned)

@@ -10,7 +10,7 @@ use rustix::process::{Signal, kill_process};
 
 use crate::pod::pids;
 
-/// The entry point of the scripted agent. As an ordinary test, it does nothing.
+/// The entry point of the scripted agent. In an ordinary test run `SCENE` is unset, so this does nothing.
 #[test]
 fn run() {
     let Ok(scene) = std::env::var("SCENE") else { return };
@@ -92,7 +92,7 @@ async fn play(scene: &str) {
     }
 }
 
-/// The test polls the file, and must not see it half written.
+/// Tests poll the file at `path`, so they must never see it half written.
 fn write_atomically(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).unwrap();

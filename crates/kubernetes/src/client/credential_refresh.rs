@@ -1,8 +1,8 @@
 //! Clients that report each request to an observer and read their credentials again after a 401 (K11).
 //!
-//! The caller still gets the 401 and decides what it means. Only later requests use the new credentials. If
-//! those are refused too, the next renewal waits for [`MIN_TIME_BETWEEN_RENEWALS`]. A renewal that failed is
-//! repeated at the next 401.
+//! Reading the credentials again is called a renewal. The refused request is not retried: its caller gets the
+//! 401, and only later requests use the new credentials. If the new credentials are refused too, the next
+//! renewal waits for [`MIN_TIME_BETWEEN_RENEWALS`]. If they cannot be read, the next 401 tries again at once.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,20 +21,21 @@ const MIN_TIME_BETWEEN_RENEWALS: Duration = Duration::from_secs(10);
 /// Reads the credentials again and builds new clients with them.
 pub(super) type Renew = Box<dyn Fn() -> BoxFuture<'static, Result<Clients, ClientError>> + Send + Sync>;
 
-/// A request as metrics count it. Each field has few possible values, to limit the number of time series.
+/// The metric labels of a request. Each field has few possible values, to limit the number of time series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ApiRequest {
     /// The verb as in RBAC rules: `get`, `list`, `watch`, `create`, `update`, `patch` or `delete`.
     pub verb: &'static str,
     /// The resource, such as `pods`; `other` if it is not listed in `RESOURCES`.
     pub resource: &'static str,
-    /// The HTTP status; `None` without an answer.
+    /// The HTTP status, or `None` if no answer arrived.
     pub status: Option<u16>,
 }
 
 pub trait RequestObserver: Send + Sync {
     fn request_ended(&self, request: ApiRequest);
-    /// `refused` is true when the API server refuses even renewed credentials, false once it accepts them.
+    /// Called with `true` when the API server refuses even renewed credentials. Called with `false` when it
+    /// accepts a request again.
     fn credentials_refused(&self, refused: bool);
 }
 
@@ -46,7 +47,7 @@ struct RefreshingClients {
 
 struct CredentialState {
     clients: Clients,
-    /// Counts renewals, so that a late 401 for older credentials does not cause another one.
+    /// Counts renewals. A late 401 for credentials of an older generation does not start a new renewal.
     generation: u64,
     renewing: bool,
     /// When the credentials were last renewed. Cleared as soon as the API server accepts them.
@@ -126,7 +127,8 @@ impl RefreshingClients {
             }
             state.renewing = true;
         }
-        // The caller may drop this future during the renewal. The guard then lets the next 401 try again.
+        // The caller may drop this future during the renewal. The guard then clears `state.renewing`, so that
+        // the next 401 can start a new renewal.
         let renewing = RenewalGuard(self);
         let renewed = (self.renew)().await;
         drop(renewing);
