@@ -1,8 +1,8 @@
 //! Sends Kubernetes Events.
 //!
-//! An Event that cannot be sent is logged and dropped, so that it never fails the work that it reports.
-//! Kubernetes merges Events of the same reason and action and keeps the *first* note. So a note must not
-//! contain numbers that change; those belong in conditions and logs.
+//! If an Event cannot be sent, the error is only logged, so that it does not fail the caller's work.
+//! kube's `Recorder` merges an object's Events that have the same reason and action, and keeps the *first*
+//! note. So a note must not contain numbers that change. Put those numbers in conditions and logs.
 
 use crate::call::{Calls, bounded};
 use kube::{

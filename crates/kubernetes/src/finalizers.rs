@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl Calls {
-    /// Adds or removes a finalizer. The resourceVersion is a precondition, so that a finalizer that another
-    /// controller has just added is not lost. Succeeds if the object no longer exists.
+    /// Adds or removes a finalizer. Succeeds if the object no longer exists. The patch replaces the whole
+    /// list, so it requires an unchanged resourceVersion. Otherwise it could drop another writer's finalizer.
     pub async fn set_finalizer<K: Object>(
         &self,
         object: &ObjectMeta,
@@ -36,8 +36,8 @@ impl Calls {
         }
     }
 
-    /// Whether the namespace is known to be terminating. A finalizer that is added in such a namespace may
-    /// never be removed, because Kubernetes also deletes the Role of a namespaced operator.
+    /// Whether the namespace is known to be terminating. Kubernetes deletes the Roles of a terminating
+    /// namespace. So an operator whose rights come from a Role there may be unable to remove its finalizers.
     pub async fn is_namespace_terminating(&self, name: &str) -> bool {
         let api = Api::<Namespace>::all(self.client().clone());
         let namespace = self.send("get namespace", api.get_metadata(name)).await;

@@ -1,4 +1,4 @@
-//! Sets pod labels, mainly `role`. The labels only inform, and never decide where a Service routes (K18).
+//! Sets pod labels, mainly `role`. The labels are informational and do not decide where Services route (K18).
 
 use crate::{
     apply::FieldManager,
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-/// The label that `kubectl get pods -L role` shows, and the only field of a pod that a member may change.
+/// The label that shows a member's role. It is the only field of a pod that a member may change.
 pub const ROLE_LABEL: &str = "role";
 
 /// The value of [`ROLE_LABEL`].
@@ -40,11 +40,11 @@ impl RoleLabel {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Labelled {
     Set,
-    /// The pod no longer exists. There may be another one of the same name.
+    /// The pod no longer exists, or a new pod has taken its name.
     OtherPod,
 }
 
-/// Sets or removes the role label of a pod, unless the pod of that name has another UID.
+/// Sets or removes the label `role` on the pod `name`, but only if that pod has the UID `uid`.
 pub async fn set_role(
     calls: &Calls,
     namespace: &str,
@@ -56,7 +56,7 @@ pub async fn set_role(
     label(calls, FieldManager::AGENT, (namespace, name, uid), &labels).await
 }
 
-/// Merges `labels` into those of a pod, unless the pod of that name has another UID. `null` removes a label.
+/// Merges `labels` into the labels of the pod `name`, if that pod has the UID `uid`. `null` removes a label.
 pub(crate) async fn label(
     calls: &Calls,
     manager: FieldManager,
@@ -69,8 +69,8 @@ pub(crate) async fn label(
     match calls.send("label pod", api.patch_metadata(name, &params, &Patch::Merge(&patch))).await {
         Ok(_) => Ok(Labelled::Set),
         Err(error) => match error.class() {
-            // If the pod has another UID, the API server answers 409, or 422 because `metadata.uid` is
-            // immutable. Any other 422 is an error.
+            // If the pod has a different UID, the API server answers with 409 or 422. That 422 names the
+            // immutable field `metadata.uid`. Any other 422 is a real error.
             ErrorClass::NotFound | ErrorClass::Conflict => Ok(Labelled::OtherPod),
             ErrorClass::Invalid if error.names_field("metadata.uid") => Ok(Labelled::OtherPod),
             _ => Err(error),

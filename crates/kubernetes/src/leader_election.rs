@@ -1,14 +1,16 @@
 //! Leader election over a Lease, for any program. This module drives the state machine in [`ha::election`].
 //!
-//! [`Election`] sends the requests that the state machine asks for, each with a timeout. It feeds the answers
-//! and a watch of the Lease back into the state machine, and publishes who leads and until when (by
-//! `CLOCK_BOOTTIME`). That deadline counts from when the last successful write was sent, and a process is
-//! never `Leading` after it. The Lease is released only after the program has ended its work as the leader
+//! [`Election`] sends the requests that the state machine asks for, each with a timeout. It passes the
+//! answers, and the events from a watch of the Lease, to the state machine. It publishes the result as an
+//! [`ElectionView`].
+//!
+//! A leader may act only until a deadline, which counts from the time when its last successful write was
+//! sent. The Lease is released only after the program has ended its work as the leader
 //! (`tests::the_lease_is_released_only_after_the_work_ended`).
 //!
-//! Candidates wait for one TTL before they acquire a Lease that is missing or was never held, because the
-//! holder of a deleted Lease may still be acting. If the Lease is created beforehand, without a holder, the
-//! candidates do not need the RBAC permission `create`.
+//! The holder of a deleted Lease may still be acting. So candidates wait for one lease duration (TTL) before
+//! they acquire a Lease that is missing or was never held. If the Lease is created beforehand, without a
+//! holder, the candidates do not need the RBAC permission `create`.
 
 mod lease;
 
@@ -33,7 +35,7 @@ pub use lease::ELECTION_ANNOTATION;
 
 /// The shortest wait in the main loop. It only keeps the loop from spinning; the protocol does not need it.
 const MIN_WAIT: Duration = Duration::from_millis(5);
-/// The watch is restarted once per TTL, within these limits. A dead connection may go unnoticed that long.
+/// The watch restarts once per TTL, within these limits. A dead connection can go unnoticed until then.
 const MIN_WATCH_PERIOD: Duration = Duration::from_secs(2);
 const MAX_WATCH_PERIOD: Duration = crate::watch::PERIOD;
 
@@ -47,7 +49,7 @@ pub enum Leadership {
     Leading {
         /// The deadline by `CLOCK_BOOTTIME`. Each renewal extends it.
         until: Instant,
-        /// The epoch, which is higher than that of every earlier term.
+        /// The number of this term. It is higher than the number of every earlier term.
         epoch: u64,
     },
     /// The process must end its work now, and be done before the deadline.
@@ -78,7 +80,7 @@ pub struct ElectionView {
     pub holder: Option<(String, String)>,
     /// The last known epoch.
     pub epoch: Option<u64>,
-    /// When the term of `holder` ends, unless it renews the Lease.
+    /// When the term of `holder` will end if the Lease is not renewed.
     pub expires: Option<Instant>,
     /// When this view was last known to be current; `None` before the API server's first answer.
     pub confirmed: Option<Instant>,
@@ -94,14 +96,14 @@ pub struct ElectionView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub class: ErrorClass,
-    /// The verb of the request as in RBAC rules.
+    /// The RBAC verb of the request, such as `update`.
     pub verb: &'static str,
     /// The message of the API server, or the reason why there was no answer.
     pub message: Arc<str>,
 }
 
 impl ElectionView {
-    /// The name of the leader at `now`, as far as this process knows; `None` when its term is over.
+    /// The name of the last known holder of the Lease; `None` if that holder's term has ended by `now`.
     pub fn leader(&self, now: Instant) -> Option<&str> {
         let (_, name) = self.holder.as_ref()?;
         self.expires.is_some_and(|expires| now < expires).then_some(name)
@@ -116,16 +118,16 @@ impl ElectionView {
 /// A command to a running election.
 #[derive(Debug)]
 pub enum ElectionCommand {
-    /// Ends this process's term in favor of the candidate `to`, by default the one with the highest priority.
+    /// Ends this process's term in favor of the candidate `to`. Without `to`, the highest priority wins.
     StepDown {
         /// The name or the identity of the next leader.
         to: Option<String>,
-        /// Receives the result once the Lease is released.
+        /// Receives the result after the attempt to release the Lease.
         answer: oneshot::Sender<Result<(), NotInOffice>>,
     },
 }
 
-/// The channels between an election and its owner, the code that does the work of the leader.
+/// The channels between an [`Election`] and the code that does the leader's work.
 #[derive(Debug)]
 pub struct ElectionChannels {
     /// The election publishes every change of its view here.
@@ -151,8 +153,8 @@ pub struct Election {
 
 impl Election {
     /// Creates a candidate for the Lease `name`. The candidate's identity must be unique to this start of the
-    /// process. The client `watches` must have no read timeout ([`crate::client::Clients::watches`]).
-    /// Requests through `calls` get a timeout derived from the TTL.
+    /// process. `watches` is the client for the watch, and must have no read timeout
+    /// ([`crate::client::Clients::watches`]). Requests through `calls` get a timeout derived from the TTL.
     pub fn new(
         calls: &Calls,
         watches: Client,
@@ -220,7 +222,7 @@ impl Election {
         }
     }
 
-    /// Sleeps until `until`, or until the term ends if that is earlier, so that the end is published in time.
+    /// Sleeps until `until`. Wakes earlier if this process's term ends first, so that the end is published.
     async fn sleep_until(&self, until: Instant) {
         let now = boottime();
         let wake =
@@ -228,8 +230,8 @@ impl Election {
         tokio::time::sleep(wake.since(now).max(MIN_WAIT)).await;
     }
 
-    /// Asks the owner to end its work and waits until it has. Keeps renewing the Lease meanwhile, but for at
-    /// most one TTL.
+    /// Publishes [`Leadership::Ending`], then waits until `active_work` is 0 or the term has ended. Keeps
+    /// renewing the Lease meanwhile, but for at most one TTL.
     async fn end_work(&mut self, channels: &mut ElectionChannels) {
         self.ending = true;
         self.publish(&channels.view);
@@ -268,7 +270,7 @@ impl Election {
         if !self.candidate.leads(boottime()) {
             return Err(NotInOffice::NotLeading);
         }
-        // Check the successor first, so that a refused request does not interrupt the work.
+        // Check the successor first, so that the work is not interrupted if `to` names no other candidate.
         self.candidate.successor_called(to)?;
         self.end_work(channels).await;
         self.ending = false;
@@ -401,7 +403,7 @@ impl Election {
         Ok(self.accept_written(written))
     }
 
-    /// Fails if the stored Lease has another resourceVersion than `lease`.
+    /// Fails if the resourceVersion of `lease` differs from the one on the API server.
     async fn replace(&mut self, lease: &Lease) -> Result<ElectionAnswer, CallError> {
         let api = self.calls.api::<Lease>(&self.namespace);
         let params = FieldManager::ELECTION.post_params();
@@ -416,8 +418,8 @@ impl Election {
     }
 }
 
-/// Sets a label on a candidate's own pod, unless the pod of that name has another UID. The label is for users
-/// and selectors; the election does not read it (K18).
+/// Sets a label on a candidate's own pod, but only if the pod `name` has the UID `uid`. The label is for
+/// users and selectors. The election does not read it (K18).
 pub async fn label_pod(
     calls: &Calls,
     namespace: &str,

@@ -1,9 +1,9 @@
 //! Adapters over the Kubernetes API.
 //!
-//! Every call has a timeout, and the client never retries on its own. An answer that proves nothing about the
-//! object (401, 403, 429, 5xx or a timeout) counts as *unknown*. Fields with a single writer use typed
-//! server-side apply. Where several writers compete, they use compare-and-swap on `resourceVersion`
-//! ([`record`], [`endpoint_slices`], [`leader_election`]). This crate knows nothing of PostgreSQL.
+//! Every call has a timeout, and the client never retries on its own. After a timeout, 401, 403, 429 or 5xx,
+//! the state of the object counts as *unknown*. Fields with a single writer are written by typed server-side
+//! apply. Competing writers use compare-and-swap on `resourceVersion` ([`record`], [`endpoint_slices`],
+//! [`leader_election`]). This crate knows nothing about PostgreSQL.
 
 mod adaptive_timeout;
 pub mod apply;

@@ -1,7 +1,7 @@
 //! Reads nodes, and finds out which node a local volume is tied to (K14).
 //!
-//! Nodes and volumes are cluster-scoped, so an operator that is limited to some namespaces may not
-//! be allowed to read them. A node that cannot be read is unknown. Only a 404 means that it does not exist.
+//! Nodes and PersistentVolumes are cluster-scoped, so an operator that is limited to some namespaces may lack
+//! the right to read them. A failed read gives `NodeLookup::Unknown`. Only a 404 proves that a node is gone.
 
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume};
 use kube::{Api, Resource, api::ListParams};
@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::call::Calls;
 
-/// The taint with which an administrator or a cloud controller confirms that a node and its pods are down.
+/// An administrator or a cloud controller sets this taint to confirm that a node and its pods are down.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -44,7 +44,7 @@ pub struct NodeFacts {
     pub zone: Option<String>,
     /// Whether the node has the taint [`OUT_OF_SERVICE`].
     pub out_of_service: bool,
-    /// The memory for pods, as a Kubernetes quantity.
+    /// The memory that is available to pods, as a Kubernetes quantity.
     pub allocatable_memory: Option<String>,
 }
 
@@ -63,7 +63,7 @@ impl NodeFacts {
 /// The only host on which a volume can be used; `None` if the volume is not tied to one host.
 fn pinned_host(volume: &PersistentVolume) -> Option<VolumeHost> {
     let terms = &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
-    // The terms are alternatives, so all of them must name the same single host.
+    // A node has to match only one term, so the volume is pinned only if all terms name the same single host.
     let mut hosts = terms.iter().map(|term| {
         let names_host =
             |one: &&NodeSelectorRequirement| HOST_LABELS.contains(&one.key.as_str()) && one.operator == "In";
@@ -86,8 +86,8 @@ impl Calls {
         }
     }
 
-    /// Finds the node by its host label, whose value may differ from the node's name. Returns `Missing` only
-    /// if no node has that value as its label or as its name.
+    /// Finds the node whose label `host.label` has the value `host.name`, which may differ from the node's
+    /// name. Returns `Missing` only if no node has this label value and no node is named `host.name`.
     pub async fn get_node_by_host(&self, host: &VolumeHost) -> NodeLookup {
         let VolumeHost { label, name: host } = host;
         let params = ListParams {
@@ -109,7 +109,7 @@ impl Calls {
         }
     }
 
-    /// The only host on which a volume can be used; `None` if it is not tied to one host or cannot be read.
+    /// The only host that can use the volume; `None` if the volume is not tied to one host or cannot be read.
     pub async fn get_volume_host(&self, name: &str) -> Option<VolumeHost> {
         pinned_host(&self.get_cluster_wide("get volume", name).await??)
     }
@@ -163,7 +163,7 @@ mod tests {
         VolumeHost { label: label.to_owned(), name: name.to_owned() }
     }
 
-    /// Looks up the host `h`. The mock answers the list of nodes with `list`, and a GET with `by_name`.
+    /// Looks up the host `h`. The mock returns `list` when nodes are listed, and `by_name` for a single node.
     async fn lookup_by_host(list: MockResponse, by_name: MockResponse) -> NodeLookup {
         let (calls, log) = mock_calls(move |request| match request.path.as_str() {
             "/api/v1/nodes" => list.clone(),

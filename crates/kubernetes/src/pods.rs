@@ -8,7 +8,7 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodFacts {
     pub name: String,
-    /// Identifies the pod, because a later pod may have the same name.
+    /// Identifies the pod. The name does not, because a later pod may reuse it.
     pub uid: String,
     /// Empty until the pod has a network.
     pub addresses: Vec<IpAddr>,
@@ -20,12 +20,12 @@ pub struct PodFacts {
     pub finished: bool,
     /// The condition `Ready`; `None` if it is missing.
     pub ready: Option<bool>,
-    /// The role label; `None` for any value but `master` and `replica`.
+    /// The label `role`; `None` unless its value is `master` or `replica`.
     pub role: Option<RoleLabel>,
 }
 
 impl PodFacts {
-    /// `None` for a pod without a name or UID, which no API server sends.
+    /// `None` if the pod lacks a name or UID. The API server always sets both fields.
     pub fn of(pod: &Pod) -> Option<Self> {
         let status = pod.status.as_ref();
         let mut addresses: Vec<IpAddr> = status

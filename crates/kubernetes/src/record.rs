@@ -1,7 +1,7 @@
 //! Reads and writes the record (leader, epoch, electorates), an annotation on the cluster's Lease (§2, K20).
 //!
-//! The record changes only by compare-and-swap. Each write takes the [`RecordSnapshot`] that its decision was
-//! based on, and fails if the Lease has changed since. After a request without an answer, the caller must
+//! The record changes only by compare-and-swap. The caller passes the [`RecordSnapshot`] that led to its
+//! decision, and the write fails if the Lease has changed since. If a write gets no answer, the caller must
 //! read the record to learn the outcome. Only the operator creates a record.
 
 use crate::{
@@ -23,7 +23,7 @@ pub const RECORD_ANNOTATION: &str = "matriarch.dev/record";
 /// The annotation that marks a Lease as a [`Placeholder`] (§2).
 pub const PLACEHOLDER_ANNOTATION: &str = "matriarch.dev/record-awaited";
 
-/// `spec.leaseDurationSeconds` in quorum mode, where it is only informational. It spans three renewals.
+/// `spec.leaseDurationSeconds` in quorum mode, where it is only informational. The leader renews every 10 s.
 const DURATION_SECONDS: i32 = 30;
 
 /// One version of the record, and everything that a compare-and-swap on it needs.
@@ -55,8 +55,8 @@ impl RecordSnapshot {
     }
 }
 
-/// One version of the empty Lease that takes the place of a lost record until the record is restored. The
-/// restored record replaces exactly this version, so that a delayed request cannot overwrite a newer record.
+/// An empty Lease that stands in for a lost record until the record is restored. The restoring write requires
+/// the resourceVersion that was read here, so that a delayed request cannot overwrite a newer record.
 #[derive(Debug, Clone)]
 pub struct Placeholder {
     lease: Arc<Lease>,
@@ -67,9 +67,9 @@ pub struct Placeholder {
 pub enum RecordRead {
     /// The record at the time of the read.
     Known(RecordSnapshot),
-    /// There is no Lease. This does not prove that there is no leader, because one may still be running.
+    /// There is no Lease. A leader may still be running, though.
     Missing,
-    /// As [`RecordRead::Missing`], but the operator has created a placeholder in order to restore the record.
+    /// The record is missing, and the operator has created a placeholder in order to restore the record.
     Awaited(Placeholder),
     /// The Lease has content that neither an agent nor the operator would have written.
     Tampered { why: String },
@@ -99,8 +99,8 @@ impl RecordRead {
         Self::Unknown { why: error_chain(error), denied: error.class() == ErrorClass::Denied }
     }
 
-    /// Converts this into the input of `ha::decide`. `confirmed_at` is the start of the request that read the
-    /// Lease, and `changed_at` the time at which this member first saw this version.
+    /// Converts this read into the input of `ha::decide`. `confirmed_at` is when the read request started.
+    /// `changed_at` is when this member first saw this version of the Lease.
     pub fn view(&self, confirmed_at: Instant, changed_at: Instant) -> RecordView {
         match self {
             Self::Known(snapshot) => RecordView::Known {
@@ -122,7 +122,7 @@ impl RecordRead {
 pub enum Swapped {
     /// The record has the new content.
     Won(RecordSnapshot),
-    /// Another write came first. Contains the result of a read after the refused write.
+    /// Another write came first. Contains the result of reading the Lease afterwards.
     Lost(RecordRead),
     /// The API server refused the content as invalid (400, 422) and has written nothing.
     Refused { why: String },
@@ -150,7 +150,7 @@ pub enum Tampering {
     NoAnnotation,
     #[error("the annotation {RECORD_ANNOTATION} is not a record")]
     Parse(#[source] serde_json::Error),
-    /// The spec contradicts the annotation, so one of them was edited.
+    /// The spec contradicts the annotation, so somebody has edited the spec or the annotation.
     #[error("spec.{field} is {spec:?} where the record says {record:?}")]
     Mirror { field: &'static str, spec: String, record: String },
     /// The Lease was deleted and created again with the old annotation.
@@ -170,7 +170,7 @@ pub struct RecordStore {
 }
 
 impl RecordStore {
-    /// `name` is the name of the Lease, which equals that of the cluster.
+    /// `name` is the name of the Lease, which is also the name of the cluster.
     pub fn new(calls: Calls, namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { calls, namespace: namespace.into(), name: name.into() }
     }
@@ -185,7 +185,7 @@ impl RecordStore {
     }
 
     /// Creates the record of a cluster that has no data yet, unless the Lease exists. **Only the operator may
-    /// call this.** If agents could, they would initialize an empty database after the record was deleted.
+    /// call this.** If agents could, deleting the record would make them initialize an empty database.
     pub async fn create_uninitialised(
         &self,
         cluster_uid: &str,
@@ -199,8 +199,8 @@ impl RecordStore {
         self.resolve_creation(made).await
     }
 
-    /// Creates the [`Placeholder`] of a lost record. It must exist before the members are asked what they
-    /// remember of the record. **Only the operator may call this.**
+    /// Creates the [`Placeholder`] of a lost record. The placeholder must exist before the operator asks the
+    /// members for their copies of the record. **Only the operator may call this.**
     pub async fn create_placeholder(
         &self,
         labels: BTreeMap<String, String>,
@@ -217,9 +217,9 @@ impl RecordStore {
         }
     }
 
-    /// Replaces the placeholder by the record that was rebuilt from the reports of *all* members, unless the
-    /// placeholder has changed. The members must have been asked after `placeholder` was read. **Only the
-    /// operator may call this.**
+    /// Replaces the placeholder with `record`, unless the placeholder has changed. The caller must first read
+    /// `placeholder`, then ask *all* members for their copies of the record, and choose `record` from those
+    /// copies. **Only the operator may call this.**
     pub async fn restore_record(
         &self,
         placeholder: &Placeholder,
@@ -246,7 +246,7 @@ impl RecordStore {
         }
     }
 
-    /// Interprets the answer to creating or restoring the record. After a conflict, reads the Lease.
+    /// Interprets the answer to a request that creates or restores the record. Rereads after a conflict.
     async fn resolve_creation(&self, outcome: Result<Lease, CallError>) -> Result<Created, CallError> {
         match outcome {
             Ok(lease) => match RecordRead::of(lease) {
@@ -275,15 +275,15 @@ impl RecordStore {
         self.replace(on, &wanted).await
     }
 
-    /// Writes the same record with a newer `renewTime`, so other swaps based on `on` fail afterwards. In mode
-    /// `async` this renews the right to lead. In quorum mode it is only a sign of life, every 10 s.
+    /// Writes the same record with a newer `renewTime`. Other swaps that are based on `on` fail afterwards.
+    /// In quorum mode the leader calls this every 10 s, only to show that it is alive.
     pub async fn renew(&self, on: &RecordSnapshot) -> Swapped {
         self.swap(on, &on.record).await
     }
 
     /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. `Lost` is not final
-    /// if the Lease still has the version that the swap was based on: the request may arrive later, and
-    /// succeeds unless another write comes first.
+    /// while the Lease still has the version that the swap was based on. The swap's request may still arrive,
+    /// and will succeed unless another write comes first.
     pub async fn resolve_swap(&self, wanted: &Record) -> Swapped {
         match self.read().await {
             RecordRead::Known(now) if has_same_content(&now.record, wanted) => Swapped::Won(now),
@@ -309,7 +309,7 @@ impl RecordStore {
                 other => Swapped::Lost(other),
             },
             Err(error) => match error.class() {
-                // An earlier, successful request of this agent may have caused the conflict, so read the
+                // The conflict may come from an earlier request of this agent that succeeded, so read the
                 // record. That read also shows whether the Lease is missing.
                 ErrorClass::Conflict | ErrorClass::NotFound | ErrorClass::AlreadyExists => {
                     self.resolve_swap(wanted).await
@@ -323,7 +323,7 @@ impl RecordStore {
     }
 }
 
-/// Whether the records are equal except for the Lease's UID, which the writer of `wanted` may not have known.
+/// Whether the records are equal, ignoring `lease_uid`. The author of `wanted` may not have known that UID.
 fn has_same_content(current: &Record, wanted: &Record) -> bool {
     let uid = current.lease_uid.clone();
     *current == Record { lease_uid: uid, ..wanted.clone() }
@@ -337,8 +337,8 @@ fn holder_identity(record: &Record) -> Option<&str> {
     record.leader.as_ref().map(|leader| leader.name.0.as_str())
 }
 
-/// Builds a new Lease that holds this record and mirrors it in the spec (K20). The stored record has no
-/// `lease_uid`, which is unknown until the Lease exists.
+/// Builds a new Lease with `record` in an annotation, and with leader and epoch repeated in the spec (K20).
+/// The stored record has no `lease_uid`, because the UID is unknown until the Lease exists.
 pub fn build_lease(metadata: ObjectMeta, record: &Record) -> Result<Lease, CallError> {
     lease_with_record("create record", metadata, &Record { lease_uid: None, ..record.clone() }, None)
 }

@@ -1,4 +1,4 @@
-//! Writes a status. Each writer applies only its own fields (K19).
+//! Writes the status of an object. Each field manager applies only its own fields (K19).
 
 use crate::{
     apply::FieldManager,
@@ -9,9 +9,9 @@ use serde::Serialize;
 use serde_json::json;
 
 impl Calls {
-    /// Applies `status` to the status subresource of `object`. `status` must have all fields that this
-    /// manager owns, because server-side apply removes those that are left out. If the stored object has
-    /// another UID than `object`, the call fails, and [`CallError::names_field`] is true for `metadata.uid`.
+    /// Applies `status` to the status subresource of `object`. `status` must contain all fields that
+    /// `manager` owns, because server-side apply removes omitted fields. The call fails if `object` has been
+    /// deleted and created again. [`CallError::names_field`] is then true for `metadata.uid`.
     pub async fn apply_status<K: Object>(
         &self,
         manager: FieldManager,

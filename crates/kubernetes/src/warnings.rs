@@ -1,4 +1,4 @@
-//! Reads warning Events, which explain for example why Kubernetes cannot create a pod or mount its volumes.
+//! Reads warning Events. They explain, for example, why Kubernetes cannot create a pod or mount its volumes.
 
 use std::cmp::Reverse;
 
@@ -9,8 +9,8 @@ use kube::api::ListParams;
 use crate::call::{CallError, Calls};
 
 impl Calls {
-    /// Returns the warnings about the object `uid` that have one of the `reasons`, newest first. Each is the
-    /// time of its last occurrence and its text.
+    /// Returns the warning Events about the object `uid`, newest first, filtered by `reasons`. Each item
+    /// holds the time of the Event's last occurrence and the Event's text.
     pub async fn warnings_about(
         &self,
         namespace: &str,
@@ -29,7 +29,7 @@ impl Calls {
     }
 }
 
-/// When the Event last occurred. Kubernetes' controllers and the kubelet still use the deprecated timestamp.
+/// When the Event last occurred. Built-in controllers and the kubelet still set `deprecatedLastTimestamp`.
 fn last_seen(event: &Event) -> Option<Timestamp> {
     let of_series = event.series.as_ref().map(|series| series.last_observed_time.0);
     let deprecated = event.deprecated_last_timestamp.as_ref().map(|time| time.0);

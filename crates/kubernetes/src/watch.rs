@@ -1,12 +1,12 @@
-//! Watches one object by name, or objects by labels, and reports when the known state may be out of date
-//! (K17).
+//! Watches one object by name, or several objects by label, and reports when the cached state may be stale.
 //!
 //! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member needs
-//! one watch for each object. A watch is silent both when nothing changes and when the network is down. To
-//! tell the two apart, the client asks the API server to end each watch after a fixed period, and reports a
-//! longer silence as a problem.
+//! one watch for each object (K17). A silent watch can mean that nothing changed or that the network is down.
+//! To detect a network failure, the client asks the API server to end each watch after a fixed period. A
+//! longer silence is reported in [`WatchState::problem`].
 //!
-//! Only a complete list or a deletion event makes an object `Missing`, never an error or the end of a watch.
+//! An object becomes `Missing` only through a complete list or a deletion event. An error or the end of a
+//! watch never makes it `Missing`.
 
 use crate::call::{Object, bounded};
 use futures::{StreamExt, TryStreamExt};
@@ -46,7 +46,7 @@ pub enum Lookup<K> {
 pub struct WatchState<K> {
     /// The objects by name; `None` until the first list is complete.
     pub objects: Option<Arc<BTreeMap<String, Arc<K>>>>,
-    /// The error that occurred since the last successful response, if any.
+    /// The last error, unless a request has succeeded since.
     pub problem: Option<Arc<str>>,
 }
 
@@ -66,7 +66,7 @@ impl<K> WatchState<K> {
     }
 }
 
-/// A running watch, which ends when this is dropped.
+/// A running watch. Dropping this value stops the watch.
 #[derive(Debug)]
 pub struct Watch<K> {
     seen: watch::Receiver<WatchState<K>>,
@@ -98,7 +98,7 @@ impl<K: Object> Watch<K> {
         self.seen.borrow().clone()
     }
 
-    /// Returns a receiver that is notified of changed objects and errors.
+    /// Returns a receiver that is notified when an object changes or an error occurs.
     pub fn subscribe(&self) -> watch::Receiver<WatchState<K>> {
         self.seen.clone()
     }
@@ -123,7 +123,7 @@ async fn run_watch<K: Object>(
             Ok(next) => {
                 version = Some(next);
                 pause = MIN_BACKOFF;
-                // Avoid a busy loop if the server ends every watch at once.
+                // Avoid a busy loop if the server ends each watch immediately.
                 if following && started.elapsed() < MIN_BACKOFF {
                     tokio::time::sleep(MIN_BACKOFF).await;
                 }
@@ -241,7 +241,7 @@ async fn receive_events<K: Object>(
     }
 }
 
-/// Notifies receivers only if there was a problem, so that bookmarks do not wake them.
+/// Clears `problem`. Notifies receivers only if it was set, so that bookmark events do not wake them.
 fn clear_problem<K>(sender: &watch::Sender<WatchState<K>>) {
     sender.send_if_modified(|seen| seen.problem.take().is_some());
 }

@@ -1,4 +1,4 @@
-//! This version reads the Leases and EndpointSlices of past releases, and writes Leases that those can read.
+//! Tests that this version reads past releases' Leases and EndpointSlices, and writes compatible Leases.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -18,8 +18,8 @@ fn records() {
         let lease: Lease = read(&sample);
         match RecordRead::of(lease.clone()) {
             RecordRead::Known(snapshot) => {
-                // Agents treat a record as tampered with if the Lease's spec does not match it. So this
-                // version must derive the same spec from the record as the release did.
+                // Agents assume tampering if the Lease's spec does not match the record. So this version and
+                // the released version must derive the same spec from a record.
                 let spec = build_lease(lease.metadata, snapshot.record()).unwrap().spec.unwrap();
                 let released = lease.spec.unwrap();
                 assert_eq!(spec.holder_identity, released.holder_identity, "{}", sample.display());

@@ -1,4 +1,4 @@
-//! Prints the rules of the members' Role in a cluster `pg` with backups. `cargo xtask rights` reads them.
+//! Prints the RBAC rules of the members of a sample cluster with backups, as input for `cargo xtask rights`.
 
 use anyhow::Context as _;
 use operator::{

@@ -1,12 +1,12 @@
 //! Interprets the messages with which the API server refuses a pod. Pod Security, quotas, limit ranges and
-//! most webhooks check only pods, so the StatefulSet is accepted and its pods are refused later.
+//! most webhooks check only pods. So the API server can accept a StatefulSet and later refuse its pods.
 
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
     apimachinery::pkg::api::resource::Quantity,
 };
 
-/// Pairs of a substring of a refusal and the advice for the user. The first match wins.
+/// Each pair holds a substring of the API server's message, and advice for the user. The first match wins.
 const ADVICE: [(&str, &str); 9] = [
     (
         "security context constraint",
@@ -27,8 +27,8 @@ pub fn advise(refusal: &str) -> &'static str {
     fitting.map_or("correct the spec", |(_, advice)| advice)
 }
 
-/// Whether a pod that exceeds a quota would fit once the pod that it replaces is gone. The API server counts
-/// both pods, and its message lists the exceeded resources: `exceeded quota: all, requested:
+/// Whether a new pod that was refused for exceeding a quota would fit once the pod `replaced` is gone. The
+/// API server has counted both pods. `refusal` is its message, for example `exceeded quota: all, requested:
 /// limits.memory=1Gi, used: limits.memory=3Gi, limited: limits.memory=3Gi`.
 pub fn fits_without(refusal: &str, replaced: &Pod) -> bool {
     let part = |name: &str| {

@@ -1,10 +1,9 @@
-//! Step 4 of a reconciliation: writes the desired state, in an order that is safe to interrupt after any
-//! write.
+//! Step 4 of a reconciliation: writes the desired state. It is safe to interrupt this step after any write.
 //!
 //! Roles, Secrets and Services are written before the pods that need them, and the StatefulSet comes last.
-//! The record (on the Lease) must exist before the first volume, because volumes without a record look as if
-//! the record was lost. `write_objects` destructures the desired state without `..`, so that the compiler
-//! reports an object that is never written.
+//! The record (on the Lease) must exist before the first volume. Otherwise the cluster would look like one
+//! that has data and has lost its record. `write_objects` destructures the desired state without `..`, so the
+//! compiler warns if a desired object is never written.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +55,7 @@ pub struct ApplyOutcome {
     pub changes: Changes,
     /// The progress of a rotation of the certificate authority.
     pub rotation: RotationProgress,
-    /// Whether the API server refuses the new pod template. The last good template stays in effect then.
+    /// Whether the API server refuses the new pod template. If so, the last good template stays in effect.
     pub is_template_refused: bool,
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
     pub refusal: Option<(&'static str, String)>,
@@ -70,9 +69,8 @@ pub struct Changes {
     pub deleted_pod: Option<(String, String)>,
     /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
-    /// The first error from applying the volume repository (a backup server with its own volume) or growing a
-    /// claim. Such an error does not stop the remaining writes, because it must not keep the operator from
-    /// managing the members.
+    /// The first error from growing a claim, or from applying the backup server that stores backups on a
+    /// volume. The remaining writes go ahead, so that the operator still manages the members.
     storage_error: Option<ApplyError>,
 }
 
@@ -97,8 +95,8 @@ async fn apply_desired(
     results: &mut ApplyOutcome,
 ) -> Result<(), ApplyError> {
     let calls = applier.calls();
-    // Do this first, even if the cluster is paused or its spec is refused: clients must not connect to an
-    // address that now belongs to another pod (K3).
+    // Do this first, even if the cluster is paused or its spec is refused. A stale slice could send clients
+    // to an address that now belongs to another pod (K3).
     empty_stale_slices(calls, observed).await.map_err(|source| ApplyError::StaleSlice { source })?;
     let Some(desired) = desired else { return Ok(()) };
     if desired.cluster.spec.paused {
@@ -124,7 +122,7 @@ async fn apply_desired(
     results.changes.storage_error.take().map_or(Ok(()), Err)
 }
 
-/// Marks the members' settings as paused, so that a leader does not begin a switchover requested earlier.
+/// Sets `paused` in the members' ConfigMap, so that the leader does not start a pending switchover.
 async fn announce_pause(applier: &Applier, cluster: &ValidatedCluster) -> Result<(), ApplyError> {
     let Some(current) = applier.get::<ConfigMap>(cluster, &names::settings(&cluster.name)).await? else {
         return Ok(());
@@ -174,7 +172,7 @@ async fn write_objects(
         applier.apply(cluster, secret).await?;
     }
 
-    // Never overwrite the encryption key, because another key would make the existing backups unreadable.
+    // Never overwrite the backups' encryption key: a new key would make the existing backups unreadable.
     if let Some(key) = backup::key_secret(cluster)
         && applier.get::<Secret>(cluster, &key.name_any()).await?.is_none()
     {
@@ -263,8 +261,8 @@ async fn apply_route(
     Ok((families, had_selector))
 }
 
-/// Deletes the pod that the plan names. If the member is to be cloned again, its claim is deleted first.
-/// Returns the name of the deleted pod and the reason.
+/// Deletes the pod in `plan.delete`. If the member is to be cloned again, deletes its volume claim first.
+/// Returns the name of the deleted pod and the reason for the deletion.
 async fn delete_pod(
     calls: &Calls,
     cluster: &ValidatedCluster,
@@ -304,8 +302,9 @@ async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result
     Ok(())
 }
 
-/// Deletes the Services that the spec no longer names, and their EndpointSlices, which no agent updates. If
-/// one is the Service of the backup repository, that server's StatefulSet is deleted, too, but not its claim.
+/// Deletes the cluster's Services that are not in `wanted`. Also deletes their EndpointSlices, because no
+/// agent updates those slices any more. The backup server's StatefulSet is deleted together with its
+/// Service, but its volume claim is kept.
 async fn delete_unwanted_services(
     calls: &Calls,
     cluster: &ValidatedCluster,

@@ -88,7 +88,7 @@ async fn k2_a_slice_has_labels_owner_port_name_target_and_node() {
     assert!(!read.points_only_at("pod-1", &pod(2).addresses), "K3: an address is not an identity");
 }
 
-/// The epoch in the slice keeps a former leader from routing clients back to itself (S5).
+/// A slice stores the epoch of its writer, so a former leader cannot route clients back to itself (S5).
 #[tokio::test]
 async fn an_older_leader_never_writes() {
     let (slices, store, log) = slices(|_, _| None);
@@ -102,7 +102,7 @@ async fn an_older_leader_never_writes() {
     assert!(log.lock().unwrap().iter().all(|request| request.method == "GET"));
 }
 
-/// The epoch is compared again after every conflict (S5).
+/// After every conflict, the writer compares its epoch with the slice's epoch again (S5).
 #[tokio::test]
 async fn a_leader_that_is_overtaken_between_read_and_write_stops() {
     let (slices, store, _) = slices_with_concurrent_change(|slice| {
@@ -157,7 +157,7 @@ async fn a_slice_that_was_read_earlier_is_written_at_once_unless_it_has_changed(
     assert_eq!(over(4).await.0, Published::Superseded { by: Epoch(9) });
 }
 
-/// The operator empties a slice whose pod is gone, and keeps the slice's epoch (K3).
+/// When an endpoint's pod is gone, the operator empties the slice but keeps the slice's epoch (K3).
 #[tokio::test]
 async fn the_operator_empties_only_the_version_that_it_read() {
     let (slices, store, _) = slices(|_, _| None);

@@ -1,8 +1,8 @@
-//! Stores the state of an election in a Lease. The spec has the standard fields, which other tools
-//! understand, and an annotation holds the rest.
+//! Stores the state of an election in a Lease. Holder, duration and renewal time are in the spec, where other
+//! tools can read them. An annotation holds the rest of the state.
 //!
-//! Another program, such as one that uses client-go, may hold the same Lease and change only the spec. Its
-//! renewals are recognized, too (`tests::renewals_by_another_program_count`).
+//! Another program, for example one based on client-go, may hold the same Lease and update only the spec.
+//! This module also detects the renewals of that program (`tests::renewals_by_another_program_count`).
 
 use ha::{
     Version,
@@ -23,7 +23,7 @@ pub const ELECTION_ANNOTATION: &str = "matriarch.dev/election";
 struct Annotation {
     epoch: Option<u64>,
     renewal: u64,
-    /// A copy of `spec.renewTime`. If the two differ, another program has renewed the Lease since.
+    /// A copy of `spec.renewTime`. If the spec has a different value, another program has renewed the Lease.
     renew_time: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     successor: Option<String>,
@@ -40,7 +40,7 @@ pub(super) fn version(lease: &Lease) -> Version {
     Version(lease.metadata.resource_version.clone().unwrap_or_default())
 }
 
-/// Reads the state from a Lease. An unreadable annotation counts as a missing one.
+/// Reads the state of the election from a Lease. An unreadable annotation is treated as missing.
 pub(super) fn read_record(lease: &Lease) -> ElectionRecord {
     let annotation = annotation(lease);
     let spec = lease.spec.clone().unwrap_or_default();
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(read_record(&lease).content.ttl, Some(Duration::from_secs(3)));
     }
 
-    /// During an upgrade, candidates of an older release and of this one compete for the same Lease.
+    /// During an upgrade, candidates that run different versions of this code compete for the same Lease.
     #[test]
     fn leases_of_released_versions_are_read() {
         for sample in crate::samples::samples("elections") {

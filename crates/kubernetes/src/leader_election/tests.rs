@@ -30,8 +30,8 @@ struct RunningCandidate {
     cut_off: Arc<AtomicBool>,
 }
 
-/// Answers from the store, including list and watch requests. A watch sends the Lease if it has changed since
-/// the requested version, and then ends.
+/// Answers from the store, including list and watch requests. A watch sends the Lease only if the Lease is
+/// newer than the requested resourceVersion. Then the watch ends.
 fn answer(store: &MockStore, request: &MockRequest) -> MockResponse {
     if request.method != "GET" || request.path != LEASES {
         return store.answer(request);

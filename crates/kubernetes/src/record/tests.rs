@@ -79,7 +79,7 @@ async fn a_conflict_with_our_own_success_is_a_win() {
     assert_eq!(won.record().epoch, Epoch(1));
 }
 
-/// Timeouts, 401, 403, 429 and 5xx prove nothing. A later read shows whether the write took effect (§2).
+/// After a timeout, 401, 403, 429 or 5xx, only a later read shows whether the write took effect (§2).
 #[tokio::test(start_paused = true)]
 async fn a_swap_without_an_answer_is_unknown_until_it_is_settled() {
     for answer in [

@@ -1,8 +1,9 @@
-//! Writes single objects by server-side apply, if they belong to the cluster and have changed.
+//! Writes single objects by server-side apply. Skips unchanged objects, and refuses objects of other owners.
 //!
 //! An idle cluster must cause no writes (L2). So for each object the applier remembers the content that it
-//! last applied and the resulting version (`version_of`), and applies again only if the wanted content or the
-//! stored version differs. After a restart of the operator, every object is applied once.
+//! last applied, and the resulting version (`version_of`). It applies the object again only if the desired
+//! content or the version on the API server has changed. After the operator restarts, each object is applied
+//! once.
 
 use std::{
     collections::HashMap,
@@ -19,7 +20,7 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// The content that was applied to an object, and the version that the object had afterwards.
+/// The hash of the content that was applied to an object, and the object's version afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LastApply {
     content: u64,
@@ -50,7 +51,7 @@ impl Applier {
         self.calls.get(&cluster.namespace, name).await.map_err(|source| ApplyError::object::<K>(name, source))
     }
 
-    /// Applies an object if it has changed since its last apply. Returns it as the API server stores it.
+    /// Applies an object if it has changed since its last apply. Returns the API server's copy of the object.
     pub async fn apply<K: Object>(&self, cluster: &ValidatedCluster, object: &K) -> Result<K, ApplyError> {
         let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
         let there = self.get::<K>(cluster, &name).await?;
@@ -86,7 +87,7 @@ fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), A
         .owner_references()
         .iter()
         .any(|owner| owner.controller == Some(true) && owner.uid != cluster.uid);
-    // Either the owner reference or the cluster label is enough: a user may have removed the label.
+    // An owner reference is enough even without the cluster label, because a user may have removed the label.
     let ours = is_owned_by(there, Some(&cluster.uid)) || has_cluster_label(there, &cluster.name);
     match (ours, other, there.meta().deletion_timestamp.is_some()) {
         (true, false, false) => Ok(()),
@@ -95,8 +96,8 @@ fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), A
     }
 }
 
-/// Returns a string that changes whenever the applied fields may have changed. It is based on the generation
-/// if the object has one, because the resourceVersion also changes with every status update.
+/// Returns a string that changes whenever the applied fields may have changed. Prefers the generation to the
+/// resourceVersion, because the resourceVersion also changes with every status update.
 fn version_of<K: Object>(object: &K) -> String {
     let meta = object.meta();
     match meta.generation {

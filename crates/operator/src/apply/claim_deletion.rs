@@ -1,7 +1,7 @@
 //! Deletes the volume claim of a member that is to be cloned again. This destroys one copy of the data (K14).
 //!
-//! Right before the deletion, everything that the decision depends on is read again. If anything has changed,
-//! the claim stays and the next reconciliation decides again (S6).
+//! Right before the deletion, this module rereads the facts that led to the decision. If any fact has
+//! changed, the claim is kept and the next reconciliation decides again (S6).
 
 use api::names;
 use k8s_openapi::api::core::v1::Pod;
@@ -20,8 +20,10 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// Deletes the claim with this name and UID, in its `observed` version. Returns false and keeps the claim if
-/// the record has changed, the member's pod was scheduled or replaced, or the volume's lost node is back.
+/// Deletes the claim with this name and UID. Returns false and keeps the claim in these cases:
+/// - The claim or the record has changed since `observed` was read.
+/// - The member's pod has been scheduled, deleted or replaced.
+/// - The volume's node was lost, and is no longer known to be lost.
 pub async fn delete_claim(
     calls: &Calls,
     cluster: &ValidatedCluster,

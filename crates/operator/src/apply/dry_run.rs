@@ -1,7 +1,8 @@
-//! Asks the API server whether it accepts a new pod template, before the first pod gets it (K22).
+//! Asks the API server whether it accepts a new pod template, before any pod uses the template (K22).
 //!
-//! Admission treats a StatefulSet and its pods differently, so there is one dry run for each (K12). After a
-//! refusal, all members keep the last good template. The tests are in `tests/reconciliation/dry_run.rs`.
+//! Admission control may accept a StatefulSet but refuse its pods. So one dry run tests the StatefulSet,
+//! and another tests a pod. After a refusal, all members keep the last good template (K12). The tests are in
+//! `tests/reconciliation/dry_run.rs`.
 
 use api::names;
 use k8s_openapi::{
@@ -19,7 +20,7 @@ use crate::{
     dereference::{facts::template_hash, objects::ObservedObjects},
 };
 
-/// Returns why the API server refuses the members' pod template. `None` if it is accepted or already in use.
+/// Returns why the API server refuses the pod template; `None` if the template is accepted or already in use.
 ///
 /// # Errors
 /// The dry run failed for a reason that has nothing to do with the template.
@@ -40,7 +41,7 @@ pub async fn find_refusal(
         Err(error) if is_about_the_object(&error) => return Ok(Some(error.message())),
         Err(error) => return Err(error),
     }
-    // Dry-run the last pod, which a roll-out replaces first. If a stopped cluster has no pods, use pod 0.
+    // Test the last pod, because a roll-out replaces it first. For a stopped cluster without pods, use pod 0.
     let name = existing.metadata.name.as_deref().map(|cluster| names::pod(cluster, 0));
     let first = Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() };
     let is_stopped = existing.spec.replicas == Some(0);
@@ -60,15 +61,15 @@ async fn find_pod_refusal(
     match error.class() {
         // The API server checks for a name conflict only after admission, so the pod was admitted.
         ErrorClass::AlreadyExists => Ok(None),
-        // An older chart or a custom Role may not let the operator create pods. That must not block changes.
+        // An older Helm chart or a custom Role may not let the operator create pods. Allow the change anyway.
         ErrorClass::Denied if why.contains(" cannot create resource ") => {
             tracing::warn!(why, "skipping the dry run of the new pod: the operator may not create pods");
             Ok(None)
         }
         ErrorClass::Denied if fits_without(&why, replaced) => Ok(None),
         ErrorClass::Denied if why.contains(" is forbidden: ") => Ok(Some(why)),
-        // Treat an unreachable webhook as a refusal, or the roll-out would delete a pod that Kubernetes
-        // cannot recreate.
+        // Treat an unreachable webhook as a refusal. Otherwise the roll-out would delete a pod that
+        // Kubernetes cannot recreate.
         ErrorClass::Unknown if why.contains("failed calling webhook") => Ok(Some(why)),
         _ if is_about_the_object(&error) => Ok(Some(why)),
         _ => Err(error),
@@ -100,8 +101,8 @@ fn hash_of(stateful_set: &StatefulSet) -> Option<&str> {
     template_hash(stateful_set.spec.template.metadata.as_ref())
 }
 
-/// Whether an error means that the object itself was refused. Both an admission webhook and a missing right
-/// of the operator cause a 403, so only the message tells them apart
+/// Whether an error means that the object itself was refused. A 403 can come from an admission webhook, or
+/// from a missing RBAC permission of the operator. Only the webhook's message contains "denied"
 /// (`admission webhook "…" denied the request: …`).
 fn is_about_the_object(error: &CallError) -> bool {
     match error.class() {
@@ -111,7 +112,7 @@ fn is_about_the_object(error: &CallError) -> bool {
     }
 }
 
-/// Copies the size from the existing claim template, because the API server refuses to change it (K13).
+/// Copies the storage size from `existing`, because the API server refuses changes to a claim template (K13).
 fn keep_claim_size(wanted: &mut StatefulSet, existing: &StatefulSet) {
     let present = existing.spec.volume_claim_templates.iter().flatten().next();
     let size = present.and_then(|claim| claim.spec.as_ref()?.resources.clone());

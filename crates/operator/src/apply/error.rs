@@ -38,7 +38,7 @@ pub enum ApplyError {
 }
 
 impl ApplyError {
-    /// An argument for `map_err`. `action` completes the message "cannot …".
+    /// Returns a closure for `map_err`. The error message is "cannot `action`".
     pub(super) fn failed_to(action: &'static str) -> impl FnOnce(CallError) -> Self {
         move |source| Self::Request { action, source }
     }
@@ -63,7 +63,7 @@ impl ApplyError {
         }
     }
 
-    /// Reason and message for the condition `SpecValid`, if retrying is useless until a user intervenes.
+    /// Reason and message for the condition `SpecValid`, if only a user can fix this error.
     pub fn refusal(&self) -> Option<(&'static str, String)> {
         let class = self.call().map(CallError::class);
         let reason = match self {

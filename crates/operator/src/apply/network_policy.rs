@@ -1,7 +1,7 @@
 //! Writes or deletes the members' NetworkPolicy.
 //!
-//! NetworkPolicies are additive: traffic is allowed if any policy allows it. So the operator deletes its own
-//! policy as soon as a user's policy selects members. Keeping it would open ports that the user has closed.
+//! NetworkPolicies are additive: traffic is allowed if any policy allows it. The operator's policy could thus
+//! open ports that a user has closed. So the operator deletes its policy if a user's policy selects members.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub(super) async fn apply_or_delete(
     let calls = applier.calls();
     let there: Vec<NetworkPolicy> = match calls.list(&cluster.namespace, "").await {
         Ok(there) => there,
-        // An older chart or a custom Role may lack this right. That must not block the other objects.
+        // An older Helm chart or a custom Role may not allow this list. Still write the other objects.
         Err(error) if error.class() == ErrorClass::Denied => {
             let cluster = &cluster.name;
             tracing::warn!(cluster, "no NetworkPolicy: the operator has no right to networkpolicies");
@@ -74,7 +74,7 @@ fn labels_of_members(set: &StatefulSet, pods: &[Pod]) -> Vec<Labels> {
 fn isolates(policy: &NetworkPolicy, members: &[Labels]) -> bool {
     let Some(spec) = &policy.spec else { return false };
     let ingress = |types: &Vec<String>| types.is_empty() || types.iter().any(|it| it == "Ingress");
-    // Assume that a selector that cannot be parsed selects the members.
+    // If the selector cannot be parsed, assume that it selects the members.
     let selects = match Selector::try_from(spec.pod_selector.clone().unwrap_or_default()) {
         Ok(selector) => members.iter().any(|labels| selector.matches(labels)),
         Err(_) => true,

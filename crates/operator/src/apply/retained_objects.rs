@@ -1,8 +1,8 @@
-//! Patches the metadata of objects that outlive their cluster and that others create or write.
+//! Patches the metadata of objects that outlive their cluster: volume claims, the Lease and password Secrets.
 //!
-//! Kubernetes creates the volume claims and members write the record, so the operator only adds its
-//! annotations to both. Users may choose a password by creating its Secret before they create the cluster, so
-//! the operator has to adopt such Secrets.
+//! Kubernetes creates the volume claims, and members write the record on the Lease. So the operator only adds
+//! annotations to those objects. A user may choose a password by creating its Secret before the cluster. The
+//! operator then has to adopt that Secret.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;
@@ -41,7 +41,7 @@ async fn add_annotations<K: Object>(calls: &Calls, object: &K) -> Result<(), App
     patch_metadata(calls, object, &json!({"uid": object.uid(), "annotations": wanted})).await
 }
 
-/// Adds the cluster's label to password Secrets that a user created, so that the operator may write to them.
+/// Adds the cluster's label to user-created password Secrets. The label lets the operator write to them.
 pub(super) async fn adopt_secrets(
     calls: &Calls,
     cluster: &ValidatedCluster,
@@ -59,8 +59,8 @@ pub(super) async fn adopt_secrets(
     Ok(())
 }
 
-/// Whether a Secret has no owner and contains only a password and, optionally, this user's name. Any other
-/// Secret may belong to an application, so its entries must not be overwritten.
+/// Whether a Secret has no owner and contains only a password and, optionally, the name of `user`. Any other
+/// Secret may belong to an application, so the operator must not overwrite it.
 fn is_made_for(secret: &Secret, user: &str) -> bool {
     let belongs_to_nobody =
         secret.owner_references().is_empty() && !secret.labels().contains_key(labels::CLUSTER);

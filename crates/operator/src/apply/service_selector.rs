@@ -1,10 +1,10 @@
-//! Removes any selector from the Services `pgwrite` and `pgread`, and deletes the endpoints it caused (K1).
+//! Removes any selector from the Services `pgwrite` and `pgread`, and deletes the selector's endpoints (K1).
 //!
 //! With a selector, Kubernetes routes clients to every matching pod, which may be a standby or another
-//! application. Server-side apply does not remove a field that another user added, and Kubernetes does not
-//! delete the endpoints when the selector is gone. The Endpoints object is deleted before the EndpointSlices,
-//! because Kubernetes would otherwise recreate the slices from it. The EndpointSlices that the leader's agent
-//! writes are kept.
+//! application. Server-side apply does not remove a field that somebody else added, so a patch is needed.
+//! Kubernetes keeps the endpoints when a selector is removed, so this module deletes them. It deletes the
+//! Endpoints object first, because Kubernetes would otherwise recreate the EndpointSlices from that object.
+//! The EndpointSlices that the leader's agent writes are kept.
 
 use api::names::labels;
 use k8s_openapi::api::{

@@ -1,11 +1,11 @@
-//! Detects EndpointSlices that point to a pod that is gone (K3). Kubernetes reuses pod addresses, so clients
-//! could send their credentials to an unrelated pod.
+//! Detects EndpointSlices that point to a pod that is gone. Kubernetes reuses pod addresses, so a stale slice
+//! could make clients send their credentials to an unrelated pod (K3).
 
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{endpoint_slices::SliceState, pods::PodFacts};
 
-/// Whether any endpoint names a pod that is not in `pods`, has ended, or has another address. `pods` must
-/// have been listed after the slice was read.
+/// Whether any endpoint is stale: its pod is not in `pods`, has ended, or no longer has the endpoint's
+/// address. `pods` must have been listed after the slice was read.
 pub fn is_stale(slice: &SliceState, pods: &[Pod]) -> bool {
     let pods: Vec<PodFacts> = pods.iter().filter_map(PodFacts::of).collect();
     slice.endpoints.iter().any(|(uid, addresses)| {

@@ -1,4 +1,4 @@
-//! Applies a StatefulSet and grows its claims. Kubernetes does not allow changing a claim template (K13).
+//! Applies a StatefulSet and expands its volume claims.
 
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 use kube::ResourceExt as _;
@@ -7,8 +7,9 @@ use kubernetes::{Calls, delete::Deletion};
 use super::{applier::Applier, error::ApplyError};
 use crate::{ownership::is_owned_by, validate::cluster::ValidatedCluster, writes::merge_patch};
 
-/// Applies the StatefulSet and returns true. If the claim template has changed, deletes the StatefulSet
-/// instead and returns false. Its pods keep running, and the next reconciliation recreates it.
+/// Applies the StatefulSet and returns true. Kubernetes does not allow changing a claim template (K13). So if
+/// that template has changed, this deletes the StatefulSet instead and returns false. The pods keep running,
+/// and the next reconciliation recreates the StatefulSet.
 pub(super) async fn apply_stateful_set(
     applier: &Applier,
     cluster: &ValidatedCluster,

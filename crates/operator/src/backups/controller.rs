@@ -18,7 +18,7 @@ use kube::{
 use super::reconcile::{BackupsContext, Error, reconcile, reconcile_backups};
 use crate::watches::{ClusterMetadata, scoped};
 
-/// Reconciles the backups in one namespace, or in all, until `stopped`.
+/// Reconciles the backups in `namespace` (in all namespaces if `None`) until `stopped` completes.
 pub async fn run_controller(
     client: Client,
     namespace: Option<String>,

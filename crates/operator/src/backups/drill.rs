@@ -2,8 +2,8 @@
 //! the result is known.
 //!
 //! The state of a drill is stored in the status of the original cluster. Each step writes the state before it
-//! changes anything else, so that another operator process can continue at any point. The restore and the
-//! checks of the data run in the temporary cluster's member.
+//! changes anything else, so that another operator process can continue at any point. The temporary cluster's
+//! only member restores the backups and checks the data.
 
 mod plan;
 mod temporary;
@@ -72,8 +72,8 @@ pub(super) async fn continue_drill(
     }
 }
 
-/// Creates the temporary cluster, unless a former cluster of that name has left volumes or a Lease, which the
-/// drill would adopt and later delete.
+/// Creates the temporary cluster, unless a former cluster of that name has left volumes or a Lease behind.
+/// The temporary cluster would adopt those leftovers, and the drill would later delete them.
 async fn create_temporary(
     context: &BackupsContext,
     cluster: &PostgresCluster,
