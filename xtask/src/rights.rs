@@ -1,7 +1,7 @@
 //! Writes the tables of rights in `docs/security.md`: the rendered RBAC rules of the operator and of members,
 //! each with its reason.
 //!
-//! A rule without a reason is an error, and so is a reason without a rule. This keeps the page current.
+//! To keep the page current, a rule without a reason is an error, and so is a reason without a rule.
 
 mod reasons;
 
@@ -81,7 +81,7 @@ fn rules_of(rendered: &str) -> Result<Vec<RbacRule>> {
         .filter(|text| text.contains("\nkind: Role\n") || text.contains("\nkind: ClusterRole\n"))
     {
         let object: Object = serde_yaml::from_str(text).context("reading a rendered Role")?;
-        // Aggregated roles extend the roles of users and grant the operator nothing.
+        // A role with an `aggregate-to-` label extends the roles of users. It grants the operator nothing.
         let aggregated = object.metadata.labels.keys().any(|key| key.contains("/aggregate-to-"));
         if ["Role", "ClusterRole"].contains(&object.kind.as_str()) && !aggregated {
             rules.extend(object.rules);
@@ -116,7 +116,7 @@ fn table(rules: &[RbacRule], reasons: &[Justification]) -> Result<String> {
     Ok(out)
 }
 
-/// Replaces the text between the two marker comments of a table.
+/// Replaces the text between the two HTML comments that mark the start and the end of a table in `page`.
 fn replace_table(page: &str, whose: &str, table: &str) -> Result<String> {
     let begin = format!("<!-- Rights of {whose}, written by `cargo xtask rights` -->\n");
     let end = format!("<!-- End of the rights of {whose} -->");

@@ -1,12 +1,12 @@
 //! Runs tests on PostgreSQL servers of every supported major version, without installing any on the host.
 //!
-//! The root file system of each image is unpacked once. A test program runs inside it, in its own mount, PID,
-//! network and IPC namespaces, so the kernel cleans up its processes and mounts when it exits. It runs as the
-//! image's user `postgres`, because PostgreSQL refuses to run as root. The servers are unmodified and use the
-//! image's libraries, time zones and locales.
+//! The root file system of each PostgreSQL image is unpacked once, and test programs run inside it. Each
+//! program gets its own mount, PID, network and IPC namespaces, so the kernel cleans up when it exits. The
+//! program runs as the image's user `postgres`, because PostgreSQL refuses to run as root. The servers are
+//! unmodified and use the image's libraries, time zones and locales.
 //!
-//! The test program is built on the host, so the image's C library must not be older than the host's. That
-//! holds on a Debian 12 host, because the oldest image is Debian 12 too.
+//! The test program is built on the host, so the image's C library must be at least as new as the host's. A
+//! Debian 12 host meets this condition, because the oldest image is Debian 12 too.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -23,10 +23,10 @@ use crate::{checkout, command, images, packages};
 /// The UID and GID of `postgres` in the images.
 const POSTGRES_UID: u32 = 999;
 
-/// The variable that tells the tests which servers to use: directories of programs, separated as in `PATH`.
+/// This environment variable tells the tests which servers to use. Like `PATH`, it lists `bin` directories.
 const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
-/// The variables that tell the backup tests where pgBackRest's directory and the S3 server are.
+/// These environment variables tell the backup tests where to find pgBackRest's directory and the S3 server.
 pub(crate) const PGBACKREST: &str = "MATRIARCH_PGBACKREST";
 pub(crate) const S3_SERVER: &str = "MATRIARCH_S3_SERVER";
 
@@ -39,14 +39,14 @@ pub(crate) struct ServerRoot {
     root: PathBuf,
 }
 
-/// Returns the servers of the wanted majors, oldest first. Building missing images and root file systems
-/// takes a minute or two.
+/// Returns the root file system of each wanted major version, oldest first. Building the missing images and
+/// root file systems takes a minute or two.
 pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<ServerRoot>> {
     packages::ensure_installed()?;
     let cache = Cache::open()?;
     let mut servers = Vec::new();
     for (major, archive) in images::postgres(&cache, wanted)? {
-        // The archive's name contains the hash of its inputs.
+        // The archive's name is enough as a cache key, because it contains a hash of the image's inputs.
         let key = Key::new("servers 1").with(archive.to_string_lossy().as_bytes());
         let root =
             cache.ensure("servers", &major.to_string(), &key, "", |root| unpack(major, &archive, root))?;
@@ -66,12 +66,13 @@ impl ServerRoot {
     }
 }
 
-/// Makes pgBackRest and the S3 server available in the root file system. Returns the environment variables
-/// that point to them there.
+/// Makes pgBackRest and the S3 server available in `root`. Returns the environment variables that hold their
+/// paths, as seen from inside `root`.
 fn provide_backup_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     let mut tools = Vec::new();
     if let Some(directory) = std::env::var_os(PGBACKREST) {
-        // pgBackRest runs only at this path. After the test, only the empty mount point stays in `root`.
+        // This pgBackRest looks for its libraries in `home`, so it runs only there. The mount ends with the
+        // test, and leaves only an empty directory in `root`.
         let home = images::pgbackrest::PgbackrestBundle::home();
         let place = root.join(home.strip_prefix("/").unwrap_or(home));
         fs::create_dir_all(&place).with_context(|| format!("creating {}", place.display()))?;
@@ -118,15 +119,15 @@ pub(crate) struct Arguments {
 pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     ensure!(std::process::id() == 1, "only the first process of new namespaces may mount anything");
     command::output(&mut command::command("ip", ["link", "set", "lo", "up"]))?;
-    // Mount the root on itself, because `pivot_root` needs a mount point. After a mere `chroot`, the kernel
-    // would refuse the user namespaces that some tests create.
+    // Mount the root on itself, because `pivot_root` needs a mount point. `chroot` is no alternative: some
+    // tests create user namespaces, and the kernel refuses that after a `chroot`.
     mount_bind_recursive(&inside.root, &inside.root).context("mounting the root file system")?;
     let below = |path: &str| inside.root.join(path);
     let plain = MountFlags::NOSUID | MountFlags::NODEV;
     mount("proc", below("proc"), "proc", plain | MountFlags::NOEXEC, None).context("mounting /proc")?;
     mount_bind_recursive("/dev", below("dev")).context("mounting /dev")?;
     mount("tmpfs", below("dev/shm"), "tmpfs", plain, Some(c"mode=1777")).context("mounting /dev/shm")?;
-    // Use tmpfs: the servers write a lot, and these tests kill processes but never cut the power.
+    // Use tmpfs, because the servers write a lot. No disk is needed: these tests never simulate a power cut.
     mount("tmpfs", below("tmp"), "tmpfs", plain, Some(c"mode=1777")).context("mounting /tmp")?;
     fs::copy(&inside.program, below("tmp/program")).context("copying the program inside")?;
     let tools = provide_backup_tools(&inside.root)?;

@@ -1,7 +1,7 @@
 //! Runs the protocol simulator: `cargo xtask sim --seeds 2000`, or `--seed N` to replay one run.
 //!
-//! If the first argument is `--exhaustive`, runs the model checker instead. If it is `--elector`, runs the
-//! simulator of the generic leader election. The remaining arguments are passed on.
+//! The first argument can select another program: `--exhaustive` selects the model checker, and `--elector`
+//! the simulator of the generic leader election. The remaining arguments are passed on.
 
 use std::process::ExitCode;
 
@@ -16,8 +16,8 @@ pub(crate) struct Arguments {
     arguments: Vec<String>,
 }
 
-/// Replaces this process with a release build of the simulator. A debug build would be too slow for the
-/// thousands of decisions in each seed.
+/// Replaces this process with a release build of the simulator. A debug build would be too slow, because each
+/// simulated cluster makes thousands of decisions.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (first, rest) = match arguments.arguments.split_first() {
         Some((first, rest)) if first == "--exhaustive" => ("matriarch-model", rest),

@@ -19,7 +19,7 @@ pub(crate) enum Xtask {
     Deploy(deploy::Arguments),
     /// Start three members, kill the primary, and show that nothing is lost. Leaves the cluster running.
     Demo(demo::Arguments),
-    /// Run the tests, all of them or one layer.
+    /// Run all tests, or only one layer (group) of them.
     Test(test::Arguments),
     /// Run a benchmark.
     Bench(bench::Arguments),

@@ -17,7 +17,7 @@ const MAX_LINES: usize = 600;
 const MAX_LINES_MAIN: usize = 40;
 
 const SOURCES: [&str; 3] = ["crates", "tests", "xtask/src"];
-/// The pure crates (no clock, randomness or I/O), each with the dependencies it may use outside of tests.
+/// A pure crate uses no clock, randomness or I/O. Each is listed with the dependencies allowed outside tests.
 const PURE: [(&str, &[&str]); 1] = [("crates/ha", &["serde", "serde_json", "thiserror"])];
 /// Names that a pure crate may use only in tests: clocks, randomness and I/O.
 const IMPURE: [&str; 9] = [
@@ -31,7 +31,7 @@ const IMPURE: [&str; 9] = [
     "std::env",
     "HashMap",
 ];
-/// Crates, each with the crates that it must not depend on. `api` may use `kube` for its derive macro.
+/// Each entry is a crate and its forbidden dependencies. `api` is allowed `kube`, for the CRD derive macro.
 const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),
@@ -215,7 +215,7 @@ fn all_sources(tree: &Path) -> Result<Vec<PathBuf>> {
     for directory in SOURCES {
         for file in sources(&tree.join(directory))? {
             let within = file.strip_prefix(tree).unwrap_or(&file);
-            // Skip the first component, because the crates in the top-level `tests/` count as sources.
+            // A `tests` directory marks a test, except at the top level: the crates in `tests/` are checked.
             let test = within.components().skip(1).any(|part| part.as_os_str() == "tests")
                 || within.file_name().is_some_and(|name| name == "tests.rs");
             if !test {

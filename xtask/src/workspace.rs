@@ -1,7 +1,7 @@
 //! Compiles programs and tests of this workspace for the host.
 //!
-//! Every build passes `--workspace`. For a single package, cargo would choose other features of the
-//! dependencies, and compile them and our own crates again.
+//! Every build passes `--workspace`. If only one package were built, cargo would enable different features in
+//! the dependencies. It would then recompile the dependencies and our own crates.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -43,7 +43,7 @@ impl TestProgram {
     }
 }
 
-/// Compiles test programs. `selection` holds arguments of `cargo test`, and selects all tests when empty.
+/// Compiles the test programs that `selection` (arguments of `cargo test`) selects, or all if it is empty.
 pub(crate) fn tests(selection: &[&str]) -> Result<Vec<TestProgram>> {
     let messages = build(&[&["test", "--no-run"], selection].concat(), "build the tests")?;
     Ok(messages.lines().filter_map(|line| test_program(&serde_json::from_str(line).ok()?)).collect())
@@ -71,7 +71,7 @@ fn executable(kind: &str, name: &str, profile: &str) -> Result<Command> {
     Ok(program)
 }
 
-/// Builds with visible progress, then repeats the finished build to get cargo's JSON messages.
+/// Runs cargo twice: first to build with visible progress, then only to get its JSON messages.
 fn build(arguments: &[&str], label: &str) -> Result<String> {
     let cargo = || {
         let mut cargo = checkout::cargo(["--locked"]);
@@ -128,7 +128,7 @@ mod tests {
         let of = |id, kind| test_program(&artifact(id, kind, true)).unwrap();
         let found = of("path+file:///src/crates/postgres#matriarch-postgres@0.1.0", "test");
         assert_eq!((found.package.as_str(), found.integration), ("matriarch-postgres", true));
-        // Cargo omits the package's name if it equals that of the directory.
+        // Cargo omits the package's name from the ID if the directory has the same name.
         let found = of("path+file:///src/xtask#0.1.0", "bin");
         assert_eq!((found.package.as_str(), found.integration), ("xtask", false));
         assert_eq!(found.command().get_current_dir(), Some(Path::new("/src/xtask")));

@@ -1,7 +1,7 @@
 //! PID 1 of a node of the rig. It mounts the node's file systems, starts containerd, kube-proxy and the
 //! kubelet, restarts them when they exit, and reaps orphans.
 //!
-//! It runs until it is killed, and then the kernel kills every other process of the node.
+//! When this process is killed, the kernel kills every other process of the node.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ use super::{cgroup, process};
 use crate::command::wait_until;
 
 const SOCKET: &str = "/run/containerd/containerd.sock";
-/// How long containerd may take to listen, including the clean-up after a power cut.
+/// How long containerd may take to listen. After the node was killed, containerd has to clean up first.
 const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(60);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -129,6 +129,7 @@ fn mount_file_systems(layout: &RigLayout, node: RigNode) -> Result<()> {
     for directory in ["/run/containerd", "/run/netns", "/run/lock"] {
         fs::create_dir_all(directory).with_context(|| format!("creating {directory}"))?;
     }
-    // Containers must see the kubelet's mounts. Nothing propagates to the host, because of `PRIVATE` above.
+    // Make the mounts shared, because containers must see what the kubelet mounts. No mount propagates to the
+    // host, because `PRIVATE` above has disconnected this namespace from the host's mounts.
     rustix::mount::mount_change("/", MountPropagationFlags::SHARED | all).context("sharing the node's mounts")
 }

@@ -1,7 +1,7 @@
 //! The rig's control groups: one for its own programs, and one for the pods of each node.
 //!
-//! They let `down` find the rig's processes, and let a test freeze the pods of a node. They also separate the
-//! kubelets, which would otherwise kill each other's pods as orphans.
+//! With these groups, `rig down` finds the rig's processes, and a test can freeze the pods of a node. Also,
+//! kubelets that shared one group would kill each other's pods as orphans.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ fn mounted() -> CgroupMounts {
     }
 }
 
-/// The trees that have controllers.
+/// Returns the mount points of the cgroup trees (hierarchies) that have controllers.
 fn trees() -> Vec<PathBuf> {
     match mounted() {
         CgroupMounts::V1(trees, _) => trees,
@@ -45,7 +45,7 @@ fn trees() -> Vec<PathBuf> {
     }
 }
 
-/// Like [`trees`], plus the v2 tree without controllers, in which runc creates groups too.
+/// Returns [`trees`] plus the v2 tree that has no controllers, because runc creates groups there too.
 fn every_tree() -> Vec<PathBuf> {
     match mounted() {
         CgroupMounts::V1(trees, one) => trees.into_iter().chain(one).collect(),
@@ -53,7 +53,7 @@ fn every_tree() -> Vec<PathBuf> {
     }
 }
 
-/// Makes a control group in every tree.
+/// Creates the control group `name` in every tree that has controllers.
 pub(crate) fn create(name: &str) -> Result<()> {
     for tree in trees() {
         let group = tree.join(name);
@@ -77,13 +77,13 @@ pub(crate) fn create(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Moves a process into a control group of every tree.
+/// Moves a process into the control group `name` in every tree that has controllers.
 pub(crate) fn join(name: &str, pid: i32) -> Result<()> {
     for tree in trees() {
         let path = tree.join(name).join("cgroup.procs");
         match fs::write(&path, pid.to_string()) {
             Ok(()) => {}
-            // The process has exited. The code that waits for it reports a better error.
+            // The process has exited. The code that waits for it to become ready gives a better error.
             Err(error) if error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error()) => {}
             Err(error) => return Err(error).with_context(|| format!("writing {}", path.display())),
         }
@@ -98,7 +98,7 @@ pub(crate) fn processes(name: &str) -> Vec<ProcessIdentity> {
     for root in roots(name) {
         walk(&root, &mut |group| {
             let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-            // A process of another PID namespace is listed as 0. It cannot belong to the rig.
+            // A process outside our PID namespace is listed with PID 0. It cannot belong to the rig.
             found.extend(
                 text.split_whitespace()
                     .filter_map(|pid| ProcessIdentity::of(pid.parse().ok().filter(|pid| *pid > 0)?)),
@@ -141,7 +141,8 @@ pub(crate) fn frozen(name: &str) -> bool {
     })
 }
 
-/// Removes our empty control groups, deepest first, and returns those that are still in use.
+/// Removes the group `name` and its subgroups, or all groups of this rig if `name` is [`cgroup_prefix`].
+/// Returns the groups that remain because they are still in use.
 pub(crate) fn remove(name: &str) -> Vec<PathBuf> {
     let mut left = Vec::new();
     for root in roots(name) {

@@ -21,7 +21,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// All components, in the order in which they start.
 const COMPONENTS: [&str; 7] =
     ["relay", "etcd", "apiserver", "controller-manager", "scheduler", "coredns", "provisioner"];
-/// How many of the first [`COMPONENTS`] a rig without nodes runs. The rest are needed only for pods.
+/// A rig without nodes runs only this many of the [`COMPONENTS`], from the start. Only pods need the rest.
 const WITHOUT_NODES: usize = 4;
 
 pub(crate) fn components(setup: &Setup) -> &'static [&'static str] {
@@ -85,7 +85,8 @@ pub(crate) fn end_of_log(layout: &RigLayout, component: &str) -> String {
     }
 }
 
-/// `kubectl` as the administrator, through the relay that forwards a port of the host to the API server.
+/// Returns a `kubectl` command that runs as the administrator. It reaches the API server through the relay,
+/// a process that forwards a port of the host.
 pub(crate) fn kubectl(layout: &RigLayout, programs: &RigPrograms) -> std::process::Command {
     let mut kubectl = command::command(&programs.kube, ["kubectl"]);
     kubectl.env("KUBECONFIG", layout.kubeconfig());
@@ -135,9 +136,9 @@ fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Resul
             "rules": [{"level": "None", "nonResourceURLs": ["/readyz*", "/livez*", "/healthz*"]}, {"level": "Metadata"}]})
         .to_string(),
     )?;
-    // Enable the admission plugin that checks owner references, as OpenShift does. Leave it off in a rig
-    // without nodes. Our admission policies are tested on such a rig, and the plugin would refuse some
-    // requests before the policies see them.
+    // Enable the admission plugin that checks owner references, as OpenShift does. A rig without nodes is the
+    // exception, because our admission policies are tested there. The plugin would refuse some requests of
+    // those tests before the policies see them.
     let owner_check = if setup.nodes == 0 { "" } else { ",OwnerReferencesPermissionEnforcement" };
     Ok(vec![
         text(&programs.kube),
@@ -199,7 +200,7 @@ fn scheduler(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {
     ]
 }
 
-/// Configures CoreDNS like a stock cluster, which caches both positive and negative answers for 30 s (K5).
+/// Configures CoreDNS to cache positive and negative answers for 30 s, as in a stock Kubernetes cluster (K5).
 fn coredns(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Result<Vec<String>> {
     let (address, domain) = (setup.stack.first().dns, &setup.domain);
     let corefile = format!(
@@ -234,8 +235,8 @@ fn provisioner(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {
     ]
 }
 
-/// Returns the objects that an installer would create: kube-proxy's rights, the DNS Service, and the default
-/// storage class.
+/// Returns the objects that a Kubernetes installer would create: kube-proxy's role binding, the DNS Service,
+/// and the default storage class.
 fn objects(family: &Family) -> Value {
     let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
     json!({"apiVersion": "v1", "kind": "List", "items": [

@@ -50,11 +50,11 @@ pub(crate) fn run(layout: &RigLayout) -> Result<()> {
     Ok(())
 }
 
-/// Removes the rig. The caller must hold the lock.
+/// Removes the rig. The caller must hold the lock that [`lock`] returns.
 pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     let started = Instant::now();
     loop {
-        // List the processes again in each round: one may have forked before it was killed.
+        // List the processes again in each round, because a process may have forked before it was killed.
         let processes = rig_processes(layout);
         cgroup::thaw_all(&cgroup_prefix());
         for process in &processes {
@@ -69,7 +69,7 @@ pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     for netns in net::ours() {
         net::delete(&netns)?;
     }
-    // The kernel needs a moment to notice that a group is empty.
+    // Retry, because the kernel needs a moment to notice that a control group is empty.
     loop {
         let left = cgroup::remove(&cgroup_prefix());
         if left.is_empty() {
@@ -84,15 +84,15 @@ pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     keep_logs(layout);
     remove(&layout.kubeconfig())?;
     remove(&layout.state())?;
-    // Remove the nodes' mount point if it is empty. Keep it while another rig runs: removing a directory also
-    // detaches the mounts on it in other namespaces, such as that rig's nodes.
+    // Each node mounts its own directory on /var/lib/kubelet. Remove this mount point if it is empty and no
+    // other rig runs. Removing it would also detach the mounts on it inside the nodes of the other rig.
     if !cgroup::of_any_rig() {
         let _ = fs::remove_dir("/var/lib/kubelet");
     }
     Ok(())
 }
 
-/// Keeps the logs in `last-log` until the next rig is removed.
+/// Moves the logs to `last-log`, where they replace the logs of the previous rig.
 fn keep_logs(layout: &RigLayout) {
     let (now, last) = (layout.path("log"), layout.home().join("last-log"));
     if now.exists() && remove(&last).is_ok() {

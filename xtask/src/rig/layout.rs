@@ -14,9 +14,9 @@ use crate::golang::RigPrograms;
 /// The address at which the rig's own programs reach the API server.
 pub(crate) const CONTROL_ADDRESS: &str = V4.control;
 pub(crate) const API_PORT: u16 = 6443;
-/// The preferred port on 127.0.0.1 of the relay that connects the host to the API server.
+/// The port on 127.0.0.1 that the relay tries first. The relay connects the host to the API server.
 pub(crate) const RELAY_PORT: u16 = 16443;
-/// The directory of the volumes, as a node sees it in its own /run.
+/// The directory that holds the persistent volumes, as seen from inside a node. Each node has its own /run.
 pub(crate) const VOLUMES_IN_NODE: &str = "/run/volumes";
 /// Limited by the IP ranges in [`super::addresses`] and by the size of the machine.
 pub(crate) const MAX_NODES: u8 = 20;
@@ -35,7 +35,7 @@ pub(crate) fn instance() -> &'static str {
     NAME.get_or_init(|| validated_name(std::env::var("MATRIARCH_RIG").ok().as_deref()).unwrap_or_default())
 }
 
-/// Fails if `$MATRIARCH_RIG` is invalid, because such a name could match the resources of another rig.
+/// Fails if `$MATRIARCH_RIG` is invalid. An invalid name could match the resources of another rig.
 pub(crate) fn check_instance() -> Result<()> {
     validated_name(std::env::var("MATRIARCH_RIG").ok().as_deref()).map(drop)
 }
@@ -61,7 +61,7 @@ pub(crate) fn cgroup_prefix() -> String {
     format!("{EVERY_RIG}{}-", instance())
 }
 
-/// Control group of everything that is not a pod.
+/// The control group of all processes of the rig that are not in a pod.
 pub(crate) fn host_cgroup() -> String {
     cgroup_prefix() + "host"
 }
@@ -78,7 +78,7 @@ impl RigNode {
     pub(crate) fn netns(self) -> String {
         format!("{}-n{}", instance(), self.0)
     }
-    /// The name of the bridge's end of the node's veth pair.
+    /// A veth pair (the "cable") links the node to the bridge. Returns the name of the bridge's end.
     pub(crate) fn cable(self) -> String {
         format!("v{}a", self.0)
     }
@@ -112,13 +112,13 @@ pub(crate) struct Setup {
     pub(crate) stack: Stack,
     /// The DNS domain of Services.
     pub(crate) domain: String,
-    /// Whether etcd waits for the disk.
+    /// Whether etcd calls fsync.
     pub(crate) fsync: bool,
-    /// Port of the relay on 127.0.0.1.
+    /// The port on 127.0.0.1 that the relay forwards to the API server.
     pub(crate) relay_port: u16,
     /// The programs that the rig was started with. A later build does not change a running rig.
     pub(crate) programs: RigPrograms,
-    /// The containerd directory with all base images, which each new node copies.
+    /// A containerd root directory that holds all base images. Each new node gets a copy of it.
     pub(crate) images: PathBuf,
     /// Whether the first start was completed. If not, the rig must be removed and started again.
     pub(crate) complete: bool,
@@ -146,7 +146,7 @@ impl RigLayout {
     pub(crate) fn home(&self) -> PathBuf {
         self.cache.path(instance())
     }
-    /// The directory that `down` removes.
+    /// The directory that `rig down` removes.
     pub(crate) fn state(&self) -> PathBuf {
         self.home().join("state")
     }
@@ -154,7 +154,7 @@ impl RigLayout {
     pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.state().join(relative)
     }
-    /// The node's home directory, which survives a kill of the node.
+    /// The node's home directory. It is kept when the node is killed.
     pub(crate) fn node(&self, node: RigNode) -> PathBuf {
         self.path(&node.name())
     }
@@ -165,7 +165,7 @@ impl RigLayout {
     pub(crate) fn pki(&self, file: &str) -> PathBuf {
         self.path(&format!("pki/{file}"))
     }
-    /// The administrator's kubeconfig for use on the host, through the relay. Its path never changes.
+    /// The administrator's kubeconfig for use on the host. It points to the relay. Its path never changes.
     pub(crate) fn kubeconfig(&self) -> PathBuf {
         self.home().join("kubeconfig")
     }

@@ -27,8 +27,9 @@ pub(crate) fn ours() -> Vec<String> {
     names.filter(|name| name.starts_with(&prefix)).collect()
 }
 
-/// A fixed MAC address. By default, a bridge takes the lowest one among its cables, so killing a node could
-/// change it and cut the other nodes off from the control plane until their neighbor entries expire.
+/// The bridge needs a fixed MAC address. By default, a bridge uses the lowest address among its ports, so
+/// killing a node could change the bridge's address. The other nodes would then lose the control plane until
+/// their ARP or NDP entries expire.
 const BRIDGE_MAC: &str = "02:6d:61:74:72:01";
 
 pub(crate) fn create_control(stack: Stack) -> Result<()> {
@@ -73,13 +74,13 @@ fn make_node(node: RigNode, netns: &str, setup: &Setup) -> Result<()> {
 }
 
 pub(crate) fn delete_node(node: RigNode) -> Result<()> {
-    // Delete the cable explicitly. The kernel removes a namespace asynchronously, and the cable's name would
-    // stay in use until then.
+    // Delete the cable explicitly. Deleting the namespace removes the cable too, but asynchronously, so the
+    // cable's name would stay in use for a while.
     let _ = batch(&control_netns(), &[format!("link delete {}", node.cable())]);
     delete(&node.netns())
 }
 
-/// Plugs a node's cable in or pulls it. Pulling it stops both directions at once, also for open connections.
+/// Plugs or unplugs a node's cable. Unplugging stops traffic in both directions, even on open connections.
 pub(crate) fn plug(node: RigNode, plugged: bool) -> Result<()> {
     let state = if plugged { "up" } else { "down" };
     batch(&control_netns(), &[format!("link set {} {state}", node.cable())])
@@ -107,11 +108,11 @@ pub(crate) fn delete(netns: &str) -> Result<()> {
     if exists(netns) { deleted } else { Ok(()) }
 }
 
-/// Runs `act` inside a network namespace. Sockets that it opens stay in that namespace.
+/// Runs `act` inside a network namespace. Sockets that `act` opens stay in that namespace.
 pub(crate) fn within<T: Send>(netns: &str, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let path = Path::new("/run/netns").join(netns);
     let namespace = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-    // Entering a namespace affects only the calling thread, so use a temporary one.
+    // Entering a namespace affects only the calling thread, so do it in a temporary thread.
     thread::scope(|scope| {
         let inside = scope.spawn(|| {
             rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))

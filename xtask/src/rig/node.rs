@@ -1,8 +1,8 @@
 //! Configures, starts, kills and disconnects one node of the rig.
 //!
-//! A node is a set of namespaces whose PID 1 is xtask (see [`super::boot`]). Killing that process acts like a
-//! power cut, because the kernel kills all other processes inside. The node's files stay, so it finds its
-//! volumes when it is started again. Its "cable" is the veth pair that connects it to the other nodes.
+//! A node is a set of Linux namespaces, with xtask as PID 1 (see [`super::boot`]). Killing PID 1 acts like a
+//! power cut, because the kernel then kills all other processes of the node. The node's files are kept, so a
+//! restarted node still has its volumes. A node's "cable" is the veth pair that links it to the other nodes.
 
 use std::fs;
 use std::path::Path;
@@ -55,8 +55,8 @@ pub(crate) fn running(layout: &RigLayout, node: RigNode) -> bool {
     process::running(layout, &node.name()).is_some()
 }
 
-/// Simulates a power cut. The cable is pulled first, because a node without power cannot close its
-/// connections.
+/// Simulates a power cut. Unplugs the cable first, so that the other nodes do not see connections being
+/// closed: a machine without power cannot close its connections.
 pub(crate) fn kill(layout: &RigLayout, node: RigNode) -> Result<()> {
     if net::cabled(node) {
         net::plug(node, false)?;
@@ -75,7 +75,7 @@ pub(crate) fn kill(layout: &RigLayout, node: RigNode) -> Result<()> {
     net::delete_node(node)
 }
 
-/// Pulls the node's cable or plugs it in. The state survives a restart of the node.
+/// Unplugs the node's cable, or plugs it in again. An unplugged node stays unplugged when it restarts.
 pub(crate) fn cut(layout: &RigLayout, node: RigNode, cut: bool) -> Result<()> {
     let mark = layout.node(node).join("cut");
     if cut {
@@ -83,7 +83,7 @@ pub(crate) fn cut(layout: &RigLayout, node: RigNode, cut: bool) -> Result<()> {
     } else {
         crate::cache::remove(&mark)?;
     }
-    // A killed node has no cable. `start` creates a new one, and unplugs it if the marker file exists.
+    // A killed node has no cable. `start` creates a new cable, and unplugs it if the file `mark` exists.
     if net::cabled(node) { net::plug(node, !cut) } else { Ok(()) }
 }
 
@@ -159,7 +159,8 @@ oom_score = 0
 }
 
 fn kubelet(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<String> {
-    // The nodes split 90% of the machine's memory equally. Each kubelet reserves all but its own share.
+    // The nodes split 90% of the machine's memory equally. Each kubelet sees all of the memory, so everything
+    // beyond the node's share is declared as `systemReserved`.
     let total = rustix::system::sysinfo().totalram as u64;
     let reserved = total - total / 10 * 9 / u64::from(setup.nodes);
     ensure!(reserved < total, "this machine is too small");
@@ -189,7 +190,7 @@ fn proxy(layout: &RigLayout, setup: &Setup, node: RigNode) -> String {
         "clusterCIDR": setup.stack.join(|family| family.pods.to_owned()), "bindAddress": setup.stack.first().node(node.0),
         "hostnameOverride": node.name(), "oomScoreAdj": 0,
         "clientConnection": {"kubeconfig": layout.inner_kubeconfig("proxy")},
-        // The limits of the conntrack table cannot be set from inside a network namespace.
+        // Zero tells kube-proxy not to set the conntrack limits, which it cannot do in a network namespace.
         "conntrack": {"maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},
     })
     .to_string()

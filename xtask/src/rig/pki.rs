@@ -16,8 +16,8 @@ use serde_json::json;
 
 use super::layout::{API_PORT, CONTROL_ADDRESS, RigLayout, Setup, write};
 
-/// Creates all certificates unless they exist. The authority's key is stored only for the controller manager,
-/// which signs certificate requests with it.
+/// Creates all certificates unless they exist. The CA's key is written to disk only because the controller
+/// manager needs it to sign certificate requests.
 pub(crate) fn create(layout: &RigLayout, setup: &Setup) -> Result<()> {
     if layout.kubeconfig().exists() && layout.pki("done").exists() {
         return Ok(());

@@ -1,7 +1,7 @@
 //! Starts the rig's background programs. Identifies processes by PID and start time, since PIDs are reused.
 //!
-//! No process is ever killed by name. A process belongs to the rig if its identity was recorded, or if it is
-//! in one of the rig's network namespaces or control groups.
+//! No process is ever killed by name. A process belongs to the rig if its identity was recorded in a file at
+//! its start. So does every process in one of the rig's network namespaces or control groups.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::MetadataExt;
@@ -25,10 +25,10 @@ pub(crate) struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
-    /// The process that has this PID now; `None` if it has exited, even if it is still a zombie.
+    /// Identifies the process that has this PID now. Returns `None` if there is none, or only a zombie.
     pub(crate) fn of(pid: i32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The command name in parentheses may itself contain blanks and parentheses.
+        // Split at the last `)`, because the command name may itself contain spaces and parentheses.
         let (_, fields) = text.rsplit_once(')')?;
         let mut fields = fields.split_whitespace();
         let state = fields.next()?;
@@ -74,7 +74,7 @@ pub(crate) fn in_netns(inode: u64) -> Vec<ProcessIdentity> {
 
 /// A program of the rig that runs in the background.
 pub(crate) struct Service<'a> {
-    /// The name in logs and commands.
+    /// The name of the program's log file, and of the program in `rig` commands.
     pub(crate) name: &'a str,
     /// `None` runs the program in the host's network namespace.
     pub(crate) netns: Option<&'a str>,

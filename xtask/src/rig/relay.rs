@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, control_netns, instance};
 use super::net;
 
-/// Only an unreachable API server hits this timeout: if it is merely suspended, the kernel still accepts.
+/// Expires only if the API server is unreachable. If it is only suspended, the kernel accepts the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts and relays connections until the process is killed.
@@ -47,7 +47,7 @@ pub(crate) fn serve(
     }
 }
 
-/// Chooses the relay's port: the fixed one for the default rig if it is free, otherwise any free port.
+/// Chooses the relay's port. The default rig prefers `RELAY_PORT`. Otherwise any free port is used.
 pub(crate) fn choose_port() -> Result<u16> {
     let wanted = if instance() == DEFAULT_RIG { RELAY_PORT } else { 0 };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted))
@@ -72,7 +72,7 @@ fn relay_connection(near: &TcpStream) -> Result<()> {
     Ok(())
 }
 
-/// Copies one direction until the sender closes it or an error occurs.
+/// Copies bytes from `from` to `to` until the sender closes the stream or an error occurs.
 fn forward(mut from: &TcpStream, mut to: &TcpStream) {
     if io::copy(&mut from, &mut to).is_ok() {
         let _ = to.shutdown(Shutdown::Write);

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::{checkout, command};
 
-/// The command `rig <action>` for the named rig, or for the default one.
+/// Builds the command `rig <action>` for the rig `name`, or for the default rig.
 fn rig(name: Option<&str>, action: &'static str) -> Result<Command> {
     let mut command = checkout::xtask(["rig", action])?;
     if let Some(name) = name {
@@ -18,7 +18,7 @@ fn rig(name: Option<&str>, action: &'static str) -> Result<Command> {
 
 /// A rig that this command started and must not leave behind.
 ///
-/// A caretaker process takes the rig down if this process is interrupted or killed.
+/// If this process is interrupted or killed, a child shell (`caretaker`) takes the rig down.
 pub(crate) struct StartedRig {
     caretaker: Child,
     /// `None` for the default rig.
@@ -26,8 +26,8 @@ pub(crate) struct StartedRig {
 }
 
 impl StartedRig {
-    /// Starts the named rig, or the default one. Returns `None` if the rig is already running, so that this
-    /// command takes down only a rig that it started.
+    /// Starts the rig `name`, or the default rig. Returns `None` if a healthy rig is already running, so that
+    /// this command does not take that rig down.
     pub(crate) fn unless_running(name: Option<&'static str>, arguments: &[&str]) -> Result<Option<Self>> {
         if command::succeeds(&mut rig(name, "status")?)? {
             return Ok(None);
@@ -62,7 +62,7 @@ impl StartedRig {
     }
 
     fn kill_caretaker(&mut self) {
-        // Kill the process group, because the shell has a child.
+        // Kill the whole process group, because the caretaker shell runs `tail` as a child.
         if let Ok(pid) = i32::try_from(self.caretaker.id())
             && let Some(group) = rustix::process::Pid::from_raw(pid)
         {

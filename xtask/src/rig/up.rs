@@ -1,7 +1,7 @@
 //! Starts the rig, or repairs a running rig whose parts have died. A healthy rig is left unchanged.
 //!
-//! If the first start fails, the error shows the log of the failed component, and the rig is removed again. A
-//! failed repair leaves the rig running. No test covers these failures.
+//! If a new rig fails to start, the error shows the log of the failed component, and the rig is removed. If a
+//! repair fails, the rig keeps running. No test covers either case.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -116,12 +116,12 @@ fn ensure_all(layout: &RigLayout, setup: &Setup) -> Result<()> {
     cgroup::create(&host_cgroup())?;
     net::create_control(setup.stack).context("making the control plane's network")?;
     undo_faults(layout, setup)?;
-    // A dead node stays `Ready` until its heartbeat times out. So remember the last heartbeat, and later wait
-    // for a newer one.
+    // A dead node stays `Ready` until its heartbeat times out, so `Ready` does not prove a restart. Remember
+    // the last heartbeat of each dead node, and later wait for a newer heartbeat.
     let dead: Vec<_> = setup.nodes().filter(|node| !node::running(layout, *node)).collect();
     let last: BTreeMap<RigNode, String> =
         dead.into_iter().filter_map(|node| Some((node, heartbeat(layout, setup, node).ok()?))).collect();
-    // Start the nodes concurrently with the control plane: they are slow to start and need no API server yet.
+    // Start the nodes in parallel with the control plane. Nodes start slowly and need no API server at first.
     thread::scope(|scope| {
         let starts: Vec<_> = setup
             .nodes()
@@ -157,7 +157,7 @@ fn undo_faults(layout: &RigLayout, setup: &Setup) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a node is `Ready` with a heartbeat newer than `last`. On failure, the error shows its logs.
+/// Waits until a node is `Ready` and has a heartbeat newer than `last`. An error includes the node's logs.
 fn wait_until_ready(layout: &RigLayout, setup: &Setup, node: RigNode, last: Option<&String>) -> Result<()> {
     let name = node.name();
     let started = Instant::now();

@@ -1,9 +1,9 @@
-//! The reason for each RBAC rule, and any restrictions on it beyond RBAC. An entry is looked up by resources
-//! and verbs, so adding a verb to a rule forces a review of its entry.
+//! Lists why each RBAC rule is needed, and what else restricts its use. An entry is looked up by the rule's
+//! resources and verbs, so whoever adds a verb to a rule must also update its entry.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Justification {
-    /// The key: the rule's resources and verbs, in the order of the Role.
+    /// The lookup key: the rule's resources and verbs, in the order in which the Role lists them.
     pub(super) rule: &'static str,
     pub(super) why: &'static str,
     /// Restrictions beyond RBAC, such as an admission policy.

@@ -1,5 +1,5 @@
-//! Runs the tests of `crates/backup` on real servers, with an S3 server and the pgBackRest of the agent's
-//! image.
+//! Runs the tests of `crates/backup` with real PostgreSQL servers, an S3 server, and the pgBackRest that the
+//! agent's image contains.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use crate::servers::{PGBACKREST, S3_SERVER, ServerRoot};
 use crate::workspace::TestProgram;
 use crate::{golang, images};
 
-/// The command that runs the tests whose names contain one of `names`, or all tests if it is empty.
+/// Builds a command that runs the tests whose names contain one of `names`, or all tests if `names` is empty.
 pub(super) fn command(program: &TestProgram, servers: &ServerRoot, names: &[&str]) -> Result<Command> {
     let cache = Cache::open()?;
     let mut tests = program.command_inside(servers)?;

@@ -1,9 +1,9 @@
 //! Checks the rendered text of the operator's chart, without a cluster.
 //!
-//! The checks cover parts of the chart whose absence would go unnoticed in a running cluster: the admission
-//! policy that restricts members (K18), and the operator's disruption budget and security context. They also
-//! check that a namespaced installation asks for no cluster-wide rights. Each check returns a list of
-//! problems.
+//! A running cluster would not reveal that the following parts are missing, so they are checked here: the
+//! admission policy that restricts members (K18), and the operator's disruption budget and security context.
+//! Another check ensures that a namespaced installation asks for no cluster-wide rights. Each check returns a
+//! list of problems.
 
 /// Values that the chart's schema must refuse, each with the reason.
 pub(super) const REFUSED: [(&str, &str); 7] = [
@@ -16,7 +16,7 @@ pub(super) const REFUSED: [(&str, &str); 7] = [
     ("agentImage=agent@sha256:4f5e", "a digest that no image has"),
 ];
 
-/// The objects that the default rendering must contain: kind, name suffix, and required pieces of text.
+/// The objects that the chart must render with default values: kind, name suffix, and required substrings.
 const DEFAULTS: [(&str, &str, &[&str]); 8] = [
     (
         "Deployment",
@@ -76,8 +76,8 @@ pub(super) fn missing_parts(rendered: &str) -> Vec<String> {
     lacking
 }
 
-/// Lists the cluster-wide rights in a rendering with `watchNamespaces`. Aggregated roles are allowed, because
-/// they extend the roles of users and grant the operator nothing.
+/// Lists the cluster-wide rights in a chart that was rendered with `watchNamespaces`. Roles with an
+/// `aggregate-to-` label are allowed, because they extend the roles of users and grant the operator nothing.
 pub(super) fn cluster_wide_rights(rendered: &str) -> Vec<String> {
     objects(rendered)
         .filter(|(kind, text)| match *kind {
@@ -93,7 +93,7 @@ pub(super) fn cluster_wide_rights(rendered: &str) -> Vec<String> {
 pub(super) fn unfit_for_openshift(rendered: &str) -> Vec<String> {
     let expected =
         [("runAsUser", false), ("MATRIARCH_OPENSHIFT", true), ("[endpointslices/restricted]", true)];
-    // The schema of a PostgresCluster has a field `runAsUser`, too.
+    // Skip the CRDs, because the schema of a PostgresCluster also has a field named `runAsUser`.
     let has = |text| {
         objects(rendered).any(|(kind, object)| kind != "CustomResourceDefinition" && object.contains(text))
     };
@@ -101,7 +101,7 @@ pub(super) fn unfit_for_openshift(rendered: &str) -> Vec<String> {
     wrong.map(|(text, is_needed)| format!("{} {text}", if is_needed { "no" } else { "a fixed" })).collect()
 }
 
-/// Lists the images in a rendering of `digest-values.yaml` that are not pinned by digest.
+/// Lists the images that are not pinned by digest, in a chart that was rendered with `digest-values.yaml`.
 pub(super) fn images_without_digest(rendered: &str) -> Vec<String> {
     let named: Vec<&str> = rendered
         .lines()

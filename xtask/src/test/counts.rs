@@ -103,8 +103,8 @@ fn summary(line: &str) -> Option<Counts> {
     Some(counts)
 }
 
-/// If this line begins a failure, returns how many more lines belong to it. Recognizes the output of libtest,
-/// panics, scenarios and the agent tests.
+/// If `line` starts the report of a failure, returns how many of the following lines to keep. Recognizes the
+/// failure reports of libtest, panics, the end-to-end scenarios and the agent tests.
 fn lines_of_failure(line: &str) -> Option<usize> {
     if line.starts_with("test ") && line.ends_with(" FAILED") {
         Some(0)

@@ -1,5 +1,5 @@
-//! Runs `cargo xtask demo` and some end-to-end scenarios with other Kubernetes versions, IP families and
-//! cluster domains, each combination on a rig of its own.
+//! Runs `cargo xtask demo` and some end-to-end scenarios with several Kubernetes versions, IP families and
+//! cluster domains. Each combination gets a new rig.
 
 use anyhow::{Result, ensure};
 
@@ -10,8 +10,8 @@ use crate::rig::StartedRig;
 
 const RIG: &str = "environment";
 
-/// Version of Kubernetes, IP families and cluster domain. The oldest and the newest version come first,
-/// because only these two run by default.
+/// Each entry holds a Kubernetes version, the IP families and the cluster domain. Only the first two entries
+/// run by default, so they have the oldest and the newest version.
 const ENVIRONMENTS: [[&str; 3]; 4] = [
     ["1.33.4", "dual", "example.test"],
     ["1.37.3", "ipv6", "cluster.local"],

@@ -1,4 +1,4 @@
-//! Defines which programs and checks belong to each layer of tests.
+//! Defines the programs and checks of each layer. A layer is a group of tests that need the same environment.
 
 use std::ops::Range;
 use std::process::Command;
@@ -18,8 +18,8 @@ use crate::{command, differential, end_to_end, images, servers, tidy};
 const SEEDS: &str = "2000";
 
 const ASYNCHRONOUS_SEEDS: &str = "1000";
-/// The layer also tries this many new seeds, in both synchronous and asynchronous mode, so that CI covers
-/// more seeds over time.
+/// The layer `sim` also runs this many new seeds each time, so that CI covers more seeds over time. These
+/// seeds run with both synchronous and asynchronous replication.
 const FRESH_SEEDS: &str = "100";
 
 pub(super) fn tidy() -> Result<Counts> {
@@ -58,9 +58,9 @@ pub(super) fn unit() -> Result<Counts> {
     Ok(counts)
 }
 
-/// Runs the protocol's simulator and model checker, and the elector's simulator. With all rules of the
-/// algorithm in force, each must find no violation. With `--mutations`, which switches off the rules one at a
-/// time, each must find a violation.
+/// Runs the protocol's simulator, its model checker, and the simulator of the elector (the generic leader
+/// election). Each must find no violation in the unchanged algorithm. `--mutations` switches off one rule of
+/// the algorithm at a time, and then each must find a violation.
 pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     if let Some(repetitions) = repetitions {
         return repeat_sim(repetitions);
@@ -90,10 +90,10 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
 const REPEATED_SEEDS: u64 = 400;
 
 const ASYNCHRONOUS_REPEATED_SEEDS: u64 = 100;
-/// The most seeds that one repetition of [`repeat_sim`] tries per mutation to find a violation.
+/// The maximum number of seeds that [`repeat_sim`] tries, per repetition and mutation, to find a violation.
 const MUTATION_SEEDS: u64 = 3000;
 
-/// Repeats a smaller form of [`sim`], each time with new seeds, to find what fails only once in fifty runs.
+/// Repeats a shorter form of [`sim`] with new seeds each time, to find failures as rare as one in fifty runs.
 fn repeat_sim(repetitions: Range<u64>) -> Result<Counts> {
     let mut counts = Counts::default();
     let last = repetitions.end;
@@ -118,7 +118,7 @@ fn repeat_sim(repetitions: Range<u64>) -> Result<Counts> {
     Ok(counts)
 }
 
-/// Tests with real servers mostly wait, so more of them run at once than there are cores.
+/// Tests with real servers mostly wait, so this number may exceed the number of cores.
 const SERVER_TEST_THREADS: &str = "4";
 
 /// Names of tests whose result depends on the major version.
@@ -131,8 +131,9 @@ const VERSION_DEPENDENT: [&str; 6] = [
     "p22_before_its_first_checkpoint",
 ];
 
-/// Runs all server tests on the oldest and the newest major version, and only [`VERSION_DEPENDENT`] on the
-/// others. With `all`, every test runs on every version, and crash tests crash after every step.
+/// Runs all server tests on the oldest and the newest major version. The other versions run only
+/// [`VERSION_DEPENDENT`]. With `all`, every test runs on every version, and the crash tests inject a crash
+/// after every step instead of after a sample of the steps.
 pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -165,11 +166,11 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
     Ok(counts)
 }
 
-/// Without `--all`, the tests of the agent and of the test client run only on this major version.
+/// The test client is tested only on this major version. So is the agent, unless `--all` or `--major` is set.
 const AGENT_MAJOR: u8 = 17;
 
-/// Runs real supervisors, agents and PostgreSQL servers against a fake API server. The first run kills the
-/// agent between its steps, and the second one (`full`) fills the volumes.
+/// Runs real supervisors, agents and PostgreSQL servers against a fake API server. The test program runs
+/// twice. The first run kills the agent between its steps, and the second run (`full`) fills up the volumes.
 pub(super) fn agent(all: bool, only: Option<u8>) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen = |major| only.map_or(all || major == AGENT_MAJOR, |only| only == major);
@@ -205,12 +206,12 @@ pub(super) fn operator(all: bool, names: &[String]) -> Result<Counts> {
     Ok(counts)
 }
 
-/// Compiles a test program. `selection` holds arguments of `cargo test` that must select exactly one.
+/// Compiles a test program. `selection` holds arguments of `cargo test` that must select exactly one program.
 fn compile_test(selection: &[&str]) -> Result<TestProgram> {
     workspace::tests(selection)?.pop().with_context(|| format!("cargo built no test for {selection:?}"))
 }
 
-/// Lints the charts, renders them with each test values file, and checks that the schema refuses bad values.
+/// Lints the charts and renders them with each values file in `ci/`. Checks that bad values are refused.
 pub(super) fn chart() -> Result<Counts> {
     let mut counts = Counts::default();
     for chart in deploy::CHARTS {
@@ -259,8 +260,8 @@ pub(super) fn chart() -> Result<Counts> {
     Ok(counts)
 }
 
-/// Runs the end-to-end scenarios with this checkout's images and charts. A run without `names` ends with
-/// `cargo xtask demo`, because that is the first command that users try.
+/// Runs the end-to-end scenarios with this checkout's images and charts. If `names` is empty, also tests
+/// `cargo xtask demo`, because the demo is the first command that users try.
 pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result<Counts> {
     let mut tests = end_to_end::prepare()?;
     if is_any_chosen(&["upgrade"], names, all) {
@@ -289,8 +290,8 @@ pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result
 const RARE_IMAGES: [(&str, &[&str]); 2] =
     [("drivers", &["drivers", "drivers-pools"]), ("clouds", &["backup-stores"])];
 
-/// Whether the arguments `names` and `all` select one of `scenarios`. Do not pass scenarios that run by
-/// default, as in CI: this assumes that a run with neither argument selects none of `scenarios`.
+/// Whether the command-line arguments `names` and `all` select one of `scenarios`. Without either argument,
+/// the result is false. So `scenarios` must not contain a scenario that runs by default.
 fn is_any_chosen(scenarios: &[&str], names: &[String], all: bool) -> bool {
     let is_named = |scenario: &&str| names.iter().any(|name| scenario.contains(name.as_str()));
     if names.is_empty() { all } else { scenarios.iter().any(is_named) }
@@ -304,7 +305,7 @@ fn check(label: &str, program: Command) -> Counts {
     }
 }
 
-/// Prints the failure now, and keeps it for the end of the run.
+/// Prints the failure now, and returns it so that it is printed again at the end of the run.
 fn print_failure(message: String) -> Counts {
     println!("{message}");
     Counts::failed(message)

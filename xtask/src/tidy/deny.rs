@@ -1,7 +1,7 @@
 //! Checks the workspace's dependencies with `cargo deny` and the rules in `deny.toml`.
 //!
 //! The checks of licenses, sources and bans need only Cargo.lock. The check of security advisories needs a
-//! database on GitHub, which not every machine can reach. Without it, that check prints a note and passes.
+//! database on GitHub. If a machine cannot reach that database, the check prints a note and passes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -41,7 +41,7 @@ impl Deny {
         self.check(&["bans", "licenses", "sources"])
     }
 
-    /// Lists the dependencies with a security advisory, or none if the database cannot be fetched.
+    /// Lists the dependencies with a security advisory. The list is empty if fetching the database fails.
     fn advisories(&self) -> Result<Vec<String>> {
         let mut fetch = Command::new("timeout");
         fetch.arg(FETCH_SECONDS).arg(&self.program).args(["--format=json", "fetch", "db"]);
@@ -76,7 +76,7 @@ impl Deny {
 
 /// Finds `cargo-deny` in `PATH`, or else installs it into the cache.
 fn program() -> Result<PathBuf> {
-    // Tests call this concurrently.
+    // Tests call this function concurrently, and only one of them may install at a time.
     static INSTALL: Mutex<()> = Mutex::new(());
     if command::is_installed("cargo-deny") {
         return Ok("cargo-deny".into());
@@ -87,8 +87,8 @@ fn program() -> Result<PathBuf> {
     Ok(installed.join("bin/cargo-deny"))
 }
 
-/// Installs `cargo-deny` into a directory: from conda-forge if micromamba is available, which takes seconds,
-/// or else from source, which takes minutes.
+/// Installs `cargo-deny` into a directory. If micromamba is available, it comes from conda-forge, which takes
+/// seconds. Otherwise it is built from source, which takes minutes.
 fn install(directory: &Path) -> Result<()> {
     if command::is_installed("micromamba") {
         let mut install =
@@ -121,7 +121,7 @@ fn finding(reported: &Value) -> Option<String> {
     let list = |name: &str| fields[name].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = &list("graphs").first()?["Krate"];
     let (name, version) = (name["name"].as_str()?, name["version"].as_str()?);
-    // The error's `labels` quote a license, a source or a reason. Skip those that repeat the crate's name.
+    // Each of the error's `labels` quotes a license, a source or a reason. Skip labels that name the crate.
     let labels = list("labels").iter().filter_map(|label| label["span"].as_str());
     let labels = labels.filter(|span| !span.starts_with(name));
     let notes = list("notes").iter().filter_map(Value::as_str);
@@ -185,8 +185,8 @@ mod tests {
             ),
         );
         let real = program().unwrap().display().to_string();
-        // Write the wrapper script with install(1). If this process opened it for writing, a child forked by
-        // another test could inherit the descriptor, and running the script would fail with `ETXTBSY`.
+        // Let install(1) write the wrapper script. If this process wrote the file, a child forked by another
+        // test could inherit the open descriptor. Running the script would then fail with `ETXTBSY`.
         let program = directory.path().join("deny");
         let mut install = command::command("install", ["--mode=755", "/dev/stdin"]);
         let script = format!("#!/bin/sh\nGIT_CONFIG_GLOBAL={root}/git exec {real} \"$@\"\n");
