@@ -48,10 +48,10 @@ enum Benchmark {
     },
 }
 
-/// With one of these options, a benchmark measures nothing and needs neither a rig nor images.
+/// With any of these options, a benchmark only prints text, so it needs neither a rig nor images.
 const OFFLINE_OPTIONS: [&str; 3] = ["--table", "--help", "-h"];
 
-/// Starts the rig if necessary, installs this checkout, and runs the benchmark or resumes an interrupted one.
+/// Starts the rig if necessary, deploys this checkout, and runs the benchmark. An interrupted run is resumed.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (task, arguments) = match &arguments.benchmark {
         Benchmark::Failover { arguments } => ("failover", arguments),
@@ -75,14 +75,14 @@ fn run_program(program: &mut Command) -> Result<ExitCode> {
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns the value of `--peer` if it names another product, whose image must be loaded.
+/// Returns the value of `--peer` if it names a competing product. That value also names the image to load.
 fn peer_image(arguments: &[String]) -> Option<&str> {
     let (at, argument) = arguments.iter().enumerate().find(|(_, argument)| argument.starts_with("--peer"))?;
     let named = argument.strip_prefix("--peer=").or_else(|| arguments.get(at + 1).map(String::as_str));
     named.filter(|named| *named != "matriarch")
 }
 
-/// Returns the short name of the PostgreSQL image with an adjustable wall clock, if an argument mentions it.
+/// Returns `"clock"` if an argument mentions the PostgreSQL image with an adjustable wall clock.
 fn clock_image(arguments: &[String]) -> Option<&'static str> {
     arguments.iter().any(|argument| argument.contains(clock::REFERENCE)).then_some("clock")
 }

@@ -1,5 +1,5 @@
-//! The cache of build results outside the tree. Each result is named after the hash of its inputs, so that a
-//! second run builds nothing and changed inputs never get an old result.
+//! Caches build results outside the checkout. Each result is named after the hash of its inputs. So a second
+//! run builds nothing, and a run with changed inputs never gets a stale result.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,7 +24,7 @@ impl Cache {
             }
         };
         ensure!(root.is_absolute(), "MATRIARCH_CACHE must be an absolute path");
-        // A node of the rig mounts its own file systems over these directories, which would hide the cache.
+        // A rig node mounts its own file systems over these directories, so it would not see a cache there.
         ensure!(
             !["/run", "/var/log", "/proc", "/sys"].iter().any(|hidden| root.starts_with(hidden)),
             "MATRIARCH_CACHE must not be under /run, /var/log, /proc or /sys"
@@ -46,8 +46,8 @@ impl Cache {
         self.root.join(relative)
     }
 
-    /// Returns the path `kind/name-key`, and calls `make` if it is missing. `make` writes to a temporary
-    /// path, which is renamed when the result is complete.
+    /// Returns the path `<kind>/<name>-<key><suffix>` in the cache. If nothing exists there, calls `make`
+    /// with a temporary path, and renames the result once `make` has succeeded.
     pub(crate) fn ensure(
         &self,
         kind: &str,
@@ -89,7 +89,8 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
 pub(crate) struct Key(Sha256);
 
 impl Key {
-    /// Starts a key. `kind` names the build steps and includes a version: raise it when these steps change.
+    /// Starts a key. `kind` is a name and a version number, such as `"debian 1"`. Raise the number when you
+    /// change the code that builds the result.
     pub(crate) fn new(kind: &str) -> Self {
         let mut hash = Sha256::new();
         hash.update(kind);

@@ -5,16 +5,16 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// Returns the root of the checkout. Prefers `CARGO_MANIFEST_DIR` at run time to its value at compile time,
-/// because two checkouts that share a target directory also share one xtask binary.
+/// Returns the root of the checkout. Two checkouts that share a target directory also share one xtask binary.
+/// So the compile-time value of `CARGO_MANIFEST_DIR` may name the wrong checkout, and is only a fallback.
 pub(crate) fn root() -> PathBuf {
     let now = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let package = now.filter(|it| it.ends_with("xtask")).unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     package.join("..")
 }
 
-/// Returns the path of this program. If a build has replaced the file, the kernel appends " (deleted)" to the
-/// path. This function then returns the path of the new file.
+/// Returns the path of the xtask binary. If a build has replaced the binary, the kernel reports the path with
+/// " (deleted)" appended. This function then returns the path of the new binary.
 pub(crate) fn own_program() -> Result<PathBuf> {
     let named = std::env::current_exe().context("finding this program")?;
     let newer = named.to_str().and_then(|name| name.strip_suffix(" (deleted)")).map(PathBuf::from);
@@ -24,17 +24,17 @@ pub(crate) fn own_program() -> Result<PathBuf> {
 /// A command that runs another subcommand of this program.
 pub(crate) fn xtask<const N: usize>(arguments: [&str; N]) -> Result<Command> {
     let named = own_program()?;
-    // If a build has removed the file, use the running executable, so that clean-up commands still work.
+    // A build may have deleted the binary. `/proc/self/exe` still works then, so clean-up commands can run.
     let program = if named.exists() { named } else { PathBuf::from("/proc/self/exe") };
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root());
     Ok(command)
 }
 
-/// Returns a command for the cargo that started this program, or else for the cargo in `PATH`.
+/// Returns a cargo command. It uses the cargo that started xtask, or else the cargo in `PATH`.
 ///
-/// The variables that describe the xtask package are removed, because the build script of `ring` reruns when
-/// they change. Otherwise, switching between checkouts would recompile every crate that uses TLS.
+/// The command does not inherit the environment variables that describe the xtask package. They differ
+/// between checkouts, and a change reruns the build script of `ring`, which recompiles every crate with TLS.
 pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(arguments).current_dir(root());

@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// How many lines of a failed program's output the error includes.
+/// How many lines of output go into the error when a program fails.
 const TAIL_LINES: usize = 40;
 /// How often a long step prints its progress when the output is not a terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(20);
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Runs a long step. Its output is not shown, except for the newest line as a sign of progress; when it
-/// fails, the error ends with its last lines.
+/// Runs a long step. Only the newest line of output is shown, as a sign of progress. If the step fails, the
+/// error includes the last lines of output.
 pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
     let started = Instant::now();
     let mut progress = ProgressLine::new(label);
@@ -99,7 +99,7 @@ pub(crate) fn feed(command: &mut Command, input: &[u8]) -> Result<String> {
         .spawn()
         .with_context(|| format!("starting {}", describe(command)))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // If the program stops reading early, its standard error explains more than the write error would.
+        // Ignore a write error. If the program stops reading early, its standard error says why.
         let _ = stdin.write_all(input);
     }
     let output = child.wait_with_output().with_context(|| format!("waiting for {}", describe(command)))?;
@@ -158,7 +158,7 @@ pub(crate) fn describe(command: &Command) -> String {
     words.join(" ")
 }
 
-/// Shows the progress of a step. On a terminal it redraws one line, elsewhere it prints a line now and then.
+/// Shows the progress of a step. Redraws one line on a terminal, and otherwise prints a line periodically.
 struct ProgressLine {
     label: String,
     started: Instant,

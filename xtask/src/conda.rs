@@ -1,5 +1,5 @@
-//! Installs older versions of Kubernetes from conda-forge if `micromamba` is available, which saves ten
-//! minutes of compiling per version.
+//! Installs older versions of Kubernetes from conda-forge if `micromamba` is available. Compiling them
+//! instead takes ten minutes per version.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -12,9 +12,9 @@ use crate::command;
 
 const PACKAGED: [&str; 2] = ["1.33.4", "1.34.3"];
 
-/// A script that stands in for `kube`, the binary that contains all Kubernetes programs (see the module
-/// `golang`). Called through a symlink, it runs the program named like the link. Called as `kube`, it runs
-/// the program that its first argument names.
+/// The module `golang` compiles all Kubernetes programs into one binary, `kube`. This script imitates that
+/// binary. Called through a symlink, the script runs the program with the link's name. Called as `kube`, it
+/// takes the program's name from the first argument.
 const KUBE: &str = r#"#!/bin/sh
 name=${0##*/}
 if [ "$name" = kube ]; then name=$1; shift; fi
@@ -25,8 +25,8 @@ pub(crate) fn has_kubernetes(version: &str) -> bool {
     PACKAGED.contains(&version) && command::is_installed("micromamba")
 }
 
-/// Installs this version and returns the path of its `kube` script. `compiled` is the compiled `kube` of any
-/// other version. It supplies the rig's volume provisioner, which conda-forge lacks.
+/// Installs `version` and returns the path of its `kube` script. conda-forge lacks the rig's volume
+/// provisioner, so that program comes from `compiled`, the `kube` binary of any other version.
 pub(crate) fn kubernetes(cache: &Cache, version: &str, compiled: &Path) -> Result<PathBuf> {
     let key = Key::new("conda 1").with(version).with(KUBE).with(compiled.as_os_str().as_encoded_bytes());
     let installed = cache.ensure("bin", "kube", &key, "", |directory| {

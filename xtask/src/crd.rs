@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{checkout, command, workspace};
 
-/// The directories with the generated CRDs. Each file is named after the plural of its resource.
+/// The directories for the generated CRDs. Each file is named after its resource's plural name.
 const DIRECTORIES: [&str; 2] = ["crds", "charts/matriarch-crds/files"];
 
 /// Generates the custom resource definitions.

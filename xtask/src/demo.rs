@@ -1,8 +1,8 @@
 //! `cargo xtask demo`: starts three members and a writing client, kills the primary, and shows that no
 //! acknowledged row is lost.
 //!
-//! The primary's pod is force-deleted, which works on any Kubernetes: the API server removes the pod at once,
-//! and the kubelet kills its processes. If a step fails, the command removes everything that it has started.
+//! The demo force-deletes the primary's pod, which works on any Kubernetes. The API server removes the pod at
+//! once, and the kubelet kills its processes. If a step fails, the demo removes everything that it started.
 
 mod client;
 
@@ -120,8 +120,8 @@ fn run_steps(
     let since = client::now();
     kubectl(target, ["delete", "pod", &before.name, "--force", "--grace-period=0", "--wait=false"])?;
     let after = await_members(target, Some(&before)).context("three members again")?;
-    // `resumed` returns once a write after `since` has succeeded. Call it only after the failover, because
-    // the deleted primary keeps accepting writes until the kubelet kills it.
+    // `resumed` waits for writes that began after `since`. The deleted primary still accepts such writes
+    // until the kubelet kills it. So call `resumed` only now that the failover is complete.
     let gaps = client.resumed(since)?;
     print_done(&format!("writes go on; {gaps}"));
     println!("\nRoles after:\n{}", roles(target)?);
@@ -184,7 +184,7 @@ fn kubectl<const N: usize>(target: &DeployTarget, arguments: [&str; N]) -> Resul
     command::output(target.kubectl(arguments)?.args(["--namespace", NAMESPACE]))
 }
 
-/// Creates the namespace, after removing one that an earlier demonstration has left.
+/// Creates the namespace. If an earlier demonstration has left it behind, deletes it first.
 fn recreate_namespace(target: &DeployTarget, leftovers: &mut Leftovers) -> Result<()> {
     remove_namespace(target)?;
     let manifest = json!({
@@ -209,7 +209,7 @@ fn remove_namespace(target: &DeployTarget) -> Result<()> {
     command::run("remove the namespace of an earlier demonstration", delete)
 }
 
-/// The objects to remove when a step fails on a Kubernetes cluster that this command did not start.
+/// What to remove if a step fails. Used only if Kubernetes was already running before the demonstration.
 struct Leftovers {
     target: DeployTarget,
     chart: bool,
@@ -260,7 +260,8 @@ fn print_next_steps(target: &DeployTarget) {
     }
 }
 
-/// Calls `poll` until it returns `Ok(Ok(_))`. `Ok(Err(_))` describes the state for the timeout message.
+/// Calls `poll` until it returns `Ok(Ok(_))`. While not done, `poll` returns `Ok(Err(state))`. The last
+/// `state` goes into the timeout error.
 fn until<T>(mut poll: impl FnMut() -> Result<std::result::Result<T, String>>) -> Result<T> {
     let started = Instant::now();
     loop {

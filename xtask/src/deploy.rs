@@ -11,7 +11,7 @@ use crate::{checkout, command, images};
 pub(crate) const CHARTS: [&str; 2] = ["matriarch-crds", "matriarch-operator"];
 /// The operator's chart, which includes the chart of the CRDs.
 const OPERATOR: &str = "matriarch-operator";
-/// The name of the Helm release, the same as in the chart's instructions.
+/// The name of the Helm release. The chart's README uses the same name.
 pub(crate) const RELEASE: &str = "matriarch";
 /// The operator's namespace.
 pub(crate) const NAMESPACE: &str = "matriarch";
@@ -71,10 +71,10 @@ pub(crate) fn command(_: &Arguments) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Installs or upgrades the operator and its CRDs, and waits until it is ready.
+/// Installs or upgrades the operator and its CRDs, and waits until the operator is ready.
 ///
-/// CRDs from another installation are left alone, because removing or adopting them could delete the clusters
-/// of that installation.
+/// Fails if the CRDs belong to another installation. Removing or adopting those CRDs could delete that
+/// installation's PostgresClusters.
 pub(crate) fn run(target: &DeployTarget, options: &ImageNames) -> Result<()> {
     refuse_foreign_definitions(target)?;
     let values = tempfile::NamedTempFile::new().context("making a file for the chart's values")?;
@@ -93,7 +93,7 @@ pub(crate) fn run(target: &DeployTarget, options: &ImageNames) -> Result<()> {
     command::run("wait for the operator", status)
 }
 
-/// Fails if the CRDs exist and do not belong to our release. The error names the clusters that use them.
+/// Fails if the CRDs exist but do not belong to our Helm release. The error lists all PostgresClusters.
 fn refuse_foreign_definitions(target: &DeployTarget) -> Result<()> {
     const NAME: &str = "postgresclusters.matriarch.dev";
     let mut get =
@@ -127,8 +127,8 @@ fn values_of(options: &ImageNames) -> Value {
     })
 }
 
-/// Returns a name and Helm arguments for each way to render a chart: with its defaults, and with each file in
-/// its `ci` directory.
+/// Lists the variants in which to render a chart, each as a name and Helm arguments. The first variant uses
+/// the default values. Each file in the chart's `ci` directory adds another variant.
 pub(crate) fn variants(chart: &str) -> Result<Vec<(String, Vec<std::ffi::OsString>)>> {
     let mut variants = vec![("as it is".to_owned(), Vec::new())];
     let directory = checkout::root().join("charts").join(chart).join("ci");

@@ -1,7 +1,7 @@
 //! Compares the simulator's model of PostgreSQL with real servers.
 //!
-//! `cargo xtask differential --seed N` shows one sequence of operations, and `--sequences 500` is a long run.
-//! `cargo xtask test postgres` includes a short run.
+//! `cargo xtask differential --seed N` shows one sequence of operations. Use `--sequences 500` for a long
+//! run. A short run is part of `cargo xtask test postgres`.
 
 use std::process::{Command, ExitCode};
 
@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::servers::{self, ServerRoot};
 use crate::workspace;
 
-/// Runs the comparison test on every major version or on one. Other arguments are passed on to the test.
+/// Runs the comparison test on every major version, or only on `--major`. Passes other arguments to the test.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Only this major version of PostgreSQL.

@@ -1,4 +1,4 @@
-//! Prepares the program of the end-to-end tests and benchmarks.
+//! Prepares `matriarch-e2e`, the program that runs the end-to-end tests and benchmarks.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ pub(crate) fn prepare() -> Result<Command> {
     Ok(program)
 }
 
-/// Builds one of the images of `cargo xtask images --extra`, and loads it into the rig.
+/// Builds an optional image and loads it into the rig. `image` is a value for `cargo xtask images --extra`.
 pub(crate) fn load_image(image: &str) -> Result<()> {
     let load = checkout::xtask(["images", "load", "--extra", image])?;
     command::run(&format!("build the image for {image} and load it"), load)

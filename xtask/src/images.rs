@@ -34,7 +34,7 @@ pub(crate) const PAUSE: &str = "rig.test/pause:1";
 pub(crate) struct Arguments {
     #[command(subcommand)]
     action: Option<ImagesCommand>,
-    /// Also put the archives into this directory, with a bill of materials for each of our own images.
+    /// Also put the archives into this directory. Our own images get a bill of materials (SBOM) beside them.
     #[arg(long)]
     out: Option<PathBuf>,
     /// The cargo profile with which the product is compiled.
@@ -43,7 +43,7 @@ pub(crate) struct Arguments {
     /// Only images whose name contains this.
     #[arg(long, global = true)]
     only: Option<String>,
-    /// Instead of the usual images, build one that only a benchmark or a long test needs.
+    /// Instead of the usual images, build an optional image for a benchmark or a long test.
     #[arg(long, global = true, value_enum, conflicts_with = "only")]
     extra: Option<Extra>,
 }
@@ -55,7 +55,7 @@ enum Extra {
     Patroni,
     /// PostgreSQL with a wall clock that can be stepped.
     Clock,
-    /// One test program for each PostgreSQL client library that the connection Secret must work with.
+    /// One test program per PostgreSQL client library, to check the cluster's connection Secret.
     Drivers,
     /// An S3 server for backups.
     S3,
@@ -115,7 +115,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether this is the oldest or the newest major version that has an image.
+/// Whether `major` is the oldest or the newest PostgreSQL version that has an image.
 pub(crate) fn is_oldest_or_newest(major: u8) -> bool {
     let ends = [debian::MAJORS.first(), debian::MAJORS.last()];
     ends.into_iter().flatten().any(|end| end.major() == major)
@@ -158,7 +158,8 @@ fn pause(cache: &Cache) -> Result<PathBuf> {
     })
 }
 
-/// Puts an archive and its bill of materials, if any, into a directory, without the hash in their names.
+/// Puts an archive into `directory`, along with its bill of materials if it has one. The new file names omit
+/// the cache's hash.
 fn publish(archive: &Path, directory: &Path) -> Result<PathBuf> {
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     let stem = archive.file_stem().unwrap_or_default().to_string_lossy();

@@ -24,7 +24,7 @@ const NEEDED: [&str; 14] = [
     "util-linux",
 ];
 
-/// Installs the packages in [`NEEDED`]. Needs root, as do building images and running the rig.
+/// Installs the packages in [`NEEDED`]. Fails unless run as root, because image builds and the rig need root.
 pub(crate) fn ensure_installed() -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
@@ -33,7 +33,7 @@ pub(crate) fn ensure_installed() -> Result<()> {
     install(&NEEDED)
 }
 
-/// Installs those of `packages` that are missing.
+/// Installs each of `packages` that is missing.
 pub(crate) fn install(packages: &[&str]) -> Result<()> {
     let missing: Vec<&str> = packages.iter().copied().filter(|package| !installed(package)).collect();
     if missing.is_empty() {
@@ -52,7 +52,7 @@ fn installed(package: &str) -> bool {
     command::output(&mut query).is_ok_and(|status| status == "installed")
 }
 
-/// Installs `package` unless `program` is already available from any source.
+/// Installs `package` unless `program` is already in `PATH`, whether from apt or from elsewhere.
 pub(crate) fn provide(program: &str, package: &str) -> Result<()> {
     if !command::is_installed(program) {
         install(&[package])?;

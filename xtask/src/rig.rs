@@ -1,7 +1,7 @@
 //! The rig: a real Kubernetes with several nodes on this machine, in isolated network namespaces.
 //!
-//! `up` builds missing programs and starts the rig, and `down` removes it completely. The other commands
-//! inspect it or inject faults. All its files are in `$MATRIARCH_CACHE/rig`.
+//! `up` builds missing programs and starts the rig. `down` removes the rig completely. The other commands
+//! inspect the rig or inject faults. By default, the rig's files are in `$MATRIARCH_CACHE/rig`.
 
 mod addresses;
 mod api_faults;
@@ -42,7 +42,7 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 enum RigCommand {
-    /// Start the rig, or restart its dead parts. Builds missing programs and images first.
+    /// Start the rig, or restart the parts that have died. Builds missing programs and images first.
     Up(up::UpArguments),
     /// Remove the rig with all its processes, namespaces, mounts and control groups.
     Down,
@@ -79,7 +79,7 @@ enum RigCommand {
         #[arg(value_enum)]
         part: ControlPart,
     },
-    /// Show the log of a component; without a name, list them.
+    /// Show the log of a component. Without a component, list the components that have a log.
     Logs {
         component: Option<String>,
         /// Keep printing as the log grows.
@@ -127,11 +127,11 @@ enum NodeFault {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ControlFault {
-    /// SIGSTOP: connections are accepted and never answered.
+    /// Send SIGSTOP. Connections are then accepted but never answered.
     Stop,
-    /// SIGCONT.
+    /// Send SIGCONT to undo `stop`.
     Cont,
-    /// SIGKILL.
+    /// Send SIGKILL.
     Kill,
     /// Start every part that is not running.
     Start,
@@ -211,7 +211,7 @@ fn break_control(layout: &RigLayout, fault: ControlFault, part: ControlPart) -> 
     Ok(())
 }
 
-/// Loads archives into every running node.
+/// Loads image archives into every running node.
 pub(crate) fn load_images(cache: &Cache, archives: &[PathBuf]) -> Result<()> {
     let layout = RigLayout::new(cache.clone());
     let setup = layout.running()?;

@@ -1,7 +1,7 @@
-//! `bench overhead`: compares members with plain PostgreSQL servers, in the root file system of an image.
+//! `bench overhead`: compares members with plain PostgreSQL servers. The benchmark program runs in the root
+//! file system of a PostgreSQL image.
 //!
-//! The benchmark program is statically linked and optimized like the product; any other build would distort
-//! the memory figures.
+//! The program is statically linked and optimized like the product, or its memory figures would be distorted.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     options: Vec<String>,
 }
 
-/// Runs the benchmark. Resumes an interrupted series.
+/// Runs the benchmark. An interrupted run is resumed.
 pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     let program = images::programs("release", &["matriarch-bench"])?.join("matriarch-bench");
     if wanted.options.iter().any(|it| ["--help", "-h"].contains(&it.as_str())) {
@@ -38,7 +38,7 @@ pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     out.parent().map_or(Ok(()), std::fs::create_dir_all).context("making a directory for the lines")?;
     let lines = OpenOptions::new().create(true).read(true).append(true).open(&out);
     let lines = lines.with_context(|| format!("opening {}", out.display()))?;
-    // The program runs in the image's file system and cannot open the results file by path. So it gets the
-    // open file as its standard input, which it reads and appends to.
+    // The program runs in the image's file system, so it cannot open the results file by path. Pass the open
+    // file as standard input. The program both reads from that descriptor and appends to it.
     super::run_program(servers.runner()?.arg(program).arg("overhead").args(&wanted.options).stdin(lines))
 }

@@ -1,4 +1,4 @@
-//! The demonstration's client: a pod that writes rows and is queried through the API server.
+//! The demonstration's client: a pod that writes rows. xtask queries it through the API server's proxy.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -41,8 +41,8 @@ pub(super) fn now() -> u64 {
 }
 
 impl DemoClient<'_> {
-    /// Waits until writes succeed again, and describes the longest gap between acknowledgments for each kind
-    /// of writer: one keeps its connection, and one opens new ones.
+    /// Waits until each writer has completed a write that began after `since`. Then describes each writer's
+    /// longest gap between acknowledgments. One writer keeps its connection; the other opens new ones.
     pub(super) fn resumed(&self, since: u64) -> Result<String> {
         let logs = until(|| {
             let logs: Vec<Value> = self.page(&format!("summary?from={since}"))?;

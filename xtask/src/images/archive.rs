@@ -1,4 +1,4 @@
-//! Writes container images as archives that `ctr images import` and every other container tool reads.
+//! Writes container images as archives, which `ctr images import` and other container tools can read.
 
 use std::fs::File;
 use std::io::Read;
@@ -28,13 +28,13 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// The configuration as an input of a cache key.
+    /// Returns the configuration as text, for use in a cache key.
     pub(crate) fn fingerprint(&self) -> String {
         format!("{self:?}")
     }
 }
 
-/// Writes an image of one layer, which is a tar file. The same input gives the same bytes.
+/// Writes an image whose only layer is the tar file `layer`. The same input gives the same bytes.
 pub(crate) fn write(reference: &str, config: &Config, layer: &Path, archive: &Path) -> Result<()> {
     let digest = sha256(layer)?;
     let config = json!({
@@ -60,7 +60,7 @@ pub(crate) fn write(reference: &str, config: &Config, layer: &Path, archive: &Pa
     tar.into_inner().and_then(|file| file.sync_all()).context("finishing an image")
 }
 
-/// Writes an image of one layer, to which `fill` adds the entries.
+/// Writes an image with a single layer. `fill` adds the layer's files and directories.
 pub(crate) fn write_with_layer(
     cache: &Cache,
     reference: &str,

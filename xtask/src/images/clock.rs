@@ -1,8 +1,8 @@
-//! A PostgreSQL image whose wall clock can be stepped at run time, for the faults `clock-forward` and
-//! `clock-back`.
+//! A PostgreSQL image whose wall clock can be stepped at run time. The end-to-end faults `clock-forward` and
+//! `clock-back` need it.
 //!
-//! All pods share the machine's clock, which must not be stepped. So a small library, `rig/images/clock.c`,
-//! overrides the time functions of the C library. No other image may contain it.
+//! All pods share the machine's clock, which must not be stepped. So this image preloads a small library,
+//! `rig/images/clock.c`, that overrides libc's time functions. No other image may contain that library.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,11 +13,11 @@ use super::{archive, debian};
 use crate::cache::{Cache, Key};
 use crate::command;
 
-/// The name by which the settings of a benchmark refer to the image.
+/// The image's name. To use the image in a benchmark, put this name in `--settings` as `spec.image`.
 pub(crate) const REFERENCE: &str = "rig.test/pg-clock:17";
 const SOURCE: &str = include_str!("../../rig/images/clock.c");
 
-/// Returns the image archive. Building a missing one takes about a minute.
+/// Returns the image archive. Builds it if it is not cached, which takes about a minute.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     let postgres = debian::of_major(debian::DEFAULT_MAJOR)?;
     let (arguments, config) = (postgres.arguments(&[]), postgres.config());

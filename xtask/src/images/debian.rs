@@ -1,5 +1,5 @@
-//! Builds PostgreSQL images from Debian packages. Like the official images, they have server and client, a
-//! `postgres` user with UID 999, and the server's programs in `PATH`. They contain nothing of this project.
+//! Builds PostgreSQL images from Debian packages. Like the official images, they have a `postgres` user with
+//! UID 999, the client, and the server with its programs in `PATH`. They contain nothing from this project.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use super::archive::{self, Config};
 use crate::cache::{Cache, Key};
 use crate::command;
 
-/// A major version and the Debian suite that has it.
+/// A major version of PostgreSQL and the Debian suite that packages it.
 pub(crate) struct PostgresImage {
     major: u8,
     suite: &'static str,
@@ -20,9 +20,9 @@ pub(crate) struct PostgresImage {
 
 /// The major versions that the product is tested with, oldest first.
 ///
-/// Each comes from the oldest suite that has it, because released suites change little. A new major version
-/// enters `experimental` and then `sid`. When `sid` drops 18 for 19, the entry for 18 must move to the
-/// release after `trixie`.
+/// Each version comes from the oldest Debian suite that packages it, because released suites rarely change.
+/// Debian adds a new major version to `experimental` first, and later to `sid`. When `sid` replaces 18 with
+/// 19, change the suite of 18 to the Debian release after `trixie`.
 pub(crate) const MAJORS: [PostgresImage; 4] = [
     PostgresImage { major: 15, suite: "bookworm", early: None },
     PostgresImage { major: 17, suite: "trixie", early: None },
@@ -52,7 +52,8 @@ const LEFT_OUT: [&str; 6] = [
     "/usr/share/bug/*",
 ];
 
-/// The official images' `postgres` user. It is added before the packages, which would choose another UID.
+/// The `postgres` user as in the official images. We add it before the packages are installed, because they
+/// would create it with another UID.
 const USER: [(&str, &str); 3] = [
     ("passwd", "postgres:x:999:999::/var/lib/postgresql:/bin/bash"),
     ("group", "postgres:x:999:"),
@@ -68,7 +69,7 @@ impl PostgresImage {
         reference(self.major)
     }
 
-    /// Returns the image archive. Building a missing one takes about a minute.
+    /// Returns the image archive. Builds it if it is not cached, which takes about a minute.
     pub(crate) fn ensure(&self, cache: &Cache) -> Result<PathBuf> {
         let arguments = self.arguments(&[]);
         let config = self.config();
@@ -100,8 +101,8 @@ impl PostgresImage {
         let mut arguments = vec![
             "--variant=minbase".to_owned(),
             format!("--include=postgresql-{major},postgresql-client-{major},ca-certificates{more}"),
-            // Accept the expired package list of a lagging mirror; sid's list is valid for only a week.
-            // Signatures are still checked.
+            // sid's package list is valid for only a week, so a lagging mirror may serve an expired list.
+            // Accept such a list. Signatures are still checked.
             "--aptopt=Acquire::Check-Valid-Until \"false\"".to_owned(),
             // Keep Debian from creating its default cluster in the image.
             "--essential-hook=mkdir -p \"$1\"/etc/postgresql-common".to_owned(),
@@ -141,10 +142,10 @@ impl PostgresImage {
     }
 }
 
-/// Options that fetch a major version from the suite `early` while `suite` lacks it.
+/// Returns `mmdebstrap` options that fetch PostgreSQL `major` from the suite `early` while `suite` lacks it.
 ///
-/// apt takes a package from `experimental` only if no other suite has it. That works for the server, but
-/// `suite` has an older `libpq5`, which the new client refuses. So `libpq5` is pinned to this major version.
+/// apt takes a package from `experimental` only if no other suite has it. So apt picks the new server, but
+/// the older `libpq5` of `suite`. The new client refuses that library, so we pin `libpq5` to `major`.
 fn early_packages(major: u8, suite: &str, early: &str) -> [String; 2] {
     [
         format!(

@@ -1,8 +1,8 @@
 //! Builds an image with one small test program per PostgreSQL client library (driver). The cluster's
 //! connection Secret must work with each of these drivers.
 //!
-//! The programs are in `tests/drivers`, with a lock file for each language. The build type-checks them and
-//! adds them to a copy of the members' image, which has psql. `cargo xtask test e2e drivers` runs them.
+//! The programs are in `tests/drivers`, with a lock file for each language. They are type-checked and added
+//! to the default PostgreSQL image, which already has psql. `cargo xtask test e2e drivers` runs them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,11 +20,11 @@ const RUNTIMES: [&str; 3] = ["python3", "nodejs", "openjdk-21-jre-headless"];
 /// Where the programs are in the image.
 const HOME: &str = "/opt/drivers";
 
-/// Returns the image archive. Building a missing one takes four minutes.
+/// Returns the image archive. Builds it if it is not cached, which takes four minutes.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     let postgres = debian::of_major(debian::DEFAULT_MAJOR)?;
     let mut arguments = postgres.arguments(&RUNTIMES);
-    // Java's package links its man pages into this directory and fails if it is missing.
+    // The Java package links its man pages into this directory, and fails to install without the directory.
     arguments.push("--essential-hook=mkdir -p \"$1\"/usr/share/man/man1".to_owned());
     let config = Config { entrypoint: vec![format!("{HOME}/run.sh")], ..postgres.config() };
     let source = source()?;
@@ -42,7 +42,7 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
         python_and_node(&home)?;
         go(&home.join("go"))?;
         java(&home.join("java"))?;
-        // Keep the target directory, so that updating one driver does not recompile the others.
+        // Cache cargo's target directory, so that updating one driver does not recompile the other drivers.
         rust(&home.join("rust"), &cache.path("drivers-target"))?;
         let mut arguments = arguments.clone();
         arguments.push(format!("--customize-hook=copy-in {} /opt", home.display()));

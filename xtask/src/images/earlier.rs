@@ -1,4 +1,4 @@
-//! The image and the charts of an earlier revision, for the test of upgrades.
+//! Provides the image and the charts of an earlier git revision, for the upgrade test.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ pub(crate) fn load(revision: &str) -> Result<PathBuf> {
         git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
         std::fs::create_dir(tree).context("making a directory for the revision")?;
         command::output(command::command("tar", ["-xf"]).arg(&source).current_dir(tree))?;
-        // Use a separate target directory, or cargo would reuse this checkout's crates for the revision.
+        // Use a separate target directory, or cargo would reuse crates compiled from the current checkout.
         let mut build =
             checkout::cargo(["build", "--locked", "--config=profile.dev.debug=false", "--target-dir"]);
         build.arg(scratch.path()).current_dir(tree).env("CARGO_INCREMENTAL", "0");

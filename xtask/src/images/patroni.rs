@@ -1,9 +1,8 @@
-//! The image of Patroni, for comparison in benchmarks. It adds Debian's Python and a virtual environment with
-//! Patroni to the root file system of our members.
+//! Builds the Patroni image that `cargo xtask bench failover --peer patroni` compares us with. It is the
+//! default PostgreSQL image plus Debian's Python and a virtual environment with Patroni.
 //!
-//! Patroni's configuration comes from the manifests of the end-to-end tests. Every wheel must be pinned by
-//! version and hash in `rig/images/patroni.txt`. The build runs Patroni once, and
-//! `cargo xtask bench failover --peer patroni` uses the image.
+//! The manifests of the end-to-end tests supply Patroni's configuration. Every Python wheel must be pinned by
+//! version and hash in `rig/images/patroni.txt`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -22,7 +21,7 @@ pub(crate) const REFERENCE: &str = "rig.test/patroni:4.1.5";
 const HOME: &str = "/opt/patroni";
 const REQUIREMENTS: &str = include_str!("../../rig/images/patroni.txt");
 
-/// Returns the image archive. Building a missing one takes two minutes.
+/// Returns the image archive. Builds it if it is not cached, which takes two minutes.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     let postgres = debian::of_major(debian::DEFAULT_MAJOR)?;
     let mut arguments = postgres.arguments(&["python3"]);
@@ -42,8 +41,8 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
             tempfile::tempdir_in(cache.root()).context("making a directory for a root file system")?;
         let environment = scratch.path().join("patroni");
         install(&environment)?;
-        // Copy the environment into the image before `finishing_hooks` use it. The copying hook is not part
-        // of the cache key, because its path is temporary.
+        // This hook copies the virtual environment into the image, so it must run before `finishing_hooks`.
+        // The hook contains a temporary path and is therefore left out of the cache key.
         let hook = format!("--customize-hook=copy-in {} /opt", environment.display());
         let at = arguments.len() - finishing_hooks().len();
         let mut arguments = arguments.clone();
@@ -54,8 +53,8 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     })
 }
 
-/// Hooks that run inside the image. They compile the bytecode, as a normal installation does, so that Patroni
-/// does not start slower than usual. Then they run Patroni, so that incompatible packages fail the build.
+/// Two hooks that run inside the image. The first compiles the bytecode, so that Patroni starts as fast as in
+/// a normal installation. The second runs Patroni, so that incompatible packages make the build fail.
 fn finishing_hooks() -> [String; 2] {
     [
         format!("--customize-hook=chroot \"$1\" {HOME}/bin/python3 -m compileall -q {HOME}/lib"),
@@ -63,7 +62,7 @@ fn finishing_hooks() -> [String; 2] {
     ]
 }
 
-/// Creates the image's virtual environment on the host. The host's pip will do, as it only unpacks wheels.
+/// Creates the image's virtual environment on the host. The host's pip suffices: it only unpacks wheels.
 fn install(environment: &Path) -> Result<()> {
     let library = environment.join(format!("lib/python{PYTHON}/site-packages"));
     let programs = environment.join("bin");

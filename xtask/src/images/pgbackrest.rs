@@ -1,11 +1,11 @@
 //! Bundles pgBackRest for the agent's image, with everything that it needs to run in any PostgreSQL image.
 //!
-//! The packages come from Debian's `SUITE`, whose pgBackRest supports all our PostgreSQL major versions. apt
-//! checks their signatures. The suite keeps only one pgBackRest version, so we require a minimum version
-//! instead of pinning one. The bill of materials names the version that was used.
+//! The packages come from the Debian suite [`SUITE`], whose pgBackRest supports all our PostgreSQL versions.
+//! apt checks the packages' signatures. The suite keeps only one pgBackRest version, so we require a minimum
+//! version instead of an exact one. The image's bill of materials names the version that was used.
 //!
-//! Images such as Alpine have another C library, so the bundle includes the libraries and their loader. The
-//! program is patched to find them in the directory to which the init container copies the bundle.
+//! Some PostgreSQL images, such as Alpine's, do not use glibc. So the bundle includes its shared libraries
+//! and their loader. An init container copies the bundle to [`HOME`]. pgBackRest is patched to look there.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -22,13 +22,13 @@ use crate::{command, packages};
 const SUITE: &str = "sid";
 /// The minimum version of pgBackRest. Older ones cannot back up PostgreSQL 19.
 const OLDEST: (u32, u32) = (2, 59);
-/// The directory in a member's pod. Must equal `api::names::paths::PGBACKREST`.
+/// The bundle's directory in a member's pod. Must equal `api::names::paths::PGBACKREST`.
 const HOME: &str = "/matriarch/bin/pgbackrest";
-/// The directory in the agent's image. Must match `api::names::paths::PGBACKREST_IN_IMAGE`.
+/// The bundle's directory in the agent's image. Must match `api::names::paths::PGBACKREST_IN_IMAGE`.
 const IN_IMAGE: &str = "usr/local/lib/pgbackrest";
 /// The C library's loader.
 const LOADER: &str = "ld-linux-x86-64.so.2";
-/// The package with the certificates of public authorities.
+/// The Debian package with the public CA certificates.
 const AUTHORITIES: &str = "ca-certificates";
 const PROGRAM: &str = "pgbackrest";
 
@@ -37,7 +37,7 @@ const PROGRAM: &str = "pgbackrest";
 pub(super) struct Package {
     pub(super) name: String,
     pub(super) version: String,
-    /// The SHA-256 of the package's file, in hexadecimal.
+    /// The SHA-256 of the `.deb` file, in hexadecimal.
     pub(super) sha256: String,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct PgbackrestBundle {
     packages: Vec<Package>,
 }
 
-/// Returns the bundle. Building a missing one takes a minute.
+/// Returns the bundle. Builds it if it is not cached, which takes a minute.
 pub(crate) fn ensure(cache: &Cache) -> Result<PgbackrestBundle> {
     let key = Key::new("pgbackrest 1").with(SUITE).with(HOME).with(format!("{OLDEST:?}"));
     let root = cache.ensure("images", PROGRAM, &key, "", |root| build_bundle(cache, root))?;
@@ -113,7 +113,7 @@ fn build_bundle(cache: &Cache, root: &Path) -> Result<()> {
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for packages")?;
     let suite = scratch.path().join("suite");
     let mut extract = Command::new("mmdebstrap");
-    // Unpack without installing. Keep the `.deb` files, which show the package that each file belongs to.
+    // Unpack without installing. Keep the `.deb` files: `used_packages` looks up bundled files in them.
     extract.args(["--variant=extract", "--skip=essential/unlink,cleanup/apt"]);
     extract.arg(format!("--include={PROGRAM},{AUTHORITIES},base-files"));
     extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", SUITE]).arg(&suite);
@@ -139,7 +139,7 @@ fn build_bundle(cache: &Cache, root: &Path) -> Result<()> {
         fs::create_dir_all(&texts).with_context(|| format!("creating {}", texts.display()))?;
         copy(&suite.join("usr/share/doc").join(&package.name).join("copyright"), &texts.join("copyright"))?;
     }
-    // The copyright files refer to the common licenses.
+    // The `copyright` files refer to the license texts in `common-licenses`, so copy those texts too.
     let licenses = root.join("licenses");
     fs::create_dir_all(&licenses).with_context(|| format!("creating {}", licenses.display()))?;
     for license in entries(&suite.join("usr/share/common-licenses"))? {
@@ -154,7 +154,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::copy(from, to).map(drop).with_context(|| format!("copying {}", from.display()))
 }
 
-/// The libraries that a program loads, directly or not.
+/// The shared libraries that `program` loads, directly or indirectly.
 fn dependencies(libraries: &Path, program: &Path) -> Result<Vec<PathBuf>> {
     let mut list = Command::new(libraries.join(LOADER));
     list.arg("--library-path").arg(libraries).arg("--list").arg(program);
@@ -165,7 +165,7 @@ fn dependencies(libraries: &Path, program: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Concatenates the certificates of all public authorities into one file.
+/// Concatenates all public CA certificates into one file.
 fn write_authorities(suite: &Path, to: &Path) -> Result<()> {
     let mut all = String::new();
     for file in entries(&suite.join("usr/share/ca-certificates/mozilla"))? {
@@ -186,7 +186,7 @@ fn check_version(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the packages that provide `files` or the certificates.
+/// Returns the packages that provide `files`, plus the package with the CA certificates.
 fn used_packages(suite: &Path, files: &[PathBuf]) -> Result<Vec<Package>> {
     let within = |file: &PathBuf| {
         let file = fs::canonicalize(file).with_context(|| format!("looking for {}", file.display()))?;

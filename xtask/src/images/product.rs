@@ -1,5 +1,5 @@
-//! Builds the images of the product and of the test client. They hold static programs, have no shell, and do
-//! not run as root.
+//! Builds the images of the product and of the test client. The images hold statically linked programs, have
+//! no shell, and do not run as root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,12 +12,12 @@ use super::{pgbackrest, sbom};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, packages};
 
-/// Programs for this target are static and therefore run in any image.
+/// Programs for this target are statically linked and therefore run in any image.
 pub(super) const TARGET: &str = "x86_64-unknown-linux-musl";
 /// The UID and GID of the programs.
 const UID: u32 = 65532;
 
-/// One image made of programs of this workspace.
+/// An image that contains programs from this workspace.
 pub(crate) struct Product {
     pub(crate) reference: &'static str,
     file: &'static str,
@@ -50,10 +50,10 @@ pub(crate) fn ensure(cache: &Cache, profile: &str, products: &[&Product]) -> Res
     products.iter().map(|product| product.pack(cache, &directory)).collect()
 }
 
-/// Builds all programs of the products and those in `more`, and returns their directory.
+/// Builds the programs of all [`PRODUCTS`] and the programs in `more`. Returns the output directory.
 pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
-    // Always build all programs. For a subset, cargo would enable different features of shared dependencies,
-    // and recompile those dependencies whenever the subset changes.
+    // Always build all programs. Cargo derives the features of shared dependencies from the selected
+    // packages, so it would recompile those dependencies whenever the selection changed.
     let programs = all_programs();
     let directory = build(profile, &programs)?;
     for program in programs {
@@ -65,7 +65,7 @@ pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
             path.display()
         );
     }
-    // Build `more` separately, or the products would get features that only tests and benchmarks enable.
+    // Build `more` separately, or cargo would enable its test and benchmark features in the products too.
     if more.is_empty() { Ok(directory) } else { build(profile, more) }
 }
 
@@ -88,8 +88,8 @@ impl Product {
         let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache)).transpose()?;
         let packages = pgbackrest.as_ref().map(pgbackrest::PgbackrestBundle::packages).unwrap_or_default();
         let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all_programs())?, packages)?;
-        // The bill of materials contains the hashes of the programs and packages, so the cache key changes
-        // whenever they do.
+        // The bill of materials contains the hashes of the programs and packages. So any change to a program
+        // or package changes the cache key.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
         cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| {
             std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))
@@ -120,7 +120,7 @@ impl Product {
     }
 }
 
-/// Sets the build's target to [`TARGET`], and installs its standard library and C compiler if necessary.
+/// Makes `build` compile for [`TARGET`]. Installs that target's standard library and C compiler if necessary.
 pub(super) fn make_static(build: &mut Command) -> Result<()> {
     packages::install(&["musl-tools"])?;
     let targets =
@@ -158,14 +158,15 @@ fn build(profile: &str, programs: &[&str]) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Whether the program contains the switches with which the simulator disables protocol rules. Cargo unifies
-/// features across the packages of a build, so only the binary shows this reliably.
+/// Whether `program` was built with the feature `ha/switchable-rules`, which lets tests disable protocol
+/// rules. Any package in the same cargo build can enable that feature, so only the binary shows it reliably.
 fn has_switches(program: &[u8]) -> bool {
     let mark = ha::rules::MARK.as_bytes();
     program.windows(mark.len()).any(|window| window == mark)
 }
 
 /// Whether an ELF file has a `PT_INTERP` program header (type 3). A truncated file counts as dynamic.
+/// The offsets 0x20, 0x36 and 0x38 hold the position, entry size and entry count of the program header table.
 fn is_dynamic(elf: &[u8]) -> bool {
     let number = |offset: usize, bytes: usize| -> Option<usize> {
         let field = elf.get(offset..offset.checked_add(bytes)?)?;
@@ -187,7 +188,7 @@ mod tests {
     #[test]
     fn an_image_has_its_bill_of_materials_inside_and_beside_it() {
         let directory = tempfile::tempdir().unwrap();
-        // Use the client's image, because the product's would download pgBackRest into the empty cache.
+        // Use the client's image, because packing the product's image would download pgBackRest.
         let [_, product] = &PRODUCTS;
         for program in product.programs {
             std::fs::write(directory.path().join(program), program).unwrap();

@@ -1,8 +1,8 @@
 //! Writes the bill of materials of a product image as CycloneDX JSON.
 //!
-//! `cargo tree` selects the same crates and features as the build. Macros, build scripts and test
-//! dependencies are left out, because they are not shipped. Cargo.lock provides the checksums. The document
-//! has no date, so that the same programs always give the same text.
+//! The list of crates comes from `cargo tree`, which selects the same crates and features as the build.
+//! Procedural macros, build dependencies and test dependencies are not shipped, so they are left out. The
+//! checksums come from Cargo.lock. The document has no date, so the same programs always give the same text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::pgbackrest::Package;
 use super::product::TARGET;
 use crate::{checkout, command};
 
-/// The suffix by which image scanners find a bill of materials.
+/// Image scanners recognize a bill of materials by this file name suffix.
 pub(super) const SUFFIX: &str = ".cdx.json";
 const CYCLONEDX_VERSION: &str = "1.6";
 
@@ -34,8 +34,8 @@ struct DependencyTree {
     dependencies: BTreeMap<Crate, BTreeSet<Crate>>,
 }
 
-/// Returns the bill of materials of an image that contains `programs`. `all` names every package built in the
-/// same cargo command, because together they determine the features of shared dependencies.
+/// Returns the bill of materials of an image that contains `programs`. `all` names every package of the cargo
+/// command that built `programs`. Those packages together determine the features of shared dependencies.
 pub(super) fn document(image: &str, programs: &[ShippedProgram<'_>], all: &[&str]) -> Result<String> {
     let mut cargo = checkout::cargo(["tree", "--locked", "--target", TARGET, "--edges=normal,no-proc-macro"]);
     cargo
@@ -113,7 +113,7 @@ pub(super) fn with_packages(document: &str, packages: &[Package]) -> Result<Stri
     Ok(document.to_string())
 }
 
-/// Returns a crate's `bom-ref`: its package URL, or name and version for a crate of this workspace.
+/// Returns a crate's `bom-ref`. That is `name@version` for a workspace crate, and otherwise the package URL.
 fn reference(package: &Crate, checksums: &BTreeMap<Crate, String>) -> String {
     let (name, version) = package;
     if checksums.contains_key(package) {
@@ -189,8 +189,8 @@ mod tests {
         components.iter().map(|component| component["name"].as_str().unwrap()).collect()
     }
 
-    /// Checks the CycloneDX rules without a validator crate, which would enable more features in shared
-    /// dependencies and so cause another build of the entire workspace.
+    /// Checks the CycloneDX rules without a validator crate. Such a crate would enable more features in
+    /// shared dependencies, and cargo would then build the entire workspace a second time.
     #[test]
     fn a_document_is_valid() {
         let programs = ["matriarch-agent", "matriarch-operator"];

@@ -1,5 +1,5 @@
-//! The images of the object stores to which the end-to-end tests back up. Each function returns the name of
-//! an image and its archive.
+//! Builds the images of the object stores that hold the backups in end-to-end tests. `s3`, `gcs` and `azure`
+//! each return an image's name and the path of its archive.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

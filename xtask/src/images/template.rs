@@ -1,8 +1,9 @@
-//! A containerd state directory with all base images unpacked. It is built once and linked into every node,
-//! because importing gigabytes on each node would take most of the rig's start time.
+//! Builds the template, a containerd state directory with all base images unpacked. Every rig node starts
+//! with a copy, because importing gigabytes on each node would take most of the rig's start time.
 //!
-//! Blobs get hard links and layers get symbolic links. That is safe because blobs and layers are only read,
-//! and a node deletes only its own link. containerd's databases are written in place, so they are copied.
+//! A copy has hard links to the template's blobs and symbolic links to its layers. That is safe, because
+//! a node only reads them and deletes only its own links. containerd modifies its databases in place, so each
+//! node gets real copies of the databases.
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -24,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn ensure(cache: &Cache, programs: &RigPrograms, archives: &[PathBuf]) -> Result<PathBuf> {
     let mut key = Key::new("template 1").with(programs.containerd.to_string_lossy().as_bytes());
     for archive in archives {
-        // The archive's name contains the hash of its inputs.
+        // The archive's name contains the hash of its inputs, so the path can stand in for the contents.
         key = key.with(archive.to_string_lossy().as_bytes());
     }
     cache.ensure("template", "containerd", &key, "", |directory| {
@@ -119,7 +120,8 @@ impl Containerd {
         Ok(server)
     }
 
-    /// Stops containerd cleanly, so that its databases are consistent.
+    /// Stops containerd cleanly, so that its databases are consistent. `self.child` is the `unshare` process,
+    /// so SIGTERM goes to the child of that process.
     fn stop(mut self) -> Result<()> {
         let children = format!("/proc/{0}/task/{0}/children", self.child.id());
         let children = fs::read_to_string(children).unwrap_or_default();

@@ -6,10 +6,10 @@ use anyhow::Result;
 
 use crate::{command, packages};
 
-/// The version of Python in the images' Debian suite. Wheels must match it.
+/// The Python version in the default PostgreSQL image's Debian suite. Wheels must be built for this version.
 pub(super) const PYTHON: &str = "3.13";
 
-/// Installs the wheels in `requirements` into `library`. Each must be pinned by version and hash.
+/// Installs the wheels listed in `requirements` into `library`. Each must be pinned by version and hash.
 pub(super) fn install(label: &str, requirements: &Path, library: &Path) -> Result<()> {
     let pip = || command::command("python3", ["-m", "pip"]);
     if command::output(pip().arg("--version")).is_err() {

@@ -1,7 +1,7 @@
 //! The address plan of the rig, for IPv4 and IPv6.
 //!
-//! Pods, Services and Node objects have only the chosen families. The bridge between the nodes always has
-//! IPv4 too, because the rig's own programs use it to reach the API server.
+//! Pods, Services and Node objects get addresses only in the IP families that [`Stack`] selects. The bridge
+//! between the nodes always has IPv4 too, because the rig's own programs reach the API server over IPv4.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ impl Stack {
         if self == Self::Ipv4 { self } else { Self::Dual }.families()
     }
 
-    /// Joins one value per family with commas, the format of Kubernetes flags.
+    /// Joins one value per IP family with commas, as the command-line flags of Kubernetes expect.
     pub(crate) fn join(self, value: impl Fn(&Family) -> String) -> String {
         self.families().iter().map(value).collect::<Vec<_>>().join(",")
     }
@@ -47,7 +47,7 @@ pub(crate) struct Family {
     pub(crate) control: &'static str,
     /// The address of CoreDNS on the bridge.
     pub(crate) dns: &'static str,
-    /// The length of the bridge's prefix.
+    /// The prefix length of the bridge's subnet.
     pub(crate) prefix: u8,
     pub(crate) pods: &'static str,
     pub(crate) services: &'static str,
@@ -83,7 +83,7 @@ pub(crate) const V6: Family = Family {
     first_service: "fd00:203::1",
     dns_service: "fd00:203::10",
     default_route: "::/0",
-    // Duplicate address detection would make each new address unusable for a second.
+    // `accept_dad` is off: duplicate address detection would make each new address unusable for a second.
     sysctls: &[("ipv6/conf/all/forwarding", "1"), ("ipv6/conf/default/accept_dad", "0")],
 };
 

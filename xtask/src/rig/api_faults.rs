@@ -27,7 +27,7 @@ use super::relay;
 use crate::command::wait_until;
 use crate::{checkout, command};
 
-/// The name of the relay's log and of the file that records its PID.
+/// The base name of the relay's log file and PID file.
 const NAME: &str = "api-faults";
 const PORT: u16 = 6444;
 /// The nftables table that redirects pods to the relay.
@@ -48,7 +48,7 @@ pub(crate) enum ApiFault {
     Failing,
 }
 
-/// Redirects all pods to the relay. Their open connections end with the next packet that they send.
+/// Starts the relay and redirects all pods to it. An open connection breaks when its pod next sends a packet.
 pub(crate) fn inject(layout: &RigLayout, fault: ApiFault) -> Result<()> {
     clear(layout)?;
     let own = checkout::own_program()?.to_string_lossy().into_owned();
@@ -71,7 +71,7 @@ pub(crate) fn inject(layout: &RigLayout, fault: ApiFault) -> Result<()> {
 /// Ends the fault, so that pods reach the API server directly again.
 pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     let Some(relay) = recorded(layout, NAME) else { return Ok(()) };
-    // Deleting a table that does not exist is an error, so it is added first.
+    // nft fails to delete a table that does not exist, so add the table first.
     nft(&format!("add table ip {TABLE}; delete table ip {TABLE}"))?;
     relay.signal(Signal::KILL);
     wait_until(TIMEOUT, POLL_INTERVAL, "the relay does not die", || Ok(!relay.alive()))?;
@@ -143,7 +143,7 @@ impl RelayTls {
     }
 }
 
-/// Reads one request from `near`, and refuses it or forwards it to `far`.
+/// Reads one request from the pod (`near`). Either refuses it or forwards it to the API server (`far`).
 fn answer<F: Read + Write>(
     mut near: impl Read + Write,
     far: impl FnOnce() -> Result<F>,
@@ -205,7 +205,7 @@ fn with_connection_close(head: &str) -> String {
     lines.join("\r\n")
 }
 
-/// Returns one of three error responses in the API server's format. A GET never gets a conflict.
+/// Returns a 409, 429 or 500 response in the API server's format. `chance` selects it. A GET never gets 409.
 fn refusal(head: &str, chance: u64) -> String {
     let (code, reason) = match chance % 3 {
         0 if !head.starts_with("GET ") => (409, "Conflict"),

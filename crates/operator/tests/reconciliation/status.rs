@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 
 const NOW: &str = "2026-01-01T00:10:00Z";
 
-/// The EndpointSlice of `pgwrite`, written in this epoch, with this pod as its endpoint.
+/// The EndpointSlice of the Service `pgwrite`, as written in `epoch`. Its endpoint is the pod with `uid`.
 fn write_route(epoch: u64, uid: &str) -> BTreeMap<String, SliceState> {
     let slice = parse(json!({
         "metadata": {"name": "pg-pgwrite-ipv4", "annotations": {"matriarch.dev/epoch": epoch.to_string()}},
@@ -55,7 +55,7 @@ fn status_of(cluster: &PostgresCluster, objects: &ObservedObjects) -> PostgresCl
     compute_status(&StatusInputs::of_observed(&observe(cluster, objects)))
 }
 
-/// The minimal cluster with these entries in `status.members`.
+/// The minimal cluster, with `status.members` set to `members`.
 fn reporting(members: &Value) -> PostgresCluster {
     PostgresCluster { status: parse(json!({"members": members})), ..cluster(MINIMAL) }
 }
@@ -111,7 +111,7 @@ fn a_missing_standby_degrades_the_cluster() {
     observed.pods[2] = member_pod(2, false);
     let status = status_of(&cluster(MINIMAL), &observed);
     assert_condition(&status, "Degraded", "True", "MembersMissing");
-    // One standby suffices.
+    // The quorum needs only one of the two standbys.
     assert_condition(&status, "QuorumAvailable", "True", "Quorum");
     assert_eq!(status.phase, Some(Phase::Degraded));
 }

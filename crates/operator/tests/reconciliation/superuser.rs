@@ -1,5 +1,5 @@
-//! Tests where the superuser may log in from. New clusters allow logins only inside the pod. Older clusters
-//! keep the network login and report that in a condition.
+//! Tests where the superuser may log in from. In a new cluster, the superuser may log in only inside the pod.
+//! A cluster that an older operator created still allows logins over the network, and a condition says so.
 
 use crate::common::{
     MINIMAL, accepted, cluster, defaults, observed_at, plain_settings, rolled_out, with_spec,
@@ -13,8 +13,8 @@ use operator::{
     validate::{cluster::ValidatedCluster, validate},
 };
 
-/// The objects of a cluster that an older operator created: its ConfigMaps have neither `choices.json` (the
-/// values chosen for omitted fields) nor `superuserLogin`, and its members run an older agent.
+/// The objects of a cluster that an older operator created. The members run an older agent. The ConfigMaps
+/// lack `superuserLogin` and `choices.json`, where the operator stores its choices for omitted fields.
 fn older() -> ObservedObjects {
     let mut made = accepted("");
     "registry.test/matriarch:0".clone_into(&mut made.choices.agent_image);
@@ -30,7 +30,7 @@ fn found(cluster: &PostgresCluster, observed: &ObservedObjects) -> ValidatedClus
     validate(&observed_at(Timestamp::UNIX_EPOCH, cluster, observed), &defaults()).cluster.unwrap()
 }
 
-/// The observed objects after the operator has stored its choices.
+/// Returns `observed` as it is after the operator has stored its choices for omitted fields in a ConfigMap.
 fn written(cluster: &ValidatedCluster, observed: &ObservedObjects) -> ObservedObjects {
     let memory = observed.templates.as_ref().unwrap().data.clone().unwrap();
     ObservedObjects { templates: Some(config_map::templates(cluster, memory)), ..observed.clone() }
@@ -47,7 +47,7 @@ fn a_new_cluster_keeps_the_superuser_off_the_network_unless_asked_for() {
     assert_eq!((login_in_settings(&new), new.superuser_over_network()), (SuperuserLogin::Local, None));
     let asked = accepted("  postgres: {superuserLogin: network}");
     assert_eq!((login_in_settings(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
-    // When the field is removed from the spec, the default that was stored at creation applies again.
+    // Removing `superuserLogin` from the spec restores `local`, the default that was stored at creation.
     let there = written(&asked, &older());
     assert_eq!(login_in_settings(&found(&cluster(MINIMAL), &there)), SuperuserLogin::Local);
 }

@@ -1,4 +1,4 @@
-//! The specs that the operator refuses, each with its message.
+//! Tests which specs the operator accepts or refuses, and the message of each refusal.
 
 use crate::common::{MINIMAL, cluster, defaults, validated, with_spec};
 use operator::validate::{choices::EarlierChoices, validate_spec};
@@ -140,7 +140,7 @@ fn what_users_write_is_accepted() {
         "  podTemplate: {metadata: {annotations: {a: b}}, spec: {containers: [{name: postgres, env: [{name: TZ, value: UTC}]}]}}",
         "  securityContext: {}",
         "  postgres: {hbaSecret: {name: pg-ldap}, hba: ['host all all all ldap ldapserver=a ldapbindpasswd=$(pw)']}",
-        // Without `hbaSecret`, a `$(b)` inside a longer value is plain text, as in released versions.
+        // Without `hbaSecret`, `$(b)` inside a longer value is plain text. Released versions accept it too.
         "  postgres: {hba: ['host all all all ldap ldapserver=a ldapbindpasswd=a$(b)c']}",
         "  update: {strategy: manual, maintenanceWindows: [\"Mon-Fri 22:00-01:30 Europe/Berlin\"]}",
         "  podTemplate: {metadata: {creationTimestamp: null}, spec: {containers: [], tolerations: [{operator: Exists, tolerationSeconds: 5}], volumes: [{name: v, emptyDir: {sizeLimit: 1Gi}}], initContainers: [{name: i, image: x, livenessProbe: {httpGet: {port: 80}}, resources: {limits: {cpu: \"1\"}}}]}}",
