@@ -70,7 +70,15 @@ impl RigPrograms {
 /// Returns the module of Kubernetes, etcd, containerd, CoreDNS and Helm. They share one module, so that Go
 /// compiles their common libraries only once.
 fn cluster_files() -> Vec<(&'static str, String)> {
-    module!("cluster", "go.mod", "go.sum", "kube/main.go", "kube/provisioner.go", "etcd/main.go", "coredns/main.go")
+    module!(
+        "cluster",
+        "go.mod",
+        "go.sum",
+        "kube/main.go",
+        "kube/provisioner.go",
+        "etcd/main.go",
+        "coredns/main.go"
+    )
 }
 
 /// Builds Helm without the rig's other programs, for rendering charts without a cluster.

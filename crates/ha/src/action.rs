@@ -161,7 +161,9 @@ pub enum ServerAction {
     /// again that the promise is still marked `Unrecorded`.
     WipeUnrecorded,
     /// Copy the leader's data onto an empty volume.
-    Clone { from: Upstream },
+    Clone {
+        from: Upstream,
+    },
     /// Rewind a stopped, diverged data directory to the leader's timeline.
     Rewind {
         /// The leader. Its control file already shows the timeline that the record names (I12).
@@ -183,8 +185,12 @@ pub enum ServerAction {
         names: Names,
     },
     /// Durably store the leader's epoch, then stream from the leader.
-    Follow { upstream: Upstream },
-    Stop { mode: StopMode },
+    Follow {
+        upstream: Upstream,
+    },
+    Stop {
+        mode: StopMode,
+    },
     /// Stop streaming, flush the seal to the promise file, and find the end of the local WAL (§4 step 3). On
     /// a stopped primary, only flush the seal.
     Seal {
@@ -202,9 +208,13 @@ pub enum ServerAction {
         names: Names,
     },
     /// Set `synchronous_standby_names` and make sure that the value is in effect.
-    SetNames { names: Names },
+    SetNames {
+        names: Names,
+    },
     /// Create slots and replication roles for these members.
-    Prepare { members: BTreeSet<MemberId> },
+    Prepare {
+        members: BTreeSet<MemberId>,
+    },
     /// Create the roles, their passwords and the first database.
     Provision,
     /// Admit clients.

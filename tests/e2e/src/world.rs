@@ -284,5 +284,7 @@ pub(crate) fn rig_directory() -> Result<PathBuf> {
         None => PathBuf::from(std::env::var_os("HOME").context("neither MATRIARCH_CACHE nor HOME is set")?)
             .join(".cache/matriarch"),
     };
-    Ok(cache.join(std::env::var_os("MATRIARCH_RIG").filter(|name| !name.is_empty()).unwrap_or_else(|| "rig".into())))
+    Ok(cache.join(
+        std::env::var_os("MATRIARCH_RIG").filter(|name| !name.is_empty()).unwrap_or_else(|| "rig".into()),
+    ))
 }
