@@ -14,6 +14,9 @@ use crate::{command, conda};
 /// The Kubernetes version whose Go module is checked in. Other versions are resolved at build time.
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
+/// Without inlining and debug information, Go compiles the rig in a third less time.
+const COMPILER_FLAGS: &str = "all=-l -dwarf=false";
+
 const CONTAINERD_PROGRAMS: &[(&str, &str)] = &[
     ("containerd", "github.com/containerd/containerd/v2/cmd/containerd"),
     ("containerd-shim-runc-v2", "github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2"),
@@ -143,7 +146,7 @@ impl GoModule {
     }
 
     fn ensure(&self, cache: &Cache, toolchain: &str) -> Result<PathBuf> {
-        let mut key = Key::new("go 1").with(toolchain).with(self.tags).with(&self.linker_flags);
+        let mut key = Key::new("go 2").with(toolchain).with(self.tags).with(&self.linker_flags);
         for (name, text) in &self.files {
             key = key.with(name).with(text);
         }
@@ -166,7 +169,7 @@ impl GoModule {
         for (program, package) in self.programs {
             let mut build = go(source.path(), "readonly");
             build.args(["build", "-v", "-trimpath", "-tags", self.tags, "-ldflags", &self.linker_flags]);
-            build.arg("-o").arg(directory.join(program)).arg(package);
+            build.args(["-gcflags", COMPILER_FLAGS]).arg("-o").arg(directory.join(program)).arg(package);
             command::run(&format!("build {program}"), build)?;
         }
         Ok(())
@@ -206,6 +209,8 @@ fn go(directory: &Path, mode: &str) -> std::process::Command {
     command
         .current_dir(directory)
         .env("CGO_ENABLED", "0")
+        // The compiler runs faster if it collects garbage less often.
+        .env("GOGC", "400")
         .env("GOFLAGS", format!("-mod={mode} -buildvcs=false"));
     command
 }
