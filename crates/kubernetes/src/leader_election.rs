@@ -19,7 +19,7 @@ use crate::{
     call::{CallError, Calls, ErrorClass},
     clock::boottime,
     labels::{self, Labelled},
-    watch::{Lookup, Selection, Watch},
+    watch::{Lookup, Watch},
 };
 use ha::{
     Instant,
@@ -165,7 +165,7 @@ impl Election {
         let (namespace, name) = (namespace.into(), name.into());
         let times = candidate.times();
         let period = times.ttl().clamp(MIN_WATCH_PERIOD, MAX_WATCH_PERIOD);
-        let watch = Watch::start(watches, &namespace, Selection::Name(name.clone()), period);
+        let watch = Watch::start(watches, &namespace, &name, period);
         Self {
             calls: calls.within(times.call()),
             namespace,

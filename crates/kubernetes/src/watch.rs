@@ -1,4 +1,4 @@
-//! Watches one object by name, or several objects by label, and reports when the cached state may be stale.
+//! Watches one object by name, and reports when the cached state may be stale.
 //!
 //! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member needs
 //! one watch for each object (K17). A silent watch can mean that nothing changed or that the network is down.
@@ -25,13 +25,6 @@ const GRACE: Duration = Duration::from_secs(3);
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Selection {
-    Name(String),
-    /// A label selector.
-    Labels(String),
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Lookup<K> {
@@ -82,16 +75,16 @@ impl<K> Drop for Watch<K> {
 impl<K: Object> Watch<K> {
     /// Starts a watch. The read timeout of `client` must not be shorter than `period`
     /// ([`crate::client::Clients::watches`]).
-    pub fn start(client: Client, namespace: &str, selection: Selection, period: Duration) -> Self {
+    pub fn start(client: Client, namespace: &str, name: &str, period: Duration) -> Self {
         let (sender, seen) = watch::channel(WatchState::default());
         let api = Api::namespaced(client, namespace);
-        let task = tokio::spawn(run_watch(api, selection, period, sender));
+        let task = tokio::spawn(run_watch(api, format!("metadata.name={name}"), period, sender));
         Self { seen, task }
     }
 
-    /// Watches one object, with the default [`PERIOD`].
+    /// Starts a watch with the default [`PERIOD`].
     pub fn named(client: Client, namespace: &str, name: &str) -> Self {
-        Self::start(client, namespace, Selection::Name(name.to_owned()), PERIOD)
+        Self::start(client, namespace, name, PERIOD)
     }
 
     pub fn state(&self) -> WatchState<K> {
@@ -106,7 +99,7 @@ impl<K: Object> Watch<K> {
 
 async fn run_watch<K: Object>(
     api: Api<K>,
-    selection: Selection,
+    field_selector: String,
     period: Duration,
     sender: watch::Sender<WatchState<K>>,
 ) {
@@ -116,8 +109,8 @@ async fn run_watch<K: Object>(
         let started = tokio::time::Instant::now();
         let following = version.is_some();
         let outcome = match version.take() {
-            None => list_objects(&api, &selection, period.min(PERIOD), &sender).await,
-            Some(from) => receive_events(&api, &selection, period, from, &sender).await,
+            None => list_objects(&api, &field_selector, period.min(PERIOD), &sender).await,
+            Some(from) => receive_events(&api, &field_selector, period, from, &sender).await,
         };
         match outcome {
             Ok(next) => {
@@ -157,14 +150,11 @@ impl WatchFailure {
 /// Replaces the state with a complete list, and returns the resourceVersion to watch from.
 async fn list_objects<K: Object>(
     api: &Api<K>,
-    selection: &Selection,
+    field_selector: &str,
     timeout: Duration,
     sender: &watch::Sender<WatchState<K>>,
 ) -> Result<String, WatchFailure> {
-    let params = match selection {
-        Selection::Name(name) => ListParams::default().fields(&format!("metadata.name={name}")),
-        Selection::Labels(labels) => ListParams::default().labels(labels),
-    };
+    let params = ListParams::default().fields(field_selector);
     let list = bounded("list", timeout, api.list(&params))
         .await
         .map_err(|error| WatchFailure::new(&error.message(), None))?;
@@ -185,16 +175,13 @@ async fn list_objects<K: Object>(
 /// Applies events until the server ends the watch, and returns the resourceVersion to resume from.
 async fn receive_events<K: Object>(
     api: &Api<K>,
-    selection: &Selection,
+    field_selector: &str,
     period: Duration,
     mut version: String,
     sender: &watch::Sender<WatchState<K>>,
 ) -> Result<String, WatchFailure> {
     let params = WatchParams::default().timeout(u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1));
-    let params = match selection {
-        Selection::Name(name) => params.fields(&format!("metadata.name={name}")),
-        Selection::Labels(labels) => params.labels(labels),
-    };
+    let params = params.fields(field_selector);
     let limit = period + GRACE;
     let stream = bounded("watch", limit, api.watch(&params, &version))
         .await
@@ -248,7 +235,7 @@ fn clear_problem<K>(sender: &watch::Sender<WatchState<K>>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Lookup, Selection, Watch};
+    use super::{Lookup, Watch};
     use crate::mock::{MockRequest, MockResponse, api_server};
     use k8s_openapi::api::core::v1::ConfigMap;
     use serde_json::{Value, json};
@@ -339,8 +326,7 @@ mod tests {
             assert!(!request.query.contains("limit"));
             list(5, &[map(5, if has_expired.load(Ordering::Relaxed) { "new" } else { "old" })])
         });
-        let selection = Selection::Labels("a=b".into());
-        let watch = Watch::<ConfigMap>::start(client, "shop", selection, Duration::from_secs(5));
+        let watch = Watch::<ConfigMap>::start(client, "shop", "pg", Duration::from_secs(5));
         until(&watch, has_value("new")).await;
     }
 

@@ -107,7 +107,7 @@ fn repeat_sim(repetitions: Range<u64>) -> Result<Counts> {
             &["--asynchronous", "--seeds", &asynchronous, "--from", &from(ASYNCHRONOUS_REPEATED_SEEDS)],
             &["--mutations", "--safety", "--seeds", &rare, "--from", &from(MUTATION_SEEDS)],
             &["--exhaustive", "--bound", "two"],
-            &["--elector", "--seeds", &seeds],
+            &["--elector", "--seeds", &seeds, "--from", &from(REPEATED_SEEDS)],
         ];
         for run in runs {
             let mut simulator = checkout::xtask(["sim"])?;

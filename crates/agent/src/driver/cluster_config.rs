@@ -19,7 +19,7 @@ use anyhow::Context as _;
 use api::backups::BackupRequest;
 use api::{MemberSettings, names};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kubernetes::watch::{Lookup, Selection, Watch};
+use kubernetes::watch::{Lookup, Watch};
 use postgres::durable;
 use tokio::sync::watch;
 
@@ -111,8 +111,7 @@ impl ClusterConfigWatch {
         tokio::spawn(watcher.clone().follow_settings(ObjectChanges::new(settings, &name)));
         let namespace = namespace.clone();
         let watch_secret = move |name: &str| {
-            let selection = Selection::Name(name.to_owned());
-            ObjectChanges::new(Watch::start(client.clone(), &namespace, selection, SECRET_WATCH_PERIOD), name)
+            ObjectChanges::new(Watch::start(client.clone(), &namespace, name, SECRET_WATCH_PERIOD), name)
         };
         for (kind, name) in [
             (CertificateKind::Server, names::server_secret(cluster)),

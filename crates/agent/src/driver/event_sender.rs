@@ -22,8 +22,6 @@ const REPORTING_CONTROLLER: &str = "matriarch-agent";
 /// Events are delayed so that they do not compete with clients that reconnect after a failover.
 const SEND_DELAY: Duration = Duration::from_millis(500);
 
-const MAX_NOTE_CHARS: usize = 1000;
-
 /// Sends each Event from its own task.
 #[derive(Clone)]
 pub(crate) struct EventSender {
@@ -77,7 +75,7 @@ impl EventSender {
     }
 
     pub(crate) fn send_warning(&self, cluster_uid: &str, reason: &'static str, what: &str) {
-        let note: String = format!("{}: {what}", self.config.pod_name).chars().take(MAX_NOTE_CHARS).collect();
+        let note = format!("{}: {what}", self.config.pod_name);
         self.send(cluster_uid, Severity::Warning, reason, "inspect", note);
     }
 

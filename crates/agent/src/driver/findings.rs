@@ -19,6 +19,7 @@ pub(crate) fn update_findings(context: &Context, change: impl FnOnce(&mut Findin
                 passwords_differ = findings.passwords_differ,
                 diverged_wal = ?findings.diverged_wal,
                 volume = findings.volume,
+                many_savepoints = ?findings.many_savepoints,
                 "the warnings about this member have changed"
             );
         }

@@ -18,6 +18,9 @@ struct Arguments {
     /// How many seeds to run.
     #[arg(long, default_value_t = 500)]
     seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value_t = 0)]
+    from: u64,
     /// Runs only this seed, and prints every event.
     #[arg(long)]
     seed: Option<u64>,
@@ -52,15 +55,15 @@ pub(crate) fn main() -> anyhow::Result<()> {
         (WorldKind::Gentle, arguments.seeds / 5),
         (WorldKind::Calm, arguments.seeds / 20),
     ] {
-        let (outcomes, _) =
-            parallel::all(parallel::cores(), count, |seed| run_seed(seed, kind, None, false), |_| false);
+        let run = |number| run_seed(arguments.from + number, kind, None, false);
+        let (outcomes, _) = parallel::all(parallel::cores(), count, run, |_| false);
         let sum = |value: fn(&ElectionOutcome) -> u64| {
             outcomes.iter().map(|(_, outcome)| value(outcome)).sum::<u64>()
         };
-        for (seed, outcome) in &outcomes {
+        for (number, outcome) in &outcomes {
             if let Some(violation) = &outcome.violation {
                 failed += 1;
-                println!("{kind:?} seed {seed}: {violation}");
+                println!("{kind:?} seed {}: {violation}", arguments.from + number);
             }
         }
         let (events, terms) = (sum(|outcome| outcome.events), sum(|outcome| outcome.terms));

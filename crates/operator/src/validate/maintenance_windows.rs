@@ -77,7 +77,7 @@ fn parse_time(text: &str) -> Result<(u16, &str), String> {
 
 fn parse_days(text: &str) -> Result<[bool; 7], String> {
     let day = |word: &str| {
-        let word = word.trim_end_matches(['.', ':']);
+        let word = word.trim_end_matches('.');
         let is =
             |name: &&str| word.len() > 1 && (name.starts_with(word) || word.strip_suffix('s') == Some(name));
         WEEK.iter().position(is).ok_or_else(|| format!("has {word:?} where a day such as Sun belongs"))

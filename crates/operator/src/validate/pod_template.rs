@@ -29,7 +29,7 @@ pub(super) fn check(
         return refused("spec.restartPolicy");
     }
     if pod.is_some_and(|pod| pod.hostname.is_some() || pod.subdomain.is_some()) {
-        return refused("spec.hostname");
+        return refused("spec.hostname or spec.subdomain");
     }
     let labels = template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref());
     let reserved = [labels::CLUSTER, labels::POOL, labels::ROLE];

@@ -89,7 +89,6 @@ async fn large_primary(lab: &Arc<PgLab>) -> PgMember {
 
 each_major!(a_clone_with_a_slow_disk_outlasts_wal_sender_timeout, async |lab| {
     let mut one = large_primary(&lab).await;
-    one.override_setting("wal_sender_timeout = '500ms'").await;
     let two = PgMember::new(&lab, 2);
     one.admit(two.incarnation).await;
     one.override_setting("wal_sender_timeout = '500ms'").await;
