@@ -49,12 +49,11 @@ pub(crate) fn tests(selection: &[&str]) -> Result<Vec<TestProgram>> {
     Ok(messages.lines().filter_map(|line| test_program(&serde_json::from_str(line).ok()?)).collect())
 }
 
-/// Compiles one program and returns the command that starts it. `profile` is cargo's: `dev` or `release`.
+/// Compiles one program and returns the command that starts it. `profile` is `dev` or `release`.
 pub(crate) fn program(name: &str, profile: &str) -> Result<Command> {
     executable("--bin", name, profile)
 }
 
-/// Compiles one example and returns the command that starts it.
 pub(crate) fn example(name: &str) -> Result<Command> {
     executable("--example", name, "dev")
 }
@@ -128,7 +127,6 @@ mod tests {
         let of = |id, kind| test_program(&artifact(id, kind, true)).unwrap();
         let found = of("path+file:///src/crates/postgres#matriarch-postgres@0.1.0", "test");
         assert_eq!((found.package.as_str(), found.integration), ("matriarch-postgres", true));
-        // Cargo omits the package's name from the ID if the directory has the same name.
         let found = of("path+file:///src/xtask#0.1.0", "bin");
         assert_eq!((found.package.as_str(), found.integration), ("xtask", false));
         assert_eq!(found.command().get_current_dir(), Some(Path::new("/src/xtask")));

@@ -13,7 +13,7 @@ use crate::types::{Epoch, MemberName};
 pub enum DurabilityMode {
     /// After a quorum of standbys has flushed the commit.
     Quorum,
-    /// Without waiting for standbys. A failover may lose up to `max_lag_bytes`, and reports the loss.
+    /// Without waiting for standbys. A failover may lose commits (see `max_lag_bytes`). The loss is reported.
     Async,
 }
 
@@ -29,9 +29,9 @@ pub enum WhenShort {
 
 /// A forced promotion that a human asked for, although acknowledged commits may be lost.
 ///
-/// The request names the epoch that the human saw, and expires when that epoch ends. So the request is used
-/// at most once. Any promotion ends the epoch. A leader that still serves clients also ends the epoch as soon
-/// as it reads the request.
+/// The request names the epoch that the human saw, and expires when that epoch ends. Every promotion ends the
+/// epoch, so the request is used at most once. If the leader still serves clients when it reads the request,
+/// it raises the epoch to void the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forced {
@@ -66,7 +66,7 @@ pub struct Settings {
     /// Members that are about to be removed or restarted. They are not added to an electorate. If the leader
     /// is among them, it starts a switchover.
     pub leaving: BTreeSet<MemberName>,
-    /// While the operator is paused, `leaving` is ignored. Elections, fencing and manual requests still work.
+    /// `spec.paused`. While it is set, `leaving` is ignored. Elections, fencing and manual requests go on.
     #[serde(default)]
     pub paused: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -141,7 +141,7 @@ impl SliceState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Published {
     Written,
-    /// The slice had this content already, so nothing was written.
+    /// Nothing was written: the slice had this content already, or there was no slice to retract.
     Unchanged,
     /// A leader of a later epoch has written the slice, so nothing was written.
     Superseded {
@@ -149,7 +149,6 @@ pub enum Published {
     },
 }
 
-/// Reads and writes EndpointSlices.
 #[derive(Debug, Clone)]
 pub struct Slices {
     calls: Calls,
@@ -373,7 +372,6 @@ fn endpoint(route: &SliceRoute, family: IpFamily, target: &EndpointTarget) -> Op
     })
 }
 
-/// Whether `current` already has all content of `wanted`.
 fn contains(current: &EndpointSlice, wanted: &EndpointSlice) -> bool {
     fn has_all(
         current: Option<&BTreeMap<String, String>>,

@@ -12,8 +12,8 @@ pub(crate) fn owner_reference(cluster: &PostgresCluster) -> Option<OwnerReferenc
         name: cluster.name_any(),
         uid: cluster.uid()?,
         controller: Some(true),
-        // Not needed, because the operator's finalizer orders the deletion. Setting this field would require
-        // an RBAC permission on the subresource `finalizers`.
+        // The operator's finalizer already deletes the objects in a safe order. Setting this field would also
+        // require an RBAC permission on the subresource `finalizers`.
         block_owner_deletion: None,
     })
 }
@@ -26,7 +26,6 @@ pub(crate) fn has_cluster_label(object: &impl Resource, cluster: &str) -> bool {
     object.labels().get(labels::CLUSTER).is_some_and(|name| name == cluster)
 }
 
-/// The label selector for all objects of a cluster.
 pub(crate) fn cluster_selector(cluster: &str) -> String {
     format!("{}={cluster}", labels::CLUSTER)
 }

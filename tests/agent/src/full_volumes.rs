@@ -1,5 +1,5 @@
-//! Tests a cluster whose volumes are full. Elections must stop, although PostgreSQL keeps failing to start.
-//! The cluster must serve clients again as soon as there is space.
+//! Tests a cluster whose volumes are full. PostgreSQL keeps failing to start, but that must not cause endless
+//! elections. The cluster must serve clients again as soon as there is space.
 //!
 //! The volume of each member is a small tmpfs. The test runs in its own user and mount namespaces, where it
 //! is allowed to mount file systems.
@@ -58,7 +58,6 @@ pub(crate) fn main() -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs the tests inside the namespaces.
 pub(crate) fn inside() -> ExitCode {
     let binaries = postgres_binaries();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

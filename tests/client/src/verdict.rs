@@ -38,7 +38,7 @@ pub(crate) struct Verdict {
     pub(crate) unknown_present: u64,
     /// Attempts with an unknown outcome that did not take effect.
     pub(crate) unknown_absent: u64,
-    /// Appends that are out of order: B precedes A in a list, although A was acknowledged before B began.
+    /// Appends to a list that are out of order: B precedes A, although A was acknowledged before B began.
     pub(crate) reordered: u64,
     /// Appends that are stored at a different position than the server reported to the writer.
     pub(crate) moved: u64,
@@ -46,16 +46,16 @@ pub(crate) struct Verdict {
     pub(crate) holes: u64,
     /// Balances that do not match the stored transfers. A wrong total and missing accounts each add 1.
     pub(crate) unbalanced: u64,
-    /// Acknowledged writes that began after the first acknowledgment on a later timeline.
+    /// Writes that an old primary acknowledged, although they began after a newer primary's first
+    /// acknowledgment.
     pub(crate) stale: u64,
-    /// The time from the first acknowledgment on a later timeline to the last `stale` acknowledgment.
+    /// The time from the newer primary's first acknowledgment to the last `stale` acknowledgment.
     pub(crate) stale_ms: u64,
     /// The first violations, each with its kind and attempt number.
     pub(crate) examples: Vec<String>,
 }
 
 impl Verdict {
-    /// The violated guarantees, each with its count.
     pub(crate) fn violations(&self) -> Vec<(&'static str, u64)> {
         let all = [
             ("acknowledged and lost", self.lost),
@@ -88,7 +88,7 @@ impl Verdict {
         self.note(what, n);
     }
 
-    /// Records duplicated rows and rows without a logged attempt. `rows` maps attempt numbers to row counts.
+    /// Counts duplicated rows and rows without a logged attempt. `rows` maps attempt numbers to row counts.
     fn note_rows(
         &mut self,
         rows: &BTreeMap<i64, i64>,

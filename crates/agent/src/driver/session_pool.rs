@@ -1,4 +1,4 @@
-//! A pool of one PostgreSQL session, which the acts (the agent's operations on PostgreSQL) use in turn.
+//! A pool of one PostgreSQL session, which the driver's acts use in turn.
 //!
 //! A failover runs a dozen short acts on each member. A new session for each act would fork a backend and
 //! delay clients. The session is closed when the postmaster has changed, or after a statement has failed or

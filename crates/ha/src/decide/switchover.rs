@@ -1,8 +1,8 @@
 //! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
-//! The leader names its successor in the record, stops cleanly, seals itself, and reports the end of its
-//! shutdown checkpoint. All of its commits lie before that position, so the leader's seal is enough for the
-//! electorates of its terms. Any standby with the complete log can therefore win at once.
+//! The leader names its successor in the record, stops cleanly, seals itself, and reports where its shutdown
+//! checkpoint ends. All of its commits lie before that position. So the election needs no other seals for
+//! this leader's electorates, and any standby that has the WAL up to that position can win at once.
 //!
 //! The successor is named in advance, so that it can prepare while the leader stops. The other standbys let
 //! the successor try first.
@@ -22,18 +22,18 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 
-/// How long a switchover waits for a successor to be available or to take over. After that, the old leader
-/// resumes, unless its pod is terminating.
+/// How long the leader waits for a successor to become available, or to take over. After that, the leader
+/// gives up the switchover and keeps leading, unless its pod is terminating.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
 /// How many bytes the successor may lag when the shutdown begins. It receives the rest during the shutdown.
 const MAX_SUCCESSOR_LAG: u64 = 16 << 20;
 
-/// Among the members that could take over at once, chooses the one that the user prefers. In quorum mode the
-/// successor must be in the electorate.
+/// Chooses a successor among the standbys that have received nearly all WAL. In quorum mode the successor
+/// must be in the electorate.
 ///
-/// A member with a lot of WAL left to replay would keep clients waiting. A switchover to that member begins
-/// only if the leader's pod is terminating.
+/// A standby with a lot of WAL left to replay would keep clients waiting. So it ranks last, whatever its
+/// priority, and qualifies only if the leader's pod is terminating or the switchover has already begun.
 fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<MemberName> {
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;

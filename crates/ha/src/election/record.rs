@@ -20,7 +20,7 @@ pub struct Candidacy {
 pub struct Content {
     /// The identity of the holder. `None` if the Lease was released or never held.
     pub holder: Option<String>,
-    /// The epoch of the last term; `None` if no candidate of this protocol has held the Lease.
+    /// The epoch of the last term. `None` if no candidate has written an epoch into this Lease yet.
     pub epoch: Option<u64>,
     /// A counter that changes with each renewal. Other candidates detect a renewal by a change of this value,
     /// the holder or the epoch.
@@ -29,7 +29,7 @@ pub struct Content {
     pub ttl: Option<Duration>,
     /// The identity of the candidate that the last holder chose as its successor when it released the Lease.
     pub successor: Option<String>,
-    /// The listed candidates, by identity.
+    /// The candidates that have an entry in the Lease. The key is the identity, as in `holder`.
     pub candidates: BTreeMap<String, Candidacy>,
 }
 
@@ -46,7 +46,6 @@ impl ElectionRecord {
         self.version.0.parse().ok()
     }
 
-    /// Identifies one renewal: holder, epoch and renewal count.
     pub(super) fn stamp(&self) -> (Option<&str>, Option<u64>, u64) {
         (self.content.holder.as_deref(), self.content.epoch, self.content.renewal)
     }

@@ -1,9 +1,8 @@
 //! Runs restore drills. A drill restores a cluster's backups into a temporary cluster, which is deleted once
 //! the result is known.
 //!
-//! The state of a drill is stored in the status of the original cluster. Each step writes the state before it
-//! changes anything else, so that another operator process can continue at any point. The temporary cluster's
-//! only member restores the backups and checks the data.
+//! The state of a drill is stored in the status of the original cluster, so that another operator process can
+//! continue at any point. The temporary cluster's only member restores the backups and checks the data.
 
 mod plan;
 mod temporary;
@@ -104,7 +103,6 @@ async fn create_temporary(
     }
 }
 
-/// Writes `status.restoreDrill` if it has changed.
 async fn write_drill_status(
     context: &BackupsContext,
     cluster: &PostgresCluster,
@@ -117,7 +115,6 @@ async fn write_drill_status(
     context.calls.apply_status(FieldManager::DRILL_STATUS, cluster, &status).await.map(drop)
 }
 
-/// Reports the result of a drill in an Event, the log and the metrics.
 async fn report_result(context: &BackupsContext, cluster: &PostgresCluster, status: &RestoreDrillStatus) {
     let Some(last) = status.last.as_ref().filter(|_| status.running.is_none()) else { return };
     context.metrics.count_restore_drill(last.passed);

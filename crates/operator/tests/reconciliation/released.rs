@@ -39,8 +39,8 @@ use serde_json::Value;
 const IMMUTABLE: [&str; 4] =
     ["/spec/serviceName", "/spec/podManagementPolicy", "/spec/selector", "/spec/volumeClaimTemplates"];
 
-/// Validates the cluster in `folder` with the defaults of a newer operator that has the same PostgreSQL
-/// images. The version and images in `status.pinned` are forged first, to simulate a compromised member.
+/// Validates the cluster in `folder` as an operator with a newer default version and agent image would. It
+/// first forges `status.pinned`, as a compromised member could. The operator must ignore that field (K24).
 fn found(folder: &Path) -> ValidatedCluster {
     let mut cluster: PostgresCluster = read(&folder.join("postgrescluster.json"));
     let defaults = Defaults { major: 18, agent_image: "newer".to_owned(), ..defaults() };
@@ -205,8 +205,7 @@ fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
 
 #[test]
 fn a_rotation_of_the_certificate_authority_goes_on_where_it_was() {
-    // This time equals the annotation `published-at` in the samples. It records when the released operator
-    // saw that all members trust the new authority.
+    // The time in the samples' annotation `published-at`, so clients still have time to read the bundle.
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     for (folder, cluster) in clusters() {
         let existing = certificates_in(&folder, now);

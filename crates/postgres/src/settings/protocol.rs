@@ -1,8 +1,9 @@
 //! Renders `postgresql.auto.conf`, which has the parameters on which the failover protocol relies (§2).
 //!
-//! `synchronous_standby_names` is empty only if the leader is known to need no standby for its commits. There
-//! is no `restore_command`, because it could delay a promotion (P17). Also tested by
-//! `tests/servers/settings.rs`.
+//! `synchronous_standby_names` is empty only if the leader is known to need no standby for its commits.
+//! `restore_command` is always empty, because such a command could delay a promotion (P17).
+//!
+//! More tests are in `tests/servers/settings.rs`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,7 +22,6 @@ use crate::log_line::LINE_PREFIX;
 pub enum WalLevel {
     #[default]
     Replica,
-    /// Also enough for logical decoding.
     Logical,
 }
 
@@ -51,7 +51,6 @@ pub struct ServerTls {
 /// One member's values for the parameters on which the failover protocol relies.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Protocol {
-    /// The server's major version, on which the available parameters depend.
     pub major: Major,
     /// `*` in pods.
     pub listen_addresses: String,
@@ -68,7 +67,7 @@ pub struct Protocol {
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<UpstreamServer>,
     pub archive: ArchiveMode,
-    /// The lowest parameter values with which this standby can replay its WAL (see [`floors`], P19).
+    /// Overrides for parameters that are too low for this standby to replay its WAL (see [`floors`], P19).
     pub floors: BTreeMap<String, u64>,
 }
 
@@ -205,8 +204,8 @@ fn truncate_name(name: &str) -> &str {
 /// primary's values, and `wanted` has the values of `postgresql.conf`. Returns the primary's value of each
 /// parameter that is too low in `wanted`.
 ///
-/// A standby whose value is too low pauses replay when it reaches the primary's value in the WAL. A promotion
-/// then shuts the standby down.
+/// With too low a value, a standby pauses replay at the WAL record that holds the primary's higher value. A
+/// promotion then shuts the standby down.
 pub fn floors(
     control: &ControlData,
     wanted: &BTreeMap<String, String>,

@@ -14,7 +14,6 @@ async fn connect_as_superuser(member: &PgMember) -> Result<tokio_postgres::Clien
     connect(member.tcp_config("postgres").password("secret")).await
 }
 
-/// Builds a startup packet with these parameters.
 fn startup_packet(parameters: &[u8]) -> Vec<u8> {
     let length = u32::try_from(parameters.len() + 8).unwrap();
     [&length.to_be_bytes(), b"\0\x03\0\0".as_slice(), parameters].concat()
@@ -83,7 +82,7 @@ each_major!(p21_sessions_of_a_standby_end_before_it_could_let_them_write, async 
     connect_as_superuser(&two).await.expect("admitted again").batch_execute("SELECT 1").await.unwrap();
 });
 
-/// Logs in to the database `postgres` over TCP. The error is the SQLSTATE of the refusal.
+/// The error is the SQLSTATE of the refusal.
 async fn login(member: &PgMember, role: &str, password: Option<&str>) -> Result<(), String> {
     member.login(role, "postgres", password).await
 }

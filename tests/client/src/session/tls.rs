@@ -29,7 +29,6 @@ impl CaFile {
         Ok(Self { file: file.to_owned() })
     }
 
-    /// Rereads the file for a new connection.
     pub(crate) fn reload(&self) -> anyhow::Result<VerifyingConnector> {
         VerifyingConnector::with_roots(&self.file)
     }

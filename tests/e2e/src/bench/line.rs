@@ -51,7 +51,7 @@ pub(crate) struct ResultLine {
     /// The name of the background load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) under: Option<String>,
-    /// The value of `--away`, if it differed from [`DEFAULT_AWAY_S`].
+    /// How long a fault that must not cause a failover lasted (`--away`). `None` means [`DEFAULT_AWAY_S`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_s: Option<u64>,
     /// The fixed duration of the fault, if `--lasts` set one.
@@ -66,16 +66,16 @@ pub(crate) struct ResultLine {
     pub(crate) from: String,
     /// The primary after the fault.
     pub(crate) to: String,
-    /// How long injecting the fault took. `epoch_ms` includes this time, and may be too high by that much.
+    /// How long it took to inject the fault. `epoch_ms` includes this time, so it may be that much too high.
     #[serde(default)]
     pub(crate) made_ms: u64,
     /// Milliseconds from just before the fault until the record showed a new epoch whose gate had opened. It
     /// is missing if no new epoch began.
     #[serde(default)]
     pub(crate) epoch_ms: Option<u64>,
-    /// For each connection mode of the clients, the longest time without an acknowledged write. The measured
-    /// period starts at the fault and ends when writes resumed. If the fault must not cause a failover, the
-    /// period ends with the fault.
+    /// For each connection mode of the clients, the longest time without an acknowledged write. It is
+    /// measured from the start of the fault until writes resumed. If the fault must not cause a failover, it
+    /// is measured until the fault ended.
     pub(crate) gap_ms: BTreeMap<String, u64>,
     /// Like `gap_ms`, but for the following period, which lasts until the cluster has healed. It has healed
     /// when the record, the pod labels, the write Service and the databases agree again.
@@ -148,7 +148,6 @@ struct ResultFile {
     warnings: Vec<String>,
 }
 
-/// Like [`read`], but prints the warnings and returns only the lines.
 pub(crate) fn read_and_warn(file: &Path) -> Result<Vec<ResultLine>> {
     let found = read(file)?;
     for warning in &found.warnings {
@@ -202,7 +201,6 @@ pub(crate) fn append_to(file: &Path) -> Result<File> {
     open().with_context(|| format!("open {} for appending", file.display()))
 }
 
-/// Appends a line and flushes it to disk.
 pub(crate) fn append(out: &mut File, line: &ResultLine) -> Result<()> {
     let mut text = serde_json::to_vec(line).context("write a line")?;
     text.push(b'\n');

@@ -70,7 +70,7 @@ pub(super) async fn kill_one(world: &E2eWorld, victim: &Victim, pattern: &str) -
     act_on_matching(world, victim, pattern, "kill -KILL $pid && echo $pid && break").await
 }
 
-/// Runs the shell command `act` for each process that matches `pattern`. Fails if `act` never prints output.
+/// Runs the shell command `act` for each process that matches `pattern`. `act` must print to report success.
 async fn act_on_matching(world: &E2eWorld, victim: &Victim, pattern: &str, act: &str) -> Result<()> {
     let act = format!("case \"$(tr '\\0' ' ' < /proc/$pid/cmdline 2>/dev/null)\" in {pattern}) {act};; esac");
     let printed = world.shell(&victim.node, &each_process(&victim.container_id, &act)?).await?;
@@ -141,9 +141,8 @@ fn parse_container_id(id: &str) -> Result<&str> {
 /// status. Fails if fewer than `least` processes were killed.
 pub(crate) async fn kill_container(world: &E2eWorld, node: &str, id: &str, least: usize) -> Result<()> {
     let id = parse_container_id(id)?;
-    // `pids` holds the PIDs as the node sees them, sorted as text, so the container's PID 1 may be anywhere
-    // in the list. The script recognizes PID 1 by its NSpid line, whose last number is 1. Errors of `kill`
-    // are ignored, because backends may exit in the meantime.
+    // The node sees other PIDs than the container. So the script finds the container's PID 1 by its NSpid
+    // line, whose last number is 1. It ignores errors of `kill`, because backends may exit in the meantime.
     let script = format!(
         "pids=$(grep -l {id} /proc/[0-9]*/cgroup 2>/dev/null | cut -d/ -f3); first=; rest=; \
          for pid in $pids; do \

@@ -143,7 +143,6 @@ async fn ensure_rows(world: &E2eWorld, copy: &Cluster, expected: &str) -> Result
     Ok(())
 }
 
-/// Creates a PostgresBackup, and waits until it is complete.
 async fn request_backup(world: &E2eWorld, cluster: &Cluster, name: &str) -> Result<StoredBackup> {
     let objects = world.api::<PostgresBackup>(&cluster.namespace);
     let spec = serde_json::from_value(json!({"cluster": {"name": cluster.name}, "type": "full"}))?;

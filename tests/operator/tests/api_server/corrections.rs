@@ -25,7 +25,7 @@ async fn member_settings(world: &OperatorWorld) -> Option<MemberSettings> {
     MemberSettings::from_json(map["data"][names::SETTINGS_KEY].as_str()?).ok()
 }
 
-/// Marks a pod as unschedulable, as the scheduler would. Returns an error if the pod is gone.
+/// Marks a pod as unschedulable, as the scheduler would.
 async fn mark_unschedulable(world: &OperatorWorld, pod: &str) -> Result<(), &'static str> {
     let condition =
         json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": NO_VOLUME});

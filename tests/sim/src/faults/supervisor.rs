@@ -1,8 +1,8 @@
 //! Simulates a hanging supervisor (PID 1). A hanging supervisor neither restarts a dead agent nor kills
 //! PostgreSQL when the agent stops responding.
 //!
-//! Only the kubelet can then stop a primary. Its liveness probe goes to PID 1. After about six seconds
-//! without an answer, the kubelet restarts the container, which kills all processes in it (§5, I15).
+//! Only the kubelet can then stop a primary. The container's liveness probe goes to PID 1. After about six
+//! seconds without an answer, the kubelet restarts the container, which kills all processes in it (§5, I15).
 
 use crate::dice::SECOND;
 use crate::event::Event;

@@ -28,9 +28,9 @@ use crate::{
 /// acknowledge a bundle. Kubernetes needs 60 to 90 s to update a mounted Secret.
 pub const TIME_FOR_CLIENTS: SignedDuration = SignedDuration::from_secs(120);
 
-/// An annotation on the authority's Secret. It holds the time (RFC 3339) when every member was first seen to
-/// trust the newest authority. [`TIME_FOR_CLIENTS`] counts from that time. The annotation is removed when the
-/// old authority leaves the bundle.
+/// An annotation on the authority's Secret. It holds the time (RFC 3339) when the operator first saw that all
+/// members trust the new authority. [`TIME_FOR_CLIENTS`] counts from that time. The annotation is removed
+/// when the old authority leaves the bundle.
 pub(super) const PUBLISHED_AT: &str = "matriarch.dev/published-at";
 
 /// An annotation on the authority's Secret. A user requests a rotation by setting `matriarch.dev/rotate-ca`.
@@ -80,8 +80,8 @@ fn listed(names: &BTreeSet<String>) -> String {
     names.iter().cloned().collect::<Vec<_>>().join(", ")
 }
 
-/// Advances the rotation by one step. Given a set of authorities, `issuers` returns those that may have
-/// signed the certificates in `existing`.
+/// Advances the rotation by one step. The callback `issuers` takes a set of authorities, and returns those
+/// that may have signed a certificate in `existing`.
 pub(super) fn rotate(
     cluster: &ValidatedCluster,
     existing: &CertificateSecrets,
@@ -215,7 +215,6 @@ fn sign_with_next(cluster: &ValidatedCluster, authorities: &mut Authorities, now
     };
 }
 
-/// Describes which members trust the new authority, as text for a message.
 fn trusting_members(authorities: &Authorities) -> String {
     if authorities.left_behind.is_empty() {
         "every member".to_owned()
@@ -224,8 +223,8 @@ fn trusting_members(authorities: &Authorities) -> String {
     }
 }
 
-/// While clients still have time to read the bundle, returns a message with their deadline. Afterwards
-/// returns `None`. The deadline counts from `published_at`, which the first call sets.
+/// Returns a message with the deadline for clients to read the bundle, or `None` once it has passed. The
+/// deadline counts from `published_at`, which the first call sets.
 fn wait_for_clients(
     cluster: &ValidatedCluster,
     authorities: &mut Authorities,
@@ -262,8 +261,8 @@ pub fn expected_acknowledgement(existing: &CertificateSecrets) -> Option<String>
     acknowledgement_digest(&pairs)
 }
 
-/// Returns the authorities that are in the bundle of *every* certificate's Secret. So a new authority counts
-/// as published only when it has been written to all of these Secrets.
+/// Returns the authorities that the bundles of *all* certificates have in common. So a new authority counts
+/// as published only when every bundle has it. A missing or unreadable bundle is ignored.
 fn published_bundle(existing: &CertificateSecrets) -> Option<Bundle> {
     let bundles = existing.leaves().into_iter().filter_map(|(_, secret)| {
         let bundle = text(secret?, "ca.crt")?;
