@@ -43,7 +43,6 @@ pub(crate) fn parse<T: DeserializeOwned>(sample: &Path, text: &str) -> T {
 }
 
 /// Parses `text` as `T` and returns the value. Asserts that serializing the value again loses nothing.
-/// `sample` is the file that `text` comes from.
 pub(crate) fn assert_kept<T: DeserializeOwned + Serialize>(sample: &Path, text: &str) -> T {
     let value: T = parse(sample, text);
     let today = serde_json::to_value(&value).expect("what was read can be written");

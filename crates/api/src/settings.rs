@@ -137,7 +137,7 @@ pub struct PostgresSettings {
     /// permission to read this Secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<String>,
-    /// Where the superuser may log in from. Older operators omit this field, so it defaults to anywhere.
+    /// Where the superuser may log in from. If an older operator omits this field, any address is allowed.
     pub superuser_login: SuperuserLogin,
 }
 

@@ -1,4 +1,4 @@
-//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`. `100m` and `1e3` are refused.
+//! Sizes in bytes, such as `10Gi` or `1.5Gi`: Kubernetes quantities, except for forms like `100m` and `1e3`.
 
 use std::{fmt, str::FromStr};
 

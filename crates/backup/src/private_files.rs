@@ -1,4 +1,4 @@
-//! Secrets, and the files through which pgBackRest gets them (B9).
+//! Secret strings, and the files through which pgBackRest gets them (B9).
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -24,7 +24,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Atomically writes a file that is readable only by its owner (mode 0600) from the start. Returns its path.
+/// Atomically writes a file and returns its path. At no moment can anybody but the owner read the file.
 pub(crate) fn write_private(directory: &Path, name: &str, text: &str) -> Result<PathBuf, Error> {
     let path = directory.join(name);
     let write = || {

@@ -4,13 +4,14 @@
 //! Each process is a *candidate*. This module decides when a candidate reads, takes, renews, transfers and
 //! releases the Lease, and until when it may *act*, that is, work as the leader.
 //!
-//! A candidate takes over when it has seen no renewal for one TTL, which the holder wrote into the Lease. The
-//! holder acts only until a deadline, which counts from *before* it sent its last confirmed write. The caller
-//! passes in the time from the candidate's own clock, so the clocks of two machines are never compared.
+//! The holder of the Lease writes a TTL into it. Another candidate takes over when it has seen no renewal for
+//! that long. Each successful write lets the holder act for less than one TTL, counted from *before* the
+//! write was sent. A deleted Lease is not free, because its last holder may still act. So a candidate also
+//! waits one TTL before it takes a missing Lease.
 //!
 //! Two candidates never act at once, provided that their clocks run within [`CLOCK_RATE_PERMILLE`] of the
-//! true rate. Each term has an epoch (a fencing token) that is higher than all earlier epochs. A missing
-//! Lease is not free, because its last holder may still act. So a candidate waits one TTL in that case, too.
+//! true rate. Each candidate uses only its own clock, whose time the caller passes in. Each term has an epoch
+//! (a fencing token) that is higher than all earlier epochs.
 //!
 //! `tests::no_interleaving_lets_two_lead` tries every order of requests, effects and lost responses for two
 //! candidates. The simulator `matriarch-elector-sim` adds clock drift, pauses and API faults, with three or

@@ -11,12 +11,9 @@ use serde_json::{Value, json};
 /// The label that shows a member's role. It is the only field of a pod that a member may change.
 pub const ROLE_LABEL: &str = "role";
 
-/// The value of [`ROLE_LABEL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RoleLabel {
-    /// The primary.
     Master,
-    /// A standby.
     Replica,
 }
 

@@ -42,7 +42,6 @@ const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
 /// catch changes that the watches missed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Moves the cluster one step closer to its spec.
 async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext) -> Result<Action, Error> {
     if let Some(action) = check_deletion(cluster, context).await? {
         return Ok(action);
@@ -95,8 +94,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     Ok(Action::requeue(until_update.map_or(pause, |until| until.min(pause))))
 }
 
-/// The controller's entry point. Waits for one of the `reconcile_slots`, reads the cluster again, and
-/// reconciles it within `RECONCILE_TIMEOUT`.
+/// The controller's entry point. Limits how many clusters are reconciled at once, and for how long.
 pub async fn reconcile(
     object: Arc<DeserializeGuard<PostgresCluster>>,
     context: Arc<ReconcileContext>,
@@ -125,8 +123,6 @@ pub async fn reconcile(
     Ok(action)
 }
 
-/// Logs the error of a reconciliation and schedules the retry: after one second for a write conflict, and
-/// with exponential backoff otherwise.
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
 pub fn handle_error(
     object: Arc<DeserializeGuard<PostgresCluster>>,

@@ -20,7 +20,6 @@ pub struct Fork {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     pub timeline: Timeline,
-    /// The ancestors; empty for timeline 1.
     pub ancestors: Vec<Fork>,
 }
 
@@ -42,7 +41,6 @@ pub enum HistoryError {
     },
 }
 
-/// The name of a history file: `0000000N.history`.
 pub fn file_name(timeline: Timeline) -> String {
     format!("{:08X}.history", timeline.0)
 }
@@ -53,8 +51,7 @@ impl History {
         Self { timeline: Timeline(1), ancestors: Vec::new() }
     }
 
-    /// Parses the content of a file. Each line has the parent timeline, the switch point and the reason,
-    /// separated by tabs. Ignores comments and empty lines.
+    /// Each line of `text` has the parent timeline, the switch point and the reason, separated by tabs.
     pub fn parse(timeline: Timeline, text: &str) -> Result<Self, HistoryError> {
         let mut ancestors: Vec<Fork> = Vec::new();
         for (index, line) in text.lines().enumerate() {
@@ -107,8 +104,8 @@ impl History {
         Self { timeline, ancestors }
     }
 
-    /// The position at which this history forked off `timeline`. `None` if `timeline` is not an ancestor,
-    /// which includes `self.timeline`.
+    /// The position at which this history forked off `timeline`. `None` if `timeline` is not an ancestor. A
+    /// timeline is not its own ancestor.
     pub fn fork_of(&self, timeline: Timeline) -> Option<Lsn> {
         self.ancestors.iter().find(|f| f.timeline == timeline).map(|f| f.at)
     }

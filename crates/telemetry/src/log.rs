@@ -8,10 +8,8 @@ use std::io::IsTerminal;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-/// The environment variables that may hold a filter. The first valid filter applies.
 const FILTER_VARIABLES: [&str; 2] = ["MATRIARCH_LOG", "RUST_LOG"];
 
-/// Applies if no variable holds a valid filter. The listed libraries log only warnings and errors.
 const DEFAULT_FILTER: &str = "info,kube=warn,hyper=warn,rustls=warn,tower=warn";
 
 /// Installs the process's log subscriber. Call it once, first thing in `main`.

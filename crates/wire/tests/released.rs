@@ -8,7 +8,6 @@ mod samples;
 use samples::{assert_kept, samples, text};
 use wire::{LostRecordReply, Question, frame};
 
-/// Prefixes a message with its length: four bytes, big-endian.
 fn framed(message: &str) -> Vec<u8> {
     let length = u32::try_from(message.len()).expect("a short message");
     [&length.to_be_bytes(), message.as_bytes()].concat()

@@ -134,7 +134,6 @@ impl LocalMember {
         self.processes().into_iter().find(has_title)
     }
 
-    /// The processes whose working directory is inside this member's directory.
     fn processes(&self) -> Vec<i32> {
         let all = fs::read_dir("/proc").unwrap().flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());

@@ -33,10 +33,9 @@ const SQL_WITHOUT_TIMELINE: &str = "SELECT pg_catalog.host(pg_catalog.inet_serve
      pg_catalog.pg_is_in_recovery(), NULL::int4";
 
 pub(crate) struct MemberObserver {
-    /// Connects to the member. The connector's timeouts limit each poll.
+    /// The connector's timeouts limit each poll.
     pub(crate) connector: Connector,
     pub(crate) log: Arc<Observations>,
-    /// The interval between observations.
     pub(crate) every: Duration,
 }
 
@@ -65,9 +64,8 @@ impl MemberObserver {
                 *kept = Some(session);
                 rows.first().map_or_else(|| without_role(PortState::Up), parse_row)
             }
-            // A promotion during the query can cause an error, and the next poll simply retries. SQLSTATE
-            // class 42 (undefined or forbidden) or 0A (unsupported) means that the server cannot report its
-            // timeline, so later polls use the fallback query.
+            // Some errors are temporary, such as one from a promotion during the query. But SQLSTATE class 42
+            // (undefined or forbidden) or 0A (unsupported) means that the server cannot report its timeline.
             Err(Failure::Answered(error)) if error.as_db_error().is_some() => {
                 let code = error.code().map(|code| code.code().to_owned());
                 if code.as_deref().is_some_and(|code| code.starts_with("42") || code.starts_with("0A")) {

@@ -64,7 +64,6 @@ impl World {
         Response::Labelled
     }
 
-    /// A user removes all labels, or gives one pod the wrong label.
     pub(crate) fn damage_labels(&mut self, m: usize) {
         if self.dice.permille(400) {
             self.say(|| "FAULT somebody strips the labels of all pods".to_owned());

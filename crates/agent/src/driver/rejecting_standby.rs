@@ -1,9 +1,8 @@
 //! Observes a standby that rejects connections, by reading its files and listing its processes.
 //!
 //! A restarted standby rejects connections while a transaction with more than 64 subtransactions is open on
-//! the primary, possibly for hours (P29). Most servers accept connections a moment after their start, so this
-//! module first waits for a grace period. If the data directory may be inconsistent, its WAL position is
-//! unknown, so the server is not reported as a standby.
+//! the primary, possibly for hours (P29). The server is reported as a standby only once its WAL position is
+//! known. That position is unknown while the data directory may be inconsistent.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 const CONTROL_FILE_INTERVAL: Duration = Duration::from_secs(5);
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What this module has learned about the standby since PostgreSQL was started.
+/// What is known about the standby. A restart of PostgreSQL resets everything but `rejected_before`.
 #[derive(Debug, Default)]
 pub(super) struct RejectingStandby {
     run: u64,
@@ -84,8 +83,8 @@ impl RejectingStandby {
     }
 }
 
-/// Finds the end of the WAL in a rewound data directory, and stores it in `rewound_wal_end`. Stores `None` if
-/// the server is streaming. The protocol checks whether the leader still has the WAL after that position.
+/// Records where the WAL of a rewound data directory ends, so that the protocol can check whether the leader
+/// still has the WAL that follows. Records `None` if the server is streaming.
 async fn measure_rewound_wal(context: &Context, control: &ControlData, run: u64) -> anyhow::Result<()> {
     let reader = WalReader::new(&context.binaries()?, &context.layout.data(), control.segment);
     let streams = rejecting_standby::has_walreceiver(&context.layout, &context.config.cluster)?;

@@ -60,8 +60,8 @@ impl ChildLog {
         Ok(self.write.try_clone()?.into())
     }
 
-    /// Call this before a postmaster starts. Drains the pipe first, so that lines of the previous postmaster
-    /// do not count as start errors of the new postmaster.
+    /// Call this before a postmaster starts. Forwards waiting lines first, up to [`MAX_BYTES_PER_ITERATION`],
+    /// so that the previous postmaster's lines do not count as start errors of the new one.
     pub(super) fn begin_start(&mut self, output: &mut Output) {
         self.forward(output);
         self.start_errors.begin();
@@ -76,7 +76,6 @@ impl ChildLog {
         fds.push(PollFd::new(&self.read, PollFlags::IN));
     }
 
-    /// Forwards the lines that are in the pipe to `output`.
     pub(super) fn forward(&mut self, output: &mut Output) {
         let mut chunk = [0; 16 * 1024];
         let mut total = 0;
@@ -152,7 +151,7 @@ impl ChildLog {
     }
 }
 
-/// Forwards a line of the agent. Lines that are not JSON, such as a panic message, are wrapped in JSON.
+/// Wraps lines that are not JSON, such as a panic message, in JSON.
 fn agent_line(line: &str, output: &mut Output) {
     if line.starts_with('{') {
         output.line(line.as_bytes());

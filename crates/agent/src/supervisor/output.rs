@@ -41,7 +41,6 @@ impl Level {
     }
 }
 
-/// Standard output, with a bounded backlog.
 #[derive(Debug)]
 pub(super) struct Output {
     to: OwnedFd,
@@ -52,8 +51,8 @@ pub(super) struct Output {
 impl Output {
     pub(super) fn to_stdout() -> io::Result<Self> {
         let stdout = io::stdout();
-        // If stdout is a pipe, reopen it. Setting `O_NONBLOCK` on the inherited descriptor would also affect
-        // other processes that share the descriptor.
+        // A pipe is reopened to get a non-blocking descriptor. Setting `O_NONBLOCK` on the inherited
+        // descriptor would also affect the other processes that share it.
         let own = rustix::fs::fstat(&stdout)
             .ok()
             .filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo && !stdout.is_terminal())
@@ -127,7 +126,7 @@ impl Output {
                 Ok(written) => drop(self.backlog.drain(..written)),
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => return,
-                // The reader has closed the pipe.
+                // The output is unusable, for example because the reader has closed the pipe.
                 Err(_) => {
                     self.backlog.clear();
                     return;
@@ -136,7 +135,6 @@ impl Output {
         }
     }
 
-    /// Writes the rest of the backlog, for at most [`FLUSH_TIMEOUT`].
     pub(super) fn finish(&mut self) {
         let until = clock::now().after(FLUSH_TIMEOUT);
         loop {

@@ -6,12 +6,13 @@
 //! before they are written. Unless the promotion to T has completed, the files must be removed before the
 //! server starts or streams again. Also tested by `tests/servers/lifecycle.rs`.
 //!
-//! The startup process may notice the files before the promotion. It then switches to the highest planted
-//! timeline, which becomes the parent of T. A lagging standby will request the last WAL segment under the
-//! parent's id, so this module also copies the segment to that id. The lower planted timelines get no copy,
-//! so they must never become the parent. The startup process searches upward and stops at the first missing
-//! id. So the files are written from the highest id down, which hides them until all exist.
-//! `tests/differential` tests this on real servers.
+//! PostgreSQL may notice the files before the promotion and switch to the highest planted timeline, which
+//! then becomes the parent of T. A lagging standby requests the last WAL segment under the parent's id, so
+//! this module always copies that segment to the highest planted timeline.
+//!
+//! The lower planted timelines lack that segment and must never become the parent. PostgreSQL searches upward
+//! and stops at the first missing id. So the files are written from the highest id down, which hides them
+//! until all exist. `tests/differential` tests this on real servers.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,6 @@ use super::{History, HistoryError, file_name};
 use crate::durable::{self, DurableError};
 use crate::wal::SegmentSize;
 
-/// Why a promotion cannot be steered to the timeline that the record names.
 #[derive(Debug, thiserror::Error)]
 pub enum PlantError {
     #[error("timeline {target} is not above {current}")]
@@ -105,7 +105,6 @@ fn plant_segment(wal: &Path, end: Position, timeline: Timeline) -> Result<(), Pl
     Ok(())
 }
 
-/// Lists all complete segments with their size and name.
 fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
     let failed = |source| PlantError::Segment { path: wal.to_owned(), source };
     let mut found = Vec::new();
@@ -123,10 +122,9 @@ fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
 /// Durably removes planted history files and segments, and ignores missing ones. This loses nothing, because
 /// no WAL record is ever written on a planted timeline.
 ///
-/// Call this before the server starts or streams, and then remove the list from the promise. Do not call it
-/// after a completed promotion, because standbys then need the files. The promotion has completed if
-/// [`ControlData::reached`](crate::command::controldata::ControlData::reached) is above the planted
-/// timelines.
+/// Call this before the server starts or streams, and then remove the list from the promise. Keep the files
+/// after a completed promotion, because standbys then need them. The promotion has completed if the
+/// [control file's timeline](crate::command::controldata::ControlData::reached) is above all planted ones.
 pub fn remove(wal: &Path, planted: &[Timeline]) -> Result<(), PlantError> {
     // Remove the history files before the segment, so that the startup process never finds the highest
     // planted timeline without its segment. Remove the lowest id first. The startup process stops searching

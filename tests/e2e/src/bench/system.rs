@@ -24,7 +24,6 @@ use crate::snapshot::record_of;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// The default number of members of every system.
 pub(crate) const MEMBERS: usize = 3;
 
 /// Who leads at one moment, according to the objects in the API server.
@@ -60,12 +59,11 @@ pub(crate) struct Loss {
     pub(crate) most: i64,
 }
 
-/// A high-availability system that the benchmark measures: Matriarch or Patroni.
 pub(crate) trait System: Sized {
     /// The name of the system in results and tables.
     const PEER: &'static str;
 
-    /// Creates a system, configured for the background load in `under`. Does not wait until it is ready.
+    /// Creates a system without waiting until it is ready. `under` is the load to configure it for.
     async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self>;
 
     async fn remove(self, world: &E2eWorld) -> Result<()>;
@@ -74,7 +72,7 @@ pub(crate) trait System: Sized {
     /// name. The system must provide a Secret `<name>-app` with the keys `libpq-uri` and `ca.crt`.
     fn cluster(&self) -> &Cluster;
 
-    /// Whether the fault applies to this system. The benchmark skips faults that do not apply.
+    /// The benchmark skips the faults that a system does not support.
     fn supports(_fault: Fault) -> bool {
         true
     }
@@ -202,8 +200,6 @@ fn role(pod: &Pod) -> (String, String) {
     (pod.name_any(), pod.labels().get(labels::ROLE).cloned().unwrap_or_else(|| "-".to_owned()))
 }
 
-/// Creates a system and waits until all members are ready and agree on the leader. Removes the system if the
-/// wait fails.
 pub(crate) async fn form_whole<S: System>(
     world: &E2eWorld,
     settings: &Value,

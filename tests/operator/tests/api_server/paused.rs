@@ -1,7 +1,7 @@
 //! While a cluster is `paused`, the operator leaves it alone and reports the pause in a condition. When the
 //! pause ends, the operator applies the changes that were made meanwhile.
 //!
-//! Fails if, during the pause, the operator writes anything but the status, the settings or a stale slice.
+//! Fails if, during the pause, the operator writes anything but the status, the settings or the read route.
 
 use std::time::{Duration, Instant};
 
