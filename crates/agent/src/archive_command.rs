@@ -1,8 +1,8 @@
 //! PostgreSQL's `archive_command`: asks this pod's agent to archive one file, and waits for the answer.
 //!
-//! The agent does the work, because only it knows the leader and which files are already archived. During an
-//! outage of the backup store, the command waits instead of failing, because each failure would add lines to
-//! PostgreSQL's log. The agent terminates the command before it stops PostgreSQL (`postgres::archiver`).
+//! The agent does the work, because only it knows which member leads and which files are already archived.
+//! While the backup store is down, the command waits instead of failing, because each failure would add lines
+//! to PostgreSQL's log. The agent terminates the command before it stops PostgreSQL (`postgres::archiver`).
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;

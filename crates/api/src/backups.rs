@@ -158,9 +158,8 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Returns the backups that read damaged pages themselves. pgBackRest also marks a backup as damaged if
-    /// it only builds on a damaged backup, so such backups are left out. `backups` must be sorted oldest
-    /// first.
+    /// Returns the backups that found damaged pages. pgBackRest also marks a backup as damaged if it builds
+    /// on a damaged one. The result leaves those out. `backups` must be sorted oldest first.
     pub fn sources_of_damage(backups: &[Self]) -> impl Iterator<Item = &Self> {
         let mut follows_damage = false;
         backups.iter().filter(move |backup| {

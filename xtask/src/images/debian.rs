@@ -14,7 +14,7 @@ use crate::command;
 pub(crate) struct PostgresImage {
     major: u8,
     suite: &'static str,
-    /// A second suite to install from as long as `suite` lacks this major version.
+    /// A second suite, which supplies this major version until `suite` has it.
     early: Option<&'static str>,
 }
 
@@ -42,7 +42,6 @@ pub(crate) fn reference(major: u8) -> String {
     format!("rig.test/pg:{major}")
 }
 
-/// Documentation and translations, which the images leave out.
 const LEFT_OUT: [&str; 6] = [
     "/usr/share/doc/*",
     "/usr/share/info/*",

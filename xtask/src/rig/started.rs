@@ -7,7 +7,6 @@ use anyhow::{Context, Result};
 
 use crate::{checkout, command};
 
-/// Builds the command `rig <action>` for the rig `name`, or for the default rig.
 fn rig(name: Option<&str>, action: &'static str) -> Result<Command> {
     let mut command = checkout::xtask(["rig", action])?;
     if let Some(name) = name {
@@ -26,8 +25,8 @@ pub(crate) struct StartedRig {
 }
 
 impl StartedRig {
-    /// Starts the rig `name`, or the default rig. Returns `None` if a healthy rig is already running, so that
-    /// this command does not take that rig down.
+    /// Starts the rig `name`, or the default rig. Returns `None` if that rig is already running and healthy.
+    /// The rig then stays up when this command ends.
     pub(crate) fn unless_running(name: Option<&'static str>, arguments: &[&str]) -> Result<Option<Self>> {
         if command::succeeds(&mut rig(name, "status")?)? {
             return Ok(None);

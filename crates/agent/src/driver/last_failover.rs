@@ -1,9 +1,9 @@
 //! Measures the last failover or switchover on the new leader, for `status.lastFailover`.
 //!
-//! The measurement ends when the new leader's gate opens. Its start depends on the cause:
-//! - The former leader fell silent: at its last message.
-//! - The former leader's PostgreSQL ended: when the former leader reports that.
-//! - A switchover: when the record announces it.
+//! The measurement ends when the new leader's gate opens. It starts:
+//! - at the former leader's last message, if that leader fell silent;
+//! - when the former leader reports that its PostgreSQL has ended; or
+//! - when the record announces a switchover.
 //!
 //! In quorum mode, commits wait for standbys, so nothing is lost. In asynchronous mode and after a forced
 //! promotion, the former leader may have written WAL beyond the point where the new timeline forks. The loss

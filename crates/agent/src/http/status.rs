@@ -19,7 +19,6 @@ const MAX_DECISIONS: usize = 20;
 /// If the last view is older than this, the driver is considered hung and the member is not ready.
 const MAX_VIEW_AGE: Duration = Duration::from_secs(10);
 
-/// A decision in `/status`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ShownDecision {
@@ -29,7 +28,7 @@ struct ShownDecision {
     /// How often the driver made this decision in a row.
     times: u64,
     actions: Value,
-    /// The reasons for the latest repetition. Numbers in the reasons, such as durations, may vary each time.
+    /// The reasons that the driver gave last. Numbers in them, such as durations, vary between repetitions.
     because: Vec<Reason>,
 }
 

@@ -2,7 +2,7 @@
 //! (§4 steps 1 and 2).
 //!
 //! A suspicion is not binding: the member announces it and withdraws it at the leader's next sign of life. A
-//! member seals itself only when enough members to win an election either suspect the leader or are sealed.
+//! member seals itself only when the members that suspect the leader or are sealed could win an election.
 //! So if an election needs several seals, a single isolated member cannot disturb a healthy cluster (test
 //! `a_lonely_suspicion_seals_nothing`).
 

@@ -94,8 +94,8 @@ fn request_status(
     if let Some((report, backup)) = status.zip(made) {
         return completed(report, backup);
     }
-    // The leader reports only the newest `MOST` backups. If a backup is missing from a list of that length,
-    // it has expired only if it is older than the repository's earliest restorable time.
+    // The leader reports only its newest backups, so a full list may omit some that still exist. An omitted
+    // backup then counts as expired only if it is older than the repository's earliest restorable time.
     let is_complete = stored.is_some_and(|stored| stored.len() < RepositoryStatus::MOST);
     let earliest = status.and_then(|status| status.restorable_from.as_ref());
     let is_older = before.backup.as_ref().is_some_and(|backup| Some(&backup.restorable_from) < earliest);
@@ -148,9 +148,8 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
             "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, or delete this object"
         ));
     }
-    // If the spec names no repository, use the repository in the object's status, or else the cluster's first
-    // writable one. The status comes first so that reordering `backup.repositories` does not affect a
-    // completed backup.
+    // A completed backup keeps the repository in its status, even if `backup.repositories` is reordered. If
+    // neither the spec nor the status names a repository, `find_written` picks the first writable one.
     let wanted = object.spec.repository.as_deref().or_else(|| object.status.as_ref()?.repository.as_deref());
     backup.find_written(wanted).map(|repository| &*repository.name).ok_or_else(|| {
         let known: Vec<&str> = backup.written().map(|known| &*known.name).collect();

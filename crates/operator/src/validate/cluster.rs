@@ -20,11 +20,10 @@ pub struct ValidatedCluster {
     pub identity: String,
     pub generation: i64,
     pub spec: PostgresClusterSpec,
-    /// What was chosen for fields that the user left out (K24).
+    /// The values that the operator chose for fields that the user left out (K24).
     pub choices: Choices,
     /// The PostgreSQL image to run: `spec.image`, or else the operator's choice.
     pub image: String,
-    /// The validated PostgreSQL parameters.
     pub parameters: BTreeMap<String, String>,
     pub pod_template: Option<PodTemplateSpec>,
     /// Why `pod_template` is refused. If this is set, members keep the last pod template that worked.
@@ -33,7 +32,7 @@ pub struct ValidatedCluster {
     pub restarted_at: Option<String>,
     /// The value of the annotation that requests a rotation of the certificate authority.
     pub rotate_ca: Option<String>,
-    /// Members that a rotation of the certificate authority does not wait for.
+    /// Members that a rotation of the certificate authority does not wait for while they are unreachable.
     pub rotate_ca_without: BTreeSet<String>,
     pub platform: Platform,
     pub promote: Option<api::settings::ForcedPromotion>,
@@ -41,12 +40,10 @@ pub struct ValidatedCluster {
 }
 
 impl ValidatedCluster {
-    /// The name of the Service that routes to the leader.
     pub fn write_service(&self) -> String {
         self.spec.services.write_name(&self.name)
     }
 
-    /// The name of the Service that routes to the standbys.
     pub fn read_service(&self) -> String {
         self.spec.services.read_name(&self.name)
     }
@@ -55,8 +52,8 @@ impl ValidatedCluster {
         self.spec.postgres.superuser_login.unwrap_or(self.choices.superuser_login)
     }
 
-    /// Reason and message for a condition, if the superuser can log in over the network although the spec
-    /// does not ask for that.
+    /// Returns the reason and message of a status condition if the superuser can log in over the network
+    /// although the spec does not ask for that.
     pub fn superuser_over_network(&self) -> Option<(&'static str, String)> {
         match self.spec.postgres.superuser_login {
             None if self.choices.superuser_login == SuperuserLogin::Network => Some((

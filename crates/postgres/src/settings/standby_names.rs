@@ -12,7 +12,7 @@ pub const NOBODY: &str = "matriarch_nobody";
 #[error("the standby names are unknown")]
 pub struct UnknownNames;
 
-/// Renders these names. The result is empty only for [`Names::Alone`].
+/// The result is empty only for [`Names::Alone`].
 pub fn render_names(names: &Names) -> Result<String, UnknownNames> {
     match names {
         Names::Unknown => Err(UnknownNames),

@@ -6,7 +6,6 @@ use postgres::tablespaces;
 
 use crate::common::{PgMember, ShutdownMode, TestQueries, each_major};
 
-/// Creates a tablespace beside the data directory. The error is PostgreSQL's message.
 async fn make_tablespace(member: &PgMember, name: &str) -> Result<(), String> {
     let location = member.layout.volume().join(name);
     std::fs::create_dir(&location).unwrap();

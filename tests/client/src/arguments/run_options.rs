@@ -87,13 +87,12 @@ impl RunOptions {
         Ok(Arc::new(Journal::create(&self.log_dir, self.sync, identity)?))
     }
 
-    /// Creates the log of an observer.
     pub(super) fn observations(&self, prefix: &str, host: &str) -> Result<Arc<Observations>> {
         self.create_log_dir()?;
         Ok(Arc::new(Observations::create(&self.log_dir, self.sync, &self.name(prefix), host)?))
     }
 
-    /// Returns a name for a log. The name includes the time, so that a restarted client never reuses a name.
+    /// The name includes the time, so that a restarted client never reuses the name of a log.
     fn name(&self, prefix: &str) -> String {
         format!("{prefix}_{}_{}", self.id, clock::now())
     }

@@ -1,9 +1,9 @@
-//! Checks that two members never acknowledge writes at once, and that a superseded member acknowledges none.
+//! Checks that no two members acknowledge writes concurrently, and that a superseded one acknowledges none.
 //!
 //! Every promotion starts a new timeline, so a timeline identifies the term of one primary.
 //!
-//! - An acknowledged attempt is stale if it *began* after the first acknowledgment on a later timeline.
-//! - Two members acknowledged at once if their acknowledgments on one timeline interleave.
+//! - An acknowledged write is stale if it *began* after the first acknowledgment on a later timeline.
+//! - Two members acknowledged concurrently if their acknowledgments on one timeline interleave.
 //! - An acknowledgment whose server or timeline is unknown proves nothing, and is counted as `unjudged`.
 
 use std::collections::BTreeMap;
@@ -30,7 +30,6 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// The span of a single event.
     pub(crate) fn of(began: u64, ended: u64) -> Self {
         Self { first_ended: ended, last_began: began, count: 1 }
     }
@@ -70,7 +69,7 @@ pub(crate) struct Reign {
 pub(crate) struct Members {
     /// Sorted by timeline and member.
     pub(crate) reigns: Vec<Reign>,
-    /// Pairs of members that acknowledged on one timeline at once.
+    /// Pairs of members that acknowledged writes concurrently on one timeline.
     pub(crate) at_once: Vec<String>,
     /// The number of acknowledgments whose server or timeline is unknown.
     pub(crate) unjudged: u64,

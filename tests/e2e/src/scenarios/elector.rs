@@ -2,9 +2,9 @@
 //! application asks the sidecar every 100 ms for the leader's name.
 //!
 //! Fails if:
-//! - a leader cannot renew its lease but still leads after `DEADLINE`, which could result in two leaders;
-//! - a leader does not release its lease when its pod is deleted;
-//! - the electors ignore watch events for the lease.
+//! - a leader cannot renew the Lease but still leads after `DEADLINE`, which could result in two leaders;
+//! - a leader does not release the Lease when its pod is deleted;
+//! - the electors ignore watch events for the Lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,19 +23,17 @@ use crate::faults;
 use crate::wait;
 use crate::world::{E2eWorld, kib_to_mib, now};
 
-/// The TTL of the lease in `examples/elector/web.yaml`.
+/// The TTL of the Lease in `examples/elector/web.yaml`.
 const TTL: Duration = Duration::from_secs(10);
 /// A leader must stop claiming to lead after this time without a renewal.
 const DEADLINE: Duration = Duration::from_secs(8);
-/// Target time to elect a new leader after the old leader releases its lease, as in a rolling update.
+/// Target time to elect a new leader after the old leader releases the Lease, as in a rolling update.
 const RELEASE_TARGET: Duration = Duration::from_secs(1);
 /// Target time until there is a new leader after the TTL has expired.
 const EXPIRY_TARGET: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const API_OUTAGE: Duration = Duration::from_secs(60);
 
-/// Causes these faults in turn: deletes the leader's pod, kills the leader's elector, cuts the leader's node
-/// off the network, stops the API server, and restarts all pods.
 pub(crate) async fn sidecar(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("elector").await?;
     apply_example(world, &namespace).await?;
@@ -139,7 +137,6 @@ async fn restart_pods(world: &E2eWorld, namespace: &str, log: &ElectorLog, leade
     report_duration(world, "longest without a leader", longest, RELEASE_TARGET, TIMEOUT)
 }
 
-/// Checks that every elector uses less than 10 MiB of memory.
 async fn check_memory(world: &E2eWorld, log: &ElectorLog) -> Result<()> {
     let mut most = 0;
     for pod in log.running_pods().await? {

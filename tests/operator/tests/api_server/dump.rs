@@ -55,7 +55,7 @@ pub(crate) async fn dump(world: &OperatorWorld) -> Dump {
     normalized
 }
 
-/// Describes the differences between two dumps. Returns an empty string if they are equal.
+/// Returns an empty string if the dumps are equal.
 pub(crate) fn difference(one: &Dump, other: &Dump) -> String {
     let mut report = String::new();
     let keys: std::collections::BTreeSet<&String> = one.keys().chain(other.keys()).collect();

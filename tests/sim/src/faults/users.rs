@@ -19,9 +19,9 @@ impl World {
         self.terminate(m);
     }
 
-    /// Called when the pod has ended. If its claim was deleted, replaces the volume with an empty one and
-    /// returns true. Exception: a volume whose data the cluster needs is kept, because no protocol could
-    /// survive its loss (§3).
+    /// Call this when the pod has ended. Replaces the volume with an empty one if its claim was deleted, and
+    /// returns whether it did. A volume whose data the cluster needs is never replaced, because no protocol
+    /// could survive its loss (§3).
     pub(super) fn loses_claim(&mut self, m: usize) -> bool {
         let spare = self.can_spare(m);
         let Some(member) = self.members.get_mut(m) else { return false };

@@ -2,8 +2,9 @@
 //!
 //! The check uses the true state of the network and the promises, not the messages that the primary received.
 //! A primary has authority while it can reach the API server, or as many unsealed peers as a commit needs.
-//! These peers need not all be reachable at the same moment, because a peer that is unsealed now was also
-//! unsealed earlier. Without authority, the primary may run for another `settings.fence`, by its own clock.
+//! The primary may reach these peers at different moments. Seals are never withdrawn, so all of the peers
+//! were unsealed at the earliest of those moments. Without authority, the primary may keep running for the
+//! duration `settings.fence`, by its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,6 @@ pub(super) struct Confirmed {
 }
 
 impl World {
-    /// Checks that every primary without authority has stopped (I14).
     pub(super) fn check_cut_off_primaries(&mut self) {
         let now = self.now;
         let fence = u64::try_from(self.settings.fence.as_nanos()).unwrap_or(u64::MAX);
@@ -61,7 +61,7 @@ impl World {
                         at.sort_unstable_by(|one, other| other.cmp(one));
                         at.get((*acks as usize).checked_sub(1)?).copied()
                     });
-                    // Never move `known.at` back: a confirmation proves that no other member led before it.
+                    // Never move `known.at` back: no other member can have led before that time.
                     known.at = newest.max().unwrap_or_default().max(known.at);
                     if now - known.at > most {
                         self.report_violation(format!(

@@ -83,7 +83,7 @@ async fn ensure_wanted_database(
     Ok(applied)
 }
 
-/// Opens a short-lived session in `database`. The session is not reused, because the owner is not trusted.
+/// Opens a session in `database`. The session is not reused, because the database's owner is not trusted.
 async fn ensure_database_contents(
     context: &Context,
     database: &WantedDatabase,

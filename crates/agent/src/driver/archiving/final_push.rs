@@ -26,8 +26,8 @@ pub(in crate::driver) struct FinalPush {
 }
 
 impl FinalPush {
-    /// Call this before PostgreSQL stops, while the member still leads. Returns `None` unless this pod is
-    /// terminating and every peer is terminating or absent.
+    /// Call this before PostgreSQL stops, while the member still leads. Returns `None` unless this member
+    /// archives WAL, its pod is terminating, and every peer is terminating or absent.
     pub(in crate::driver) fn plan(context: &Context) -> Option<Self> {
         let Duty::Push { timeline, .. } = *context.archiving.duty.borrow() else { return None };
         let (peers, now) = (context.channel.heard(), clock::now());

@@ -1,8 +1,8 @@
 //! Decides when the EndpointSlice of `pgread` must be written (K1).
 //!
 //! The readers are the pods that the slice lists. A set of readers is written once it has been stable for
-//! `DEBOUNCE`. It is written again if another API client has changed or deleted the slice. Right after a
-//! write, the watch may still show the old slice, so a difference does not cause another write then.
+//! `DEBOUNCE`. It is written again if another API client has changed or deleted the slice. That check pauses
+//! after each write, because the watch may still show the old slice.
 
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 //! A long-running standby has no open connection to the API server. Opening one takes about 50 ms on a busy
 //! node. This early read opens the connection, so that clients do not wait those 50 ms after a failover.
 //!
-//! Publishing is the write that points the slice at this pod. It never waits for the early read. If the read
-//! has finished, the write uses that resource version as its precondition ([`Slices::publish_over`], S5).
+//! The write that points the slice at this pod never waits for the early read. If the read has finished, the
+//! write uses the resource version from that read as its precondition ([`Slices::publish_over`], S5).
 
 use ha::Epoch;
 use kubernetes::endpoint_slices::{IpFamily, SliceRoute, SliceState, Slices};
@@ -24,11 +24,11 @@ impl SlicePrefetch {
         }
         let (slices, route) = (slices.clone(), route.clone());
         self.epoch = Some(epoch);
-        // If the read fails or finds no slice, publishing does its own read.
+        // If this read fails or finds no slice, `Slices::publish` reads the slice again.
         self.task = Some(tokio::spawn(async move { slices.read(&route, family).await.ok().flatten() }));
     }
 
-    /// Returns the slice that was read for this epoch, or `None` if the read has not finished.
+    /// Returns the slice read for this epoch. `None` if the read is unfinished, failed or found no slice.
     pub(super) fn take_result(&mut self, epoch: Epoch) -> impl Future<Output = Option<SliceState>> + use<> {
         let task = self.task.take().filter(|task| self.epoch == Some(epoch) && task.is_finished());
         async move { task?.await.ok().flatten() }

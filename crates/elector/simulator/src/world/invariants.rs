@@ -47,7 +47,6 @@ impl LeaseWorld {
         }
     }
 
-    /// Records a violated invariant. Only the first one is kept.
     pub fn report_violation(&mut self, what: &str) {
         if self.violation.is_none() {
             self.trace_event(|| what.to_owned());

@@ -30,7 +30,7 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     ensure!(wait_for_backup(world, &cluster).await?.cluster_uid == directory, "the archive has moved");
     sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
 
-    // Remove the standby, and archive row 99, which only the leader has. Then delete the leader's volume.
+    // Remove the standby, so only the leader and the archive get row 99. Then delete the leader's volume.
     create(1).await?.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
     sql(world, &cluster, "INSERT INTO kept VALUES (99)").await?;
     let abandoned = request_backup(world, &cluster, "abandoned").await?;

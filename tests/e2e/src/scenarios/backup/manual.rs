@@ -89,7 +89,6 @@ impl ManualWalkthrough {
         Ok(Self { unread, environment: world.rig(&["env"]).await?, directory: tempfile::tempdir()? })
     }
 
-    /// Removes and returns the first unread block that contains `words`.
     fn take_block(&mut self, words: &str) -> Result<&'static str> {
         let index = self.unread.iter().position(|block| block.contains(words));
         let block = self.unread.remove(index.with_context(|| format!("the page has no block with {words}"))?);

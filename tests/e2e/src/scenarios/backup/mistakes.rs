@@ -1,7 +1,7 @@
 //! Makes mistakes in `spec.backup` and its Secrets while the cluster runs.
 //!
 //! This scenario fails if an error message does not say what to correct, or if a correction needs a restart.
-//! It also fails if the backup repository changes within an epoch and the leader does not initialize it.
+//! It also fails if a running leader does not initialize a repository whose location has changed.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::{BACKUP_HEALTHY, SPEC_VALID};

@@ -91,7 +91,6 @@ async fn start_azure(world: &E2eWorld, namespace: &str) -> Result<Value> {
     }}))
 }
 
-/// Starts the GCS emulator, and returns an entry for `spec.backup.repositories` that points to it.
 async fn start_gcs(world: &E2eWorld, namespace: &str) -> Result<Value> {
     // The emulator does not check signatures, so any private key will do.
     let now = jiff::Timestamp::now();
