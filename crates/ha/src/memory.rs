@@ -35,7 +35,7 @@ pub struct Memory {
     pub(crate) decision_count: u64,
     /// The value of `decision_count` when this member last decided as the leader in asynchronous mode.
     pub(crate) last_leading_decision: u64,
-    /// Since when this member has claimed to lead in every announcement (status message to peers).
+    /// Since when this member has claimed to lead in every announcement.
     pub(crate) announces_lead_since: Option<Instant>,
     /// Asynchronous mode: when this leader sent the newest announcement that all peers have confirmed.
     pub(crate) granted_at: Option<Instant>,
@@ -85,8 +85,7 @@ pub struct Memory {
     /// When each rate-limited kind of action was last ordered.
     pub(crate) ordered: BTreeMap<ServerActionKind, Instant>,
     /// Asynchronous mode: the version of the record that this agent wrote last, and when it first sent that
-    /// write. The leader's lease (its time-limited right to lead) runs from that time. `None` if the agent
-    /// has written nothing and so does not know how old the lease is.
+    /// write. The leader's lease runs from that time. `None` if the agent does not know when the lease began.
     pub(crate) lease_from: Option<(Version, Instant)>,
     /// When this member accepted a request for a forced promotion in this epoch.
     pub(crate) forced_since: Option<(Epoch, Instant)>,
@@ -114,17 +113,18 @@ pub(crate) enum Repair {
 pub(crate) struct Reported {
     pub(crate) report: SealReport,
     pub(crate) boot: Boot,
-    /// The epoch in which the sender stopped leading. Its PostgreSQL is down, and no older life can lead.
+    /// The epoch in which the sender announced that it had stopped leading. The sender announces this only if
+    /// its PostgreSQL is down and none of its older lives can still run.
     pub(crate) released: Option<Epoch>,
-    /// Whether an older life of the sender may still lead. If so, the sender's seal does not count in the
-    /// electorates of the terms that the sender led.
+    /// Whether an older life of the sender may still lead. If so, the sender's seal counts only in
+    /// electorates that list the sender as a standby.
     pub(crate) older_life: bool,
 }
 
 impl Reported {
-    /// For a report from the record's leader: whether its seal counts in that leader's electorates. The
-    /// report must come from the life that the record names, or from a later life that knows that all older
-    /// lives have ended. A later life shows this by setting `released` (§2).
+    /// Whether the seal in this report counts as the leader's own seal. It does if it comes from the life
+    /// that the record names. A seal from a later life counts only with `released`, which shows that all
+    /// older lives have ended (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)
@@ -136,7 +136,7 @@ impl Reported {
 pub(crate) struct StreamHealth {
     /// Since when the standby has streamed without a break.
     pub(crate) streaming_since: Option<Instant>,
-    /// The leader's WAL position at `healthy_at`. The standby must flush this far to count as healthy again.
+    /// The leader's flush position at `healthy_at`. When the standby flushes this far, both fields advance.
     pub(crate) mark: Lsn,
     /// When the standby was last healthy: it was streaming and had flushed up to the previous `mark`.
     pub(crate) healthy_at: Instant,

@@ -113,7 +113,7 @@ pub async fn bounded<T>(
     }
 }
 
-/// A namespaced Kubernetes kind whose type is known at compile time. This project writes no other kinds.
+/// A namespaced Kubernetes kind whose type is known at compile time.
 pub trait Object:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
     + Clone
@@ -162,7 +162,6 @@ impl Calls {
         Self { client, timeout: AdaptiveTimeout::between(min, max) }
     }
 
-    /// The same client with another timeout.
     #[must_use]
     pub fn within(&self, bound: Duration) -> Self {
         Self::new(self.client.clone(), bound)
@@ -195,7 +194,6 @@ impl Calls {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// Awaits a request with the current timeout. Then adapts the timeout to how long the request took.
     pub(crate) async fn send<T>(
         &self,
         call: &'static str,

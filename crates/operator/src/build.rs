@@ -43,7 +43,8 @@ use plan::{
 pub struct DesiredCluster {
     pub cluster: ValidatedCluster,
     members: DesiredMembers,
-    /// Replaces `members` if the API server refuses the new pod template (K22).
+    /// Replaces `members` if the API server refuses the new pod template. A template is good once all members
+    /// have been ready with it (K22).
     members_with_last_good_template: Option<DesiredMembers>,
     /// All objects that do not depend on the pod template.
     pub objects: Result<DesiredObjects, CertificateError>,
@@ -63,15 +64,13 @@ pub struct DesiredMembers {
 }
 
 impl DesiredCluster {
-    /// Returns the desired members. If the API server refused the new pod template, the result uses the last
-    /// good template, if there is one. A template is good once all members have been ready with it.
     pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
         let last_good = self.members_with_last_good_template.as_ref().filter(|_| is_template_refused);
         last_good.unwrap_or(&self.members)
     }
 }
 
-/// Builds the desired state of a cluster. Returns `None` if the spec is invalid; nothing is changed then.
+/// Returns `None` if the spec is invalid. The operator then changes nothing.
 pub fn build(
     observed: &ObservedCluster,
     validation: &Validation,

@@ -57,7 +57,7 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
 }
 
 /// Refuses the spec's storage class if a bound claim has a different class, because a volume cannot change
-/// its class. This check applies only while the cluster has no data yet.
+/// its class. Once the cluster has data, the CRD forbids a change of the class, and this check is skipped.
 fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     let Some(wanted) = &observed.cluster.spec.storage.storage_class else { return Ok(()) };
     if !observed.facts.uninitialised {
@@ -70,9 +70,9 @@ fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     other.map_or(Ok(()), Err)
 }
 
-/// Validates the spec. One error is tolerated in a running cluster: a pod template that gives access to the
-/// node. The cluster then keeps its last good template, and the operator goes on managing its certificates,
-/// size and other settings.
+/// Validates the spec. If its only error is a pod template that gives access to the node, a running cluster
+/// keeps the last template with which all members were ready. The operator can then go on managing the
+/// cluster's certificates, size and other settings.
 fn validate_or_keep_template(
     observed: &ObservedCluster,
     defaults: &Defaults,
@@ -156,7 +156,6 @@ fn check_acks(spec: &PostgresClusterSpec) -> Result<(), SpecRefusal> {
     Ok(())
 }
 
-/// `has_secret` says whether `postgres.hbaSecret` is set.
 fn check_hba_line(index: usize, line: &str, has_secret: bool) -> Result<(), SpecRefusal> {
     hba::check(line).map_err(|why| SpecRefusal::Hba { index, why })?;
     let references = hba::references(line);
@@ -168,7 +167,6 @@ fn check_hba_line(index: usize, line: &str, has_secret: bool) -> Result<(), Spec
     Ok(())
 }
 
-/// Reads the comma-separated members of the annotation `rotate-ca-without`.
 fn parse_rotate_ca_without(cluster: &PostgresCluster) -> BTreeSet<String> {
     let text = cluster.annotations().get(labels::ROTATE_CA_WITHOUT).map(String::as_str).unwrap_or_default();
     text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()

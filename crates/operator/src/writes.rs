@@ -18,7 +18,7 @@ pub(crate) async fn merge_patch<K: Object>(
     bounded(call, calls.bound(), api.patch(&name, &patch_params(), &Patch::Merge(patch))).await.map(drop)
 }
 
-/// Like [`merge_patch`], but the API server answers with the metadata only.
+/// Sends a JSON merge patch for an object's metadata. The API server answers with the metadata only.
 pub(crate) async fn patch_metadata<K: Object>(
     calls: &Calls,
     object: &K,

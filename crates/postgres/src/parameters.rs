@@ -12,8 +12,7 @@ use crate::program::{PgProgram, ProgramError};
 use crate::session::{Session, SqlError, column};
 use crate::settings::{SettingError, UserParameters};
 
-/// The parameters whose new value needs a restart. The caller must reload the configuration before it opens
-/// `session`.
+/// The parameters whose new value needs a restart. Open `session` after the configuration was reloaded.
 pub async fn pending_restart(session: &Session) -> Result<BTreeSet<String>, SqlError> {
     const WHAT: &str = "list parameters that wait for a restart";
     let query = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";
@@ -119,8 +118,8 @@ impl ValidationExtent {
     }
 }
 
-/// Checks whether PostgreSQL would start with these parameters, without affecting a running server. Returns
-/// PostgreSQL's errors, or an empty list if it would start.
+/// Lets PostgreSQL check these parameters, without affecting a running server. Returns PostgreSQL's errors,
+/// or an empty list if it accepts the parameters.
 pub async fn validate(
     binaries: &Binaries,
     layout: &Layout,

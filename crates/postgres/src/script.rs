@@ -11,15 +11,14 @@ mod session;
 
 pub use session::{RunError, ScriptSession};
 
-/// The statements of a file.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Script {
     statements: Vec<Statement>,
     contents: Contents,
 }
 
-/// Whether the file is secret. PostgreSQL's error messages may quote parts of a statement. For a secret file,
-/// the quoted parts are removed.
+/// Whether the file is secret. PostgreSQL's error messages may quote parts of a statement, so quoted text is
+/// removed from the errors of a secret file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contents {
     Public,
@@ -34,7 +33,6 @@ struct Statement {
     line: usize,
 }
 
-/// Why a file cannot be run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptError {
     #[error(
@@ -75,7 +73,6 @@ impl Script {
     }
 }
 
-/// Finds the statements in a file.
 struct Scanner<'a> {
     text: &'a str,
     at: usize,
@@ -94,8 +91,8 @@ struct StatementState {
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,
-    /// Set after an `E'…'` string. A plain string on a later line continues the `E'…'` string, so backslash
-    /// escapes apply in the plain string too.
+    /// `Some` if the previous token was an `E'…'` string. A plain string on a later line continues that
+    /// string, so backslash escapes apply in the plain string too.
     after_escapes: Option<AfterEscapes>,
 }
 
@@ -252,7 +249,6 @@ impl<'a> Scanner<'a> {
         Ok(prefix + length.ok_or(ScriptError::Open { line: self.line, what: "quoted text" })?)
     }
 
-    /// Handles an unquoted word.
     fn word(&mut self, word: String) -> Result<(), ScriptError> {
         let line = self.line;
         let state = &mut self.in_statement;

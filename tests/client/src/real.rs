@@ -21,7 +21,6 @@ use tokio::task::JoinHandle;
 use crate::arguments::ClientCommand;
 use server::{HANG_TIMEOUT, ThrowawayServer, programs};
 
-/// A running client, and the port of its HTTP endpoints.
 struct RunningClient {
     task: JoinHandle<anyhow::Result<ExitCode>>,
     port: u16,
@@ -70,7 +69,6 @@ impl RunningClient {
         }
     }
 
-    /// Stops the writers and returns the report.
     async fn end(self) -> Value {
         self.page("stop").await.unwrap();
         let report = self.page("report").await.unwrap();
@@ -79,7 +77,6 @@ impl RunningClient {
     }
 }
 
-/// Runs the `check` command on all logs of a directory.
 async fn check(logs: &Path, server: &ThrowawayServer) -> ExitCode {
     let line =
         format!("matriarch-client check --url {} --log-dir {} --format text", server.url(), logs.display());
@@ -185,8 +182,8 @@ async fn a_cancelled_wait_for_a_standby_is_unknown_p2() {
         for log in report["writers"].as_array().unwrap() {
             let (unknown, present) = (&log["unknown"], &log["unknown_present"]);
             assert_eq!(log["sqlstates"]["01000"], *unknown, "a warning beside a success: {log}");
-            // Every canceled write was committed locally, so it must be present. The `deletes` workload is
-            // exempt, because it keeps only its last ten rows.
+            // A write whose wait was canceled has committed locally, so its row must be present. The
+            // `deletes` workload is exempt, because it keeps only its last ten rows.
             let there = log["workload"] == "deletes" || unknown == present;
             assert!(there, "each was committed here, and nobody told its client so: {log}");
         }

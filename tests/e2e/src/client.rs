@@ -39,7 +39,6 @@ const KEPT_INTERVAL: &str = "5ms";
 /// because gaps are measured only on the inserts of single rows.
 const COMPOUND_INTERVAL: &str = "50ms";
 
-/// What a PostgreSQL server reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct ServerState {
     pub(crate) server: Option<String>,
@@ -62,8 +61,8 @@ pub(crate) struct ClientOptions {
     pub(crate) only_kept: bool,
     /// Also runs transfers between accounts, appends to lists and deletions, besides inserting single rows.
     pub(crate) all_workloads: bool,
-    /// The client restarts when its node comes back, and keeps its logs. Use this only with `only_kept`: when
-    /// the node dies, fresh connections may have attempts in flight, and those attempts are never logged.
+    /// Whether the client restarts, with its logs, after a failure of its node. Set this only with
+    /// `only_kept`, because the attempts that fresh connections have in flight at the failure are not logged.
     pub(crate) returns: bool,
     /// Stores the password with a single SCRAM iteration, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,
@@ -134,7 +133,8 @@ impl ClientPod {
         .await
     }
 
-    /// Prints the longest gap of each writer from `since` until now, and compares it with `target`.
+    /// Prints each writer's longest gap since `since`. A gap above `target` is only flagged, but a gap above
+    /// `HANG_LIMIT` fails.
     pub(crate) async fn report_gap(
         &self,
         world: &E2eWorld,
@@ -162,7 +162,6 @@ impl ClientPod {
         self.page(world, &format!("ask?host={host}{at}")).await
     }
 
-    /// Adds a client whose logs are judged together with the logs of this one.
     pub(crate) fn together_with(mut self, other: Self) -> Self {
         self.others.push(other);
         self

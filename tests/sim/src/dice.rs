@@ -7,7 +7,6 @@ use rand_pcg::Pcg64Mcg;
 pub const MS: u64 = 1_000_000;
 pub const SECOND: u64 = 1_000 * MS;
 
-/// A random number generator that is reproducible from its seed.
 #[derive(Debug)]
 pub struct Dice(Pcg64Mcg);
 
@@ -35,13 +34,12 @@ impl Dice {
         self.between(low * MS, high * MS)
     }
 
-    /// An index below `len`; 0 for an empty range.
+    /// An index below `len`, or 0 if `len` is 0.
     pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.between(0, (len as u64).saturating_sub(1))).unwrap_or(0)
     }
 }
 
-/// Converts nanoseconds to seconds for display.
 #[allow(clippy::cast_precision_loss, reason = "only shown")]
 pub fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9

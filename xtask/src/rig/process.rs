@@ -1,7 +1,7 @@
 //! Starts the rig's background programs. Identifies processes by PID and start time, since PIDs are reused.
 //!
 //! No process is ever killed by name. A process belongs to the rig if its identity was recorded in a file at
-//! its start. So does every process in one of the rig's network namespaces or control groups.
+//! its start, or if it is in one of the rig's network namespaces or control groups.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::MetadataExt;
@@ -58,7 +58,7 @@ impl ProcessIdentity {
     }
 }
 
-/// All processes in the network namespace with this inode.
+/// All processes in the network namespace with this inode, except the calling process.
 pub(crate) fn in_netns(inode: u64) -> Vec<ProcessIdentity> {
     let own = std::process::id();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
@@ -82,7 +82,6 @@ pub(crate) struct Service<'a> {
 }
 
 impl Service<'_> {
-    /// Starts the program unless it is already running.
     pub(crate) fn ensure(&self, layout: &RigLayout) -> Result<()> {
         if running(layout, self.name).is_some() {
             return Ok(());
@@ -130,7 +129,6 @@ pub(crate) fn recorded(layout: &RigLayout, name: &str) -> Option<ProcessIdentity
     serde_json::from_slice(&bytes).ok()
 }
 
-/// Returns the identities of all recorded programs, ordered by name.
 pub(crate) fn all_recorded(layout: &RigLayout) -> Vec<ProcessIdentity> {
     let Ok(entries) = fs::read_dir(layout.path("process")) else { return Vec::new() };
     let mut names: Vec<String> = entries

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ha::{Instant, Peer};
 
-/// Peers regularly announce their state. A peer that has been silent for this long counts as absent.
 const PEER_ABSENT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) fn is_present(peer: &Peer, now: Instant) -> bool {

@@ -31,7 +31,7 @@ pub(super) async fn apply_or_delete(
     let calls = applier.calls();
     let there: Vec<NetworkPolicy> = match calls.list(&cluster.namespace, "").await {
         Ok(there) => there,
-        // An older Helm chart or a custom Role may not allow this list. Still write the other objects.
+        // An older Helm chart or a custom Role may lack this permission. That must not block other objects.
         Err(error) if error.class() == ErrorClass::Denied => {
             let cluster = &cluster.name;
             tracing::warn!(cluster, "no NetworkPolicy: the operator has no right to networkpolicies");

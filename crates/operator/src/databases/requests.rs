@@ -88,9 +88,9 @@ fn wanted_database(
     wanted
 }
 
-/// Builds the `Mark`, which tells the leader which resource a request comes from. Only a resource in the
-/// cluster's own namespace may adopt an existing role or database. Users who can write to that namespace can
-/// usually read the superuser's Secret too, so adoption gives them no new rights.
+/// The `Mark` tells the leader which resource a request comes from, and whether it may adopt an existing role
+/// or database. Only a resource in the cluster's own namespace may do so. Users who can write to that
+/// namespace can usually read the superuser's Secret too, so adoption gives them no new rights.
 fn mark(resource: &Resource) -> Mark {
     Mark {
         uid: resource.uid().to_owned(),

@@ -42,17 +42,15 @@ pub struct Choices {
 }
 
 impl Choices {
-    /// Reads the stored choices. Returns `None` if they are missing or cannot be parsed.
+    /// Returns `None` if the stored choices are missing or cannot be parsed.
     pub fn from_config_map(map: &ConfigMap) -> Option<Self> {
         serde_json::from_str(map.data.as_ref()?.get(KEY)?).ok()
     }
 
-    /// The key and value to store in the ConfigMap.
     pub fn to_data(&self) -> Option<(String, String)> {
         Some((KEY.to_owned(), serde_json::to_string(self).ok()?))
     }
 
-    /// The choices that `status.pinned` shows.
     pub fn to_status(&self) -> Pinned {
         let Self { version, image, agent_image, .. } = self.clone();
         Pinned { version, image, agent_image }

@@ -64,7 +64,6 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
     WantedCondition::new(types::IMAGE_OUTDATED, false, reasons::NEWEST_MINOR_VERSION, message)
 }
 
-/// Returns advice on how the cluster gets the newest version.
 fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
     if inputs.observed.cluster.spec.image.is_some() {
         return format!(

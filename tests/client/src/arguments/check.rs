@@ -93,7 +93,6 @@ pub(crate) fn gather(paths: &[PathBuf], skew: Duration) -> Result<Logs> {
     Ok(Logs::new(journals, observed, u64::try_from(skew.as_micros()).context("--skew")?))
 }
 
-/// Lists the logs in a directory, sorted by name.
 pub(crate) fn logs_in(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))?;
     let paths = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>();
@@ -103,7 +102,6 @@ pub(crate) fn logs_in(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Pairs a finished log with the end time of its last attempt.
 pub(crate) fn with_end_time(log: WriterLog) -> (WriterLog, u64) {
     let until = log.attempts.last().map_or(0, |last| last.ended);
     (log, until)

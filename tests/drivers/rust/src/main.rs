@@ -1,5 +1,5 @@
-//! Tests that tokio-postgres and sqlx can connect, or writes through sqlx's connection pool. See
-//! `tests/drivers/run.sh` for the usage.
+//! Checks that tokio-postgres and sqlx can connect. With the argument `pool`, the program writes through
+//! sqlx's connection pool instead. See `tests/drivers/run.sh` for the usage.
 
 mod pools;
 mod secret;

@@ -58,7 +58,6 @@ fn ranks(repetitions: usize) -> Vec<(&'static str, usize)> {
     all.into_iter().filter(|(_, percent)| *percent != 99 || repetitions >= MIN_REPETITIONS_FOR_P99).collect()
 }
 
-/// Formats the percentiles of `values`. A single value is shown only once.
 fn figures(values: &[u64], ranks: &[(&str, usize)]) -> String {
     if values.len() < 2 {
         return shown(values.first().copied());
@@ -99,7 +98,6 @@ pub(crate) fn grouped(lines: &[ResultLine]) -> Vec<((Series, String), Vec<&Resul
     groups.into_iter().map(|((_, fault, _, series), lines)| ((series, fault.to_owned()), lines)).collect()
 }
 
-/// The label of a series in a table: the system, and any non-default settings and options.
 pub(crate) fn system(series: &Series) -> String {
     let settings = (series.settings != DEFAULT_SETTINGS).then(|| format!("`{}`", series.settings));
     let options = series.options.iter().map(|option| option.replace('-', " "));
@@ -116,7 +114,6 @@ fn shown(value: Option<u64>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Returns `None` if `sorted` is empty.
 fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
     sorted.get(rank - 1).copied()

@@ -15,7 +15,7 @@ impl World {
     }
 
     /// Makes the record unreadable until it is restored. A human restores a tampered record. The operator
-    /// usually restores a deleted record, from the versions that the members have stored.
+    /// usually restores a deleted record, from the last record that each member has stored.
     pub(crate) fn lose_record(&mut self, why: Hidden) {
         if self.api.record.leader.is_none() {
             return;
@@ -93,7 +93,6 @@ impl World {
         }
     }
 
-    /// A human forces this member to lead, in a request that names `epoch`.
     pub(crate) fn request_forced_promotion(&mut self, m: usize, epoch: ha::Epoch) {
         let Some(member) = self.members.get(m).map(|member| member.name.clone()) else { return };
         self.say(|| format!("FAULT a human wants {member} to lead after epoch {epoch}, whatever is lost"));
@@ -115,8 +114,8 @@ impl World {
                     .is_some_and(|(old, _)| old.is_older_than(now) && (old.epoch == now.epoch) == same_epoch)
             })
             .collect();
-        // Restore only if every member has seen the newest record. Any other member could not tell that the
-        // restored record is old, and no protocol is safe in that case.
+        // Restore only if every member has seen the newest record. A member that has not seen it could not
+        // tell that the restored record is old, and no protocol is safe in that case.
         let seen = self
             .members
             .iter()
@@ -150,10 +149,10 @@ impl World {
         }
     }
 
-    /// A human confirms that the leader's old process has ended. If the pod has moved to another node, only a
-    /// human can know that the process is gone (§2). The human confirms only if the leader's volume holds
-    /// every commit. If too few members have intact data for an election, the human also forces the leader to
-    /// lead again.
+    /// After the leader's pod has moved to another node, only a human can know that the old life has ended
+    /// (§2). The human attests this in the record, provided that the leader's volume holds every commit.
+    ///
+    /// If too few members have intact data for an election, the human also forces the leader to lead again.
     pub(crate) fn attest(&mut self) {
         let Some(leader) = self.api.record.leader.clone() else { return };
         let runs = self.members.iter().any(|member| {
@@ -193,7 +192,6 @@ impl World {
         ha::satisfied(&self.api.record.electorates, &copies)
     }
 
-    /// A human restores the newest record.
     pub(crate) fn mend_record(&mut self) {
         self.api.hidden = None;
         self.api.place = None;

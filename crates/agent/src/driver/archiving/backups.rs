@@ -42,7 +42,7 @@ pub(super) async fn keep_backing_up(
                 pause = MIN_BACKOFF;
                 wait
             }
-            // The repository accepts no WAL either, and `wal_push` already reports the cause.
+            // WAL archiving to this repository fails too, and `wal_push` already reports the cause.
             Err(_) if !destination.is_connected() => IDLE_INTERVAL,
             Err(error) => {
                 let problem = format!("{error:#}");
@@ -120,8 +120,8 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
     next_backup::open_requests(info, requests)
 }
 
-/// Runs one backup. After a success, the backup stays in `status.running` until the next `run_backup_step`
-/// finds it in the repository. Otherwise its request would briefly appear as pending again.
+/// A successful backup stays in `status.running` until the next `run_backup_step` finds it in the repository.
+/// If it were removed earlier, its request would briefly appear as pending again.
 async fn back_up(
     context: &Context,
     destination: &Destination,
@@ -190,7 +190,7 @@ async fn wait_until_futile(context: &Context, destination: &Destination) -> anyh
     anyhow::anyhow!("the backup was stopped, because WAL could not be archived while it ran")
 }
 
-/// Reports how much of the running backup is done. Never returns.
+/// Never returns.
 async fn report_progress(destination: &Destination, repository: &PgBackRest, due: &DueBackup) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -201,7 +201,7 @@ async fn report_progress(destination: &Destination, repository: &PgBackRest, due
     }
 }
 
-/// Removes expired backups. Returns whether there were any.
+/// Returns whether any backup had expired.
 async fn expire(repository: &PgBackRest, info: &Info, retention: api::Retention) -> anyhow::Result<bool> {
     let retention = RetentionPolicy {
         full: retention.full.unwrap_or_default(),
