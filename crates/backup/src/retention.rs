@@ -12,7 +12,7 @@ const DAY: i64 = 24 * 3600;
 pub struct RetentionPolicy {
     /// Keep this many full backups, and the backups that depend on them.
     pub full: u32,
-    /// Keep the backups that a restore to any moment of the last `days` days needs.
+    /// Keep enough backups to restore to any moment within this many days before now.
     pub days: u32,
 }
 
@@ -50,7 +50,7 @@ mod tests {
 
     const NOW: i64 = 100 * DAY;
 
-    /// Builds one full backup for each pair (age in days, damaged), followed by an incremental backup.
+    /// Builds one full and one incremental backup for each pair (age in days, damaged).
     fn repository(full: &[(i64, bool)]) -> Info {
         let backup = |kind: BackupKind, age: i64, damaged: bool| BackupInfo {
             label: format!("{age}{kind:?}"),

@@ -4,7 +4,7 @@
 //! A commit must be flushed by `w` of an electorate's `N` standbys. So among any `q = N − w + 1` sealed
 //! standbys, at least one has the commit. An electorate is *satisfied* when `q` of its standbys are sealed.
 //! The seal of the electorate's leader alone also satisfies it, because that leader has flushed every commit
-//! acknowledged in its term. The test `any_flushers_meet_any_sealed_members` checks this for `N` up to 5.
+//! acknowledged in its term.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::MemberId;
 
-/// The standbys whose flush counts for a commit, and how many of them a commit needs.
+/// The standbys that can acknowledge a commit, and how many of them a commit needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Electorate {

@@ -1,7 +1,7 @@
 //! The program `matriarch-operator`: parses the command line, starts the operator and reports how it ended.
 //!
-//! This code is in the library because two binaries use it: the real one and the one in `tests/operator`.
-//! That way, the operator is compiled only once.
+//! This code is in the library so that the real binary and the one in `tests/operator` can share it without
+//! compiling the operator twice.
 
 use std::process::ExitCode;
 

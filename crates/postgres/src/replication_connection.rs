@@ -94,12 +94,11 @@ impl ReplicationConnection {
     }
 }
 
-/// Clears the `xmin` that a standby's feedback has left in its slot. The slot keeps its WAL.
+/// Clears the `xmin` in the replication slot of `member`. Fails while the slot is in use.
 ///
 /// A slot with an `xmin` holds back VACUUM, even after the server that has the slot has become a standby.
 /// PostgreSQL clears the `xmin` when a standby with `hot_standby_feedback = off` streams from the slot. So
-/// this function sends the feedback message of such a standby. It neither stores nor confirms WAL, and it
-/// fails while the slot is in use.
+/// this function poses as such a standby. The function confirms no WAL, so the slot keeps its WAL.
 pub async fn release_xmin(
     layout: &Layout,
     member: Incarnation,

@@ -1,9 +1,7 @@
 //! Makes PostgreSQL start as a standby or as a primary, and points a running standby at another upstream.
 //!
 //! A member that is not allowed to lead must always have `standby.signal`, or it would start writable (P24).
-//! A new upstream needs only a reload, after which PostgreSQL restarts the walreceiver. The caller must check
-//! that the upstream's boot and timeline history match the record (I11). Tested by
-//! `tests/servers/lifecycle.rs` and `tests/servers/crash.rs`.
+//! Tested by `tests/servers/lifecycle.rs` and `tests/servers/crash.rs`.
 
 use std::time::Duration;
 
@@ -53,17 +51,18 @@ pub async fn prepare_primary_start(layout: &Layout) -> Result<(), DurableError> 
     .await
 }
 
-/// How long after the end of a session the server may still execute a statement that it had already read.
+/// The server may still execute a statement for this long after the session that sent it has ended.
 const LATE_STATEMENT_DELAY: Duration = Duration::from_millis(100);
 
 const RESUME: &str = "\
 SELECT pg_wal_replay_resume()
  WHERE pg_is_in_recovery() AND pg_get_wal_replay_pause_state() <> 'not paused'";
 
-/// Makes a running standby stream from `settings.protocol.upstream`.
+/// Makes a running standby stream from `settings.protocol.upstream`, without a restart. The caller must check
+/// that the upstream's life and timeline history match the record (I11).
 ///
-/// Also resumes replay, because sealing pauses replay and may have been interrupted. The pause request of an
-/// interrupted seal may take effect late, so this function resumes twice.
+/// Also resumes replay, because an interrupted attempt to seal may have left replay paused. That attempt's
+/// pause request may even be executed after the first resume, so this function resumes twice.
 ///
 /// PostgreSQL itself pauses replay if some parameters are lower than on the primary (P19). In that case,
 /// resuming shuts the server down, and the agent starts it again with higher values.

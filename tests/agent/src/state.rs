@@ -18,7 +18,7 @@ use crate::test_cluster::TestCluster;
 
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads the state. A part that cannot be read is replaced by its error.
+/// A part of the state that cannot be read is replaced by its error.
 pub(crate) async fn read(cluster: &TestCluster) -> Value {
     let promises: BTreeMap<&str, Promise> =
         cluster.members.iter().filter_map(|it| Some((it.name.as_str(), promise(&it.layout)?))).collect();
@@ -124,7 +124,7 @@ fn status(cluster: &TestCluster, record: Option<&Record>) -> Value {
 
 async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: Option<&Record>) -> Value {
     if !member.runs() {
-        // Skip a stopped member. A later scenario starts the member again and checks its volume.
+        // The volume of a stopped member is checked when a later crash scenario starts the member again.
         return "gone".into();
     }
     let (Some(promise), Some(record)) = (promise, record) else { return "no promise or no record".into() };
@@ -145,7 +145,7 @@ async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: O
     })
 }
 
-/// The files on the volume. An agent that is killed in the middle of an action must leave no extra files.
+/// An agent that is killed in the middle of an action must leave no extra files on the volume.
 fn files(layout: &Layout, record: &Record) -> Value {
     let names = |directory: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -220,7 +220,6 @@ fn promise(layout: &Layout) -> Option<Promise> {
     DurableFile::<Promise>::new(layout.promise()).load().ok().flatten()
 }
 
-/// Parses the record from a Lease.
 pub(crate) fn record(lease: Value) -> Option<Record> {
     match RecordRead::of(serde_json::from_value(lease).ok()?).view(ha::Instant(0), ha::Instant(0)) {
         RecordView::Known { record, .. } => Some(*record),

@@ -5,7 +5,7 @@
 //! repetition starts a new operator process and measures:
 //!
 //! - the time until the operator wins its own leader election, and until it has applied all objects;
-//! - memory, CPU time and API requests in an *idle period*, in which nothing changes but Lease renewals;
+//! - memory, CPU time and API requests in an *idle period*, in which Lease renewals are the only changes;
 //! - the time until an edited PostgreSQL parameter reaches the agents' ConfigMap, for one edit at a time.
 //!
 //! The goals with 200 clusters are under 60 MiB of resident memory, and at most one second per edit.
@@ -60,7 +60,6 @@ pub(crate) struct Arguments {
     operator: Option<PathBuf>,
 }
 
-/// Runs the benchmark, then prints a table of all results in the `--out` file.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     // Open the file first: its path may be relative, and `measure` changes the working directory.
     let mut lines = ResultsFile::open(&arguments.out)?;

@@ -1,14 +1,17 @@
 //! The HTTP endpoints of a running test client. Tests call them through the pod proxy of the API server.
 //!
+//! Each writer and reader logs its attempts. Each observer polls one member and logs the results.
+//!
 //! - `/healthz` answers while the client runs.
-//! - `/summary?from=&to=` returns the statistics of each log. Times are microseconds since 1970.
-//! - `/stop` stops all writers and waits for their last attempts.
+//! - `/summary?from=&to=` returns the statistics of each writer and reader. Times are microseconds since
+//!   1970.
+//! - `/stop` stops all writers, readers and observers, and waits for their last attempts.
 //! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database. `host` overrides
 //!   the database's host. `with` lists the addresses of other clients whose logs are checked too. `earlier`
 //!   adds this client's logs from before a restart.
-//! - `/observed?from=&to=` returns the results of polling each member.
-//! - `/ask?host=&at=` returns which server answers at `host`, and whether it is in recovery. `at` gives the
-//!   IP address of `host`, which is then not resolved.
+//! - `/observed?from=&to=` returns the observers' results.
+//! - `/ask?host=&at=` returns which server answers at `host`, and whether it is in recovery. `at` is an IP
+//!   address to use instead of resolving `host`.
 //! - `/log` returns all logs. `?workload=NAME` selects one workload. `?workload=any` selects the logs of all
 //!   writers and readers, without those of observers.
 
@@ -33,14 +36,12 @@ use crate::report::{CheckReport, Logs};
 use crate::session::{Connector, SessionTimeouts};
 
 const MAX_HEAD_BYTES: usize = 8192;
-/// The timeout for handling one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much the clocks of different machines may differ, in microseconds.
 const SKEW: u64 = 1_000_000;
 /// The number of statements in the longest kind of attempt, a transfer between accounts.
 const MAX_STATEMENTS_PER_ATTEMPT: u32 = 5;
 
-/// What a PostgreSQL server reports about itself.
 #[derive(Serialize)]
 struct ServerInfo {
     server: Option<String>,
@@ -60,7 +61,6 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Serves requests until the process exits.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
         loop {
             match listener.accept().await {
@@ -176,7 +176,6 @@ impl Control {
         Ok(all)
     }
 
-    /// Stops all writers, readers and observers, and waits until their logs are finished.
     pub(crate) async fn stop(&self) -> Result<()> {
         self.stop.send_replace(true);
         self.wait_for_logs().await

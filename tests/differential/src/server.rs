@@ -1,7 +1,7 @@
 //! Runs one real PostgreSQL server, so that a test can compare it with the simulator's model of PostgreSQL.
 //!
 //! The settings are simple and fixed, because the test is about PostgreSQL and not about the agent's
-//! configuration. No process may survive the test.
+//! configuration.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -58,7 +58,6 @@ log_checkpoints = off
 ";
 
 impl RealServer {
-    /// Prepares server number `m` with a copy of the data directory `template`.
     pub(crate) fn new(binaries: &Binaries, root: &Path, template: &Path, m: usize) -> Result<Self> {
         let (volume, run) = (root.join(format!("v{m}")), root.join(format!("r{m}")));
         std::fs::create_dir(&volume).context("making a volume")?;
@@ -91,7 +90,7 @@ impl RealServer {
         std::fs::write(self.layout.data().join("postgresql.auto.conf"), "").context("writing settings")
     }
 
-    /// Starts the server, with or without `standby.signal`. Does not wait until it accepts connections.
+    /// Does not wait until the server accepts connections.
     pub(crate) fn start(&mut self, standby: bool) -> Result<()> {
         let signal = self.layout.standby_signal();
         if standby {
@@ -119,9 +118,9 @@ impl RealServer {
         Ok(())
     }
 
-    /// Suspends the background writer, and waits until the WAL written so far is flushed. A running
-    /// background writer logs the list of running transactions to the WAL at unpredictable times. A primary's
-    /// WAL would then differ from its standby's even if no client wrote anything.
+    /// Suspends the background writer, and waits until the WAL written so far is flushed. The background
+    /// writer adds a WAL record (the list of running transactions) at unpredictable times. That record would
+    /// make a primary's WAL differ from its standby's even if no client wrote anything.
     pub(crate) async fn hold_writer(&mut self) -> Result<()> {
         if self.writer.is_none() {
             self.writer = self.hold("background writer").await?;
@@ -154,9 +153,8 @@ impl RealServer {
         send(self.checkpointer.take(), Signal::CONT);
     }
 
-    /// Terminates the WAL receivers with SIGTERM, as an agent does when it seals before an election.
-    /// `pg_terminate_backend` cannot terminate them. Normally the startup process terminates them, but it may
-    /// be paused.
+    /// Sends SIGTERM to the WAL receiver, as an agent does when it seals. There is no other way while replay
+    /// is paused: the startup process does not stop the receiver then, and `pg_terminate_backend` never does.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();
@@ -200,7 +198,6 @@ impl RealServer {
         !ended
     }
 
-    /// Sends `signal` to the postmaster and waits until it has exited.
     pub(crate) async fn stop(&mut self, signal: Signal) -> Result<()> {
         self.session = None;
         let Some(mut child) = self.child.take() else { bail!("it does not run") };
@@ -214,7 +211,6 @@ impl RealServer {
         bail!("it does not stop within {STEP_TIMEOUT:?}")
     }
 
-    /// Kills the postmaster and all its children.
     pub(crate) async fn kill(&mut self) -> Result<()> {
         self.session = None;
         self.frozen = false;
@@ -249,8 +245,8 @@ impl RealServer {
         self.frozen = frozen;
     }
 
-    /// Waits until the checkpointer has reloaded `synchronous_standby_names`. Backends wait for standbys only
-    /// after that reload. Runs two checkpoints, because the first may have begun before the reload (P5).
+    /// Waits until a new `synchronous_standby_names` is in effect, which requires that the checkpointer has
+    /// reloaded it (P5). Runs two checkpoints, because the first may have begun before the reload.
     pub(crate) async fn sync_with_checkpointer(&mut self) -> Result<()> {
         self.execute("CHECKPOINT").await?;
         self.execute("CHECKPOINT").await
@@ -265,14 +261,12 @@ impl RealServer {
         Ok(self.session.insert(session))
     }
 
-    /// Runs statements on the test's own session, within [`STEP_TIMEOUT`].
     pub(crate) async fn execute(&mut self, sql: &str) -> Result<()> {
         let session = self.session().await.context("opening the test's session")?;
         let done = tokio::time::timeout(STEP_TIMEOUT, session.batch_execute(sql)).await;
         done.with_context(|| format!("no answer to {sql}"))?.with_context(|| sql.to_owned())
     }
 
-    /// Repeats a query on the test's own session until it returns true.
     pub(crate) async fn wait_for(&mut self, sql: &str) -> Result<()> {
         let start = Instant::now();
         loop {
@@ -357,7 +351,6 @@ fn is_alive(pid: u32) -> bool {
     stat(pid).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X'))
 }
 
-/// Finds the children of a process by scanning `/proc`.
 fn children(parent: Option<u32>) -> Vec<u32> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());

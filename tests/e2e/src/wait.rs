@@ -12,8 +12,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// another state was seen, or `Err` if the check itself failed.
 pub(crate) type Check<T> = Result<std::result::Result<T, String>>;
 
-/// Repeats `check` until it yields a value, and fails after `timeout`.
-///
 /// An error of one check does not end the wait, because the scenario may have stopped the API server.
 pub(crate) async fn until<T>(
     what: &str,

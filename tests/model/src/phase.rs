@@ -14,7 +14,7 @@ use crate::state::{ModelServer, ModelState};
 pub enum MemberPhase {
     /// PostgreSQL is not running.
     Down,
-    /// A standby that has no `primary_conninfo` and is free to follow a leader.
+    /// A standby that has no `primary_conninfo` and no seal above the record's epoch.
     Detached,
     /// A standby that streams from the recorded leader, or tries to.
     Following,
@@ -48,7 +48,6 @@ pub enum ServerActivity {
     },
 }
 
-/// The facts that determine a member's phase.
 #[derive(Debug, Clone, Copy)]
 pub struct PhaseFacts {
     pub server: ServerActivity,
@@ -101,7 +100,6 @@ impl ModelState {
 /// Changes of phase, as (from, to).
 pub type Transitions = BTreeSet<(MemberPhase, MemberPhase)>;
 
-/// Collects the phase transitions that occur during a search.
 #[derive(Debug, Default)]
 pub struct TransitionObserver(Mutex<Transitions>);
 

@@ -31,7 +31,6 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network of `n` members with all links up.
     pub fn new(n: usize, dice: &mut Dice) -> Self {
         let loss = if dice.permille(300) { dice.between(0, 200) } else { 0 };
         let twice = if dice.permille(300) { dice.between(0, 100) } else { 0 };
@@ -47,7 +46,6 @@ impl Network {
         self.links.get_mut(from).and_then(|row| row.get_mut(to))
     }
 
-    /// Cuts one direction of a link.
     pub fn cut(&mut self, from: usize, to: usize) {
         if let Some(link) = self.link_mut(from, to) {
             link.up = false;
@@ -63,7 +61,6 @@ impl Network {
         self.api.get(m).copied().unwrap_or(false)
     }
 
-    /// Restores or cuts this member's link to the API server.
     pub fn set_api(&mut self, m: usize, up: bool) {
         if let Some(link) = self.api.get_mut(m) {
             *link = up;

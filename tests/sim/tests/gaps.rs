@@ -13,7 +13,6 @@ use sim::event::Event;
 use sim::mutation::WorldRules;
 use sim::world::World;
 
-/// How the leader fails.
 #[derive(Debug, Clone, Copy)]
 enum LeaderFault {
     /// The postmaster and all backends die, but the agent survives.

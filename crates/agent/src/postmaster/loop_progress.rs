@@ -36,7 +36,6 @@ impl LoopProgress {
         Self { last: Arc::new(AtomicU64::new(clock::now().0)), stall_timeout }
     }
 
-    /// The driver calls this in every iteration of its loop.
     pub fn touch(&self) {
         self.last.store(clock::now().0, Ordering::Relaxed);
     }

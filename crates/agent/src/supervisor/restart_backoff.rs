@@ -14,7 +14,7 @@ use ha::Instant;
 /// The pause before the second restart. The first restart is immediate.
 const INITIAL_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// An agent that runs this long has time to fence a primary (with default settings), so the pause is reset.
+/// A run of this length resets the pause. With default settings, it is long enough to fence a primary.
 const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -49,7 +49,6 @@ mod tests {
     use super::*;
     use crate::control::HEARTBEAT_TIMEOUT;
 
-    /// The pauses after `runs` runs, each of length `lasted`.
     fn pauses(lasted: Duration, runs: usize) -> Vec<Duration> {
         let mut backoff = RestartBackoff::default();
         let now = Instant(7);

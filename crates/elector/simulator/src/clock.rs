@@ -39,7 +39,8 @@ impl Clock {
         LocalTime { boot: Instant(boot), wall }
     }
 
-    /// The true time (rounded up) at which the boot-time clock shows `boot`. Never returns less than `real`.
+    /// The true time at which the boot-time clock shows `boot`, rounded up. If that time has passed, returns
+    /// the argument `real`, which is the current true time.
     pub fn when(&self, boot: Instant, real: u64) -> u64 {
         let left = boot.0.saturating_sub(self.boot);
         (self.real + (left * 1000).div_ceil(self.permille)).max(real)
@@ -52,7 +53,7 @@ impl Clock {
         self.wall_offset = now.wall.wrapping_sub(real);
     }
 
-    /// Makes the wall clock jump.
+    /// Makes the wall clock jump by replacing its offset from the true time.
     pub fn step_wall(&mut self, offset: u64) {
         self.wall_offset = offset;
     }

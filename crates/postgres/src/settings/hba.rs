@@ -1,10 +1,11 @@
 //! Renders `pg_hba.conf` and `pg_ident.conf`, which decide who may connect and as which role.
 //!
-//! While the gate is closed, only the agent and replicating members are admitted (§4 step 6, I13).
-//! Replication over the network always needs a certificate of this cluster (I10). The superuser needs its
-//! password to log in over the network. The user's lines, from the cluster's spec, come after the agent's
-//! lines. Connections are refused with `reject` lines, so that clients get SQLSTATE 28000 (P25). Also tested
-//! by `tests/servers/gate.rs`.
+//! The agent's lines come before the user's lines from the cluster's spec, and enforce these rules:
+//! - While the gate is closed, only the agent and replicating members are admitted (§4 step 6, I13).
+//! - Replication over the network needs a certificate of this cluster (I10).
+//! - The superuser needs its password or a certificate to log in over the network.
+//!
+//! Refused clients get SQLSTATE 28000 (P25). `tests/servers/gate.rs` tests the gate on real servers.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -42,7 +43,6 @@ pub struct HbaLine {
     before: Option<String>,
 }
 
-/// Why a user's line is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{line:?} {why}")]
 pub struct HbaLineError {
@@ -51,16 +51,17 @@ pub struct HbaLineError {
 }
 
 impl HbaLine {
-    /// Checks that the text is one line of a known type. Other errors show up in `pg_hba_file_rules`.
+    /// Refuses a line that users may not write, such as a `local` line. This is not a full syntax check:
+    /// PostgreSQL reports the remaining errors in `pg_hba_file_rules`.
     pub fn new(text: &str) -> Result<Self, HbaLineError> {
         let line = || text.trim_end_matches([' ', '\t']).to_owned();
         hba::check(text).map_err(|why| HbaLineError { line: line(), why })?;
         Ok(Self { before: hba::with_password(text, SUPERUSER), line: line() })
     }
 
-    /// Replaces each reference to a Secret with `@path`, where `file` supplies the path. The secret value
-    /// must not be in the line, because PostgreSQL logs the whole line after each failed login. If `file`
-    /// returns `None`, the line becomes a `reject` line.
+    /// Replaces each reference to a Secret with `@path`, which makes PostgreSQL read the value from a file.
+    /// The value must not be in the line, because PostgreSQL logs the whole line after each failed login.
+    /// `file` supplies the path. If it returns `None`, the line becomes a `reject` line.
     pub fn with_options_from(
         self,
         file: impl Fn(&Reference) -> Option<PathBuf>,
@@ -99,7 +100,6 @@ pub struct Hba {
 }
 
 impl Hba {
-    /// A closed gate without members, as for a new member.
     pub fn closed() -> Self {
         Self {
             gate: GateState::Closed,
@@ -126,12 +126,12 @@ impl Hba {
         add(&format!("local all {SUPERUSER} peer map={AGENT_MAP}"));
         add(&format!("local replication {SUPERUSER} peer map={AGENT_MAP}"));
         add(&format!("hostssl replication +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
-        // `pg_rewind` reads files through SQL functions, so members need the database `postgres`. Admit them
-        // even while the gate is closed, because the primary may be waiting for the member that has to rewind
-        // (I12). The files reveal no more than the WAL stream does.
+        // `pg_rewind` logs in to the database `postgres` and reads files through SQL functions. The files
+        // reveal no more than the WAL stream does. This login must work while the gate is closed, because a
+        // new primary may be unable to commit until a diverged standby has rewound (I12).
         add(&format!("hostssl {SUPERUSER} +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
-        // Replication roles need the certificate, and no other role may replicate (I10). The `+group` line
-        // does not lock out the superuser, because `pg_hba.conf` counts only explicit membership.
+        // Replication roles need the certificate, and no other role may replicate (I10). In `pg_hba.conf`, a
+        // superuser does not count as a member of every group, so the next line does not reject it.
         add(&format!("host all +{MEMBER_GROUP} all reject"));
         add("host replication all all reject");
         match self.gate {

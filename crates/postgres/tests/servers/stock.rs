@@ -88,7 +88,6 @@ async fn named_values(client: &tokio_postgres::Client, query: &str) -> NamedValu
     client.query(query, &[]).await.unwrap().iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
-/// Describes each name whose value differs between the two servers.
 fn differences(stock: &NamedValues, member: &NamedValues) -> BTreeMap<String, String> {
     let names: BTreeSet<&String> = stock.keys().chain(member.keys()).collect();
     let differ = names.into_iter().filter(|name| stock.get(*name) != member.get(*name));
@@ -158,7 +157,6 @@ async fn member(lab: &Arc<PgLab>, initdb: &Initdb) -> PgMember {
     member
 }
 
-/// Compares a new member with a stock server, which plain `initdb` creates with `options`.
 async fn assert_equals_stock(lab: &Arc<PgLab>, initdb: &Initdb, options: &[&str]) {
     let member = member(lab, initdb).await;
     let stock = Stock::start(lab, options).await;

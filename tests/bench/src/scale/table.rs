@@ -8,7 +8,6 @@ use std::fmt::Write as _;
 use super::repetition::ScaleResult;
 use crate::percentiles::{figure, percentile};
 
-/// Returns one row for each combination of cluster count, members per cluster, and length of the idle period.
 pub(super) fn table(lines: &[ScaleResult]) -> String {
     let mut rows: BTreeMap<(u32, u32, u64), Vec<&ScaleResult>> = BTreeMap::new();
     for line in lines {

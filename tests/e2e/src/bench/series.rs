@@ -1,8 +1,8 @@
-//! Measures a series of the failover benchmark: all selected faults on one system (Matriarch or Patroni). The
+//! Runs one *series* of the failover benchmark: all selected faults on one system (Matriarch or Patroni). The
 //! series runs in rounds. Each round has one repetition (one measurement) of every fault.
 //!
 //! Repetitions that are already in the result file are skipped. After a failed repetition the system is
-//! recreated. The series ends early only if two attempts in a row fail to cause a fault.
+//! recreated, and the series goes on. If two attempts in a row fail to cause a fault, the series ends.
 
 use std::path::Path;
 
@@ -20,7 +20,6 @@ use crate::diagnose;
 use crate::faults::{self, Fault, FaultSequence};
 use crate::world::E2eWorld;
 
-/// Measures the repetitions that are missing in the result file.
 pub(crate) async fn measure<S: System>(
     world: &E2eWorld,
     faults: &[Fault],

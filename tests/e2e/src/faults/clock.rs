@@ -11,7 +11,6 @@ use crate::world::E2eWorld;
 /// The image `rig.test/pg-clock` reads its clock offset in seconds from this file.
 const OFFSET_FILE: &str = "/dev/shm/clock";
 
-/// Sets the clock offset, and checks that it takes effect.
 pub(super) async fn step(world: &E2eWorld, victim: &Victim, seconds: i64) -> Result<()> {
     let script = format!("echo {seconds} > {OFFSET_FILE} && date +%s");
     let printed = exec(world, &victim.namespace, &victim.pod, &["sh", "-c", &script]).await?;

@@ -17,7 +17,7 @@ use crate::world::{E2eWorld, now};
 
 /// Free space on the disk before it is filled.
 const FREE_MIB: u32 = 64;
-/// Switches to the next WAL segment. Otherwise WAL would need new space only after 16 MiB of small writes.
+/// Switches to the next WAL segment, because small writes would take long to fill the current one (16 MiB).
 const NEXT_SEGMENT: [&str; 5] =
     ["psql", "--username=postgres", "--no-psqlrc", "--command", "select pg_switch_wal()"];
 

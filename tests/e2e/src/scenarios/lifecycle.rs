@@ -1,4 +1,4 @@
-//! Members are added and removed, a cluster stops and starts, and a single member restarts.
+//! Members are added and removed, a cluster stops and starts, and a one-member cluster restarts.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::wait;
 use crate::world::{E2eWorld, now};
 
 /// Scales a cluster up and down. Fails if the primary is removed without a switchover, or if a removed
-/// member's volume claim is deleted. Also fails if an electorate contains a member that is not streaming.
+/// member's volume claim is deleted. After each scale-up, every standby must stream and be in an electorate.
 pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -60,7 +60,6 @@ pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Scales a cluster to 0 members while clients write and `pg-2` leads. Then scales it to 1, and then to 3.
 pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: &str) -> Result<()> {
     let namespace = world.namespace("stop").await?;
     let change =
@@ -150,15 +149,13 @@ fn priority(pod: &str, value: &Value) -> Value {
     json!({"spec": {"failover": {"priorities": {pod: value}}}})
 }
 
-/// Deletes the pod of a single-member cluster, first gracefully and then by force. At every moment, each
-/// endpoint of the Service `pgwrite` must have the address and UID of a running pod (K3). So the scenario
-/// fails if a leader stops and leaves its address in the EndpointSlice.
+/// Deletes the pod of a one-member cluster, first gracefully and then by force. A leader that stops must
+/// remove its address from the Service `pgwrite`, because another pod may get that address next (K3).
 ///
-/// A pod that was deleted by force is an exception: its object is gone at once, but its processes may run for
-/// seconds. Its address stays in `pgwrite` until the old agent, the new agent or the operator removes it.
+/// The address of a pod that was deleted by force may stay for a while. The pod's object is gone at once,
+/// before an agent or the operator can remove the address.
 ///
-/// Here the member is back before the operator cleans up the EndpointSlice. That cleanup is therefore tested
-/// in `tests/operator`.
+/// The operator's removal of an address is tested in `tests/operator`, because here the member returns first.
 pub(crate) async fn single(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("single").await?;
     let change = json!({"spec": {"instances": 1}});

@@ -20,8 +20,7 @@ use crate::{judge, world::E2eWorld};
 /// - the recreated cluster assumes that `pg-0` has the newest data.
 pub(crate) async fn adopted(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("retain").await?;
-    // Make `pg-2` the leader, so that `pg-0` does not necessarily have the newest data. The failover priority
-    // makes `pg-2` the likely next leader, and `make_leader` checks that it really leads.
+    // Make `pg-2` the leader, so that `pg-0` does not necessarily have the newest data.
     let third = names::pod("pg", 2);
     let change = json!({"spec": {"failover": {"priorities": {&third: 10}}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;

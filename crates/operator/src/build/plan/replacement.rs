@@ -74,8 +74,8 @@ pub fn decide_replacement(facts: &ClusterFacts) -> ReplacementStep {
     held
 }
 
-/// Finds a claim to recreate: it never got a volume, and it is older than the last change of `spec.storage`.
-/// Claims are recreated for this reason only while the cluster has no data.
+/// Finds a claim that never got a volume and is older than the last change of `spec.storage`. Such a claim is
+/// recreated, but only while the cluster has no data.
 pub fn replace_uncorrected_claim(facts: &ClusterFacts) -> Option<Replacement> {
     if !facts.uninitialised {
         return None;
@@ -152,14 +152,12 @@ mod tests {
         *,
     };
 
-    /// Makes a pod unschedulable, because its volume is at `location`.
     fn strand(facts: &mut ClusterFacts, pod: &str, location: VolumeLocation) {
         let member = facts.members.get_mut(pod).unwrap();
         (member.ready, member.unscheduled, member.never_started) = (false, true, true);
         member.claim = Some(ClaimFacts { location, ..claim() });
     }
 
-    /// A cluster in which `pg-2` is unschedulable and has left the electorate.
     fn lost(location: VolumeLocation) -> ClusterFacts {
         let mut facts = healthy(3);
         strand(&mut facts, "pg-2", location);
