@@ -1,4 +1,4 @@
-//! Writes the CRDs that `crates/api` generates to `crds/` and into the chart that installs them.
+//! Generates the CRDs from `crates/api`. Writes them to `crds/` and to the chart that installs them.
 
 use std::process::ExitCode;
 

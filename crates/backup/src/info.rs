@@ -22,7 +22,6 @@ pub struct Info {
 pub struct ArchiveInfo {
     /// The file name of the first segment, or `None` while nothing is archived.
     pub min: Option<String>,
-    /// File name of the last segment.
     pub max: Option<String>,
 }
 
@@ -89,7 +88,7 @@ pub struct PgBackRestVersion {
     pub version: String,
 }
 
-/// The output of `pgbackrest info` for one database.
+/// The output of `pgbackrest info` for one cluster.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct InfoOutput {
     #[serde(flatten)]
@@ -152,7 +151,7 @@ impl InfoOutput {
         Some(u8::try_from(percent).unwrap_or(100).min(100))
     }
 
-    /// Returns the repository's contents, or the reason why it is unreadable.
+    /// The error says why the repository is unreadable.
     pub(crate) fn into_info(self) -> Result<Info, String> {
         let unreadable = self.repo.iter().find(|repository| repository.status.code == UNREADABLE);
         let Some(unreadable) = unreadable else { return Ok(self.info) };
@@ -161,7 +160,6 @@ impl InfoOutput {
 }
 
 impl Info {
-    /// The newest backup that a cluster can be restored from.
     pub fn last_backup(&self) -> Option<&BackupInfo> {
         self.backup.last()
     }

@@ -31,8 +31,8 @@ impl Installation {
         directory.join(PROGRAM).is_file().then(|| Self(directory.to_owned()))
     }
 
-    /// Runs a pgBackRest server, through which clients can read this machine's files. A client's certificate
-    /// must have the common name `client`. Dropping the future kills the server.
+    /// Runs a pgBackRest server, through which clients can read this machine's files. The argument `client`
+    /// is the common name that a client's certificate must have. Dropping the future kills the server.
     ///
     /// # Errors
     /// The TLS key and certificates cannot be written to `directory`, or pgBackRest does not start.

@@ -4,7 +4,7 @@
 //! enable. Without the feature, [`Rules`] is empty, every rule holds, and the compiler removes the code that
 //! breaks rules. `matriarch-sim --mutations` proves that each rule matters.
 
-/// A string that every program with switchable rules contains. The image build fails if it finds this string.
+/// Marks every program with switchable rules. Building a container image fails if a program has this string.
 pub const MARK: &str = "matriarch: the rules of the protocol can be switched off in this program";
 
 #[cfg(feature = "switchable-rules")]
@@ -20,7 +20,7 @@ pub enum Rule {
     EnoughSeals,
     /// A candidate counts only the seals of members whose WAL position is not above the candidate's (I5).
     MaximumPosition,
-    /// A seal counts only if it also forbids acknowledging WAL of the record's current epoch (§4 step 4).
+    /// A seal counts only if it is against the record's current epoch, not just an older one (§4 step 4).
     FreshSeals,
     /// A member seals itself only when enough peers also think the leader failed (pre-vote, §4 step 2).
     PreVote,
@@ -29,8 +29,8 @@ pub enum Rule {
     /// The gate opens only after the agent has read the new primary's next transaction id. Writing that id to
     /// the record's `fence_xid` is called *committing the epoch* (I13).
     GateAfterFenceXid,
-    /// Older electorates stay in the record until the new epoch is committed (`fence_xid` is written). That
-    /// needs a quorum in the new electorate (I8).
+    /// Older electorates stay in the record until a quorum of the new electorate has flushed the epoch's
+    /// first WAL record and `fence_xid` is written (I8).
     KeepElectorates,
     /// A change first adds the new electorate to the record, and removes the old electorates last (I9).
     JointChange,
@@ -48,19 +48,20 @@ pub enum Rule {
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
-    /// A restarted leader needs the volume's lock to keep leading without an election. In addition, the life
-    /// that the record names must have run on the same node or have stopped cleanly (§2).
+    /// A restarted leader keeps leading without an election only if it holds the volume's lock. Also, the
+    /// life named in the record must have stopped cleanly or have run on the same node (§2).
     LeadOnNeedsLock,
-    /// If an older life of a member may still lead, the member's seal does not count for terms it led (§2).
+    /// While an older life of a member may still lead, that member's seal does not count in the electorates
+    /// that the member created as leader (§2).
     DoubtOlderLives,
     /// A leader writes `fence_xid` only after a quorum has flushed the first WAL record of its epoch (I8).
     CommitOwnEpoch,
-    /// In asynchronous mode, the lease counts from before the swap was sent, not from the response (§5).
+    /// In asynchronous mode, the lease starts before the swap is sent, not when the response arrives (§5).
     DeadlineBeforeRequest,
     /// A member rejects a record if it has already seen a record of a higher epoch (§2).
     NewestRecord,
-    /// `synchronous_standby_names` is set only from a record that this agent has read from the API server,
-    /// not from the copy in its promise (I9).
+    /// `synchronous_standby_names` is set only from a record that this agent has read from the API server.
+    /// The record that is stored in the member's promise may be outdated (I9).
     NamesOfReadRecord,
     /// A change of the electorate waits until the previous `synchronous_standby_names` is in effect (I9).
     OneChangeAtATime,
@@ -68,19 +69,19 @@ pub enum Rule {
     InitialiseOnlyUninitialised,
     /// A fence token is void once the member has sealed itself against the token's epoch (§2, I2).
     SealBindsToken,
-    /// An election's winner may see its swap in a watch before the response arrives. The winner then waits
-    /// for the fence token instead of sealing itself (§4 step 5).
+    /// A watch may show a candidate that it has won before the response to its swap arrives. The winner then
+    /// waits for the fence token instead of sealing itself (§4 step 5).
     WaitForProof,
-    /// A leader starts as a primary only once per term. A later swap in that term allows no new start (§4).
+    /// A leader starts as a primary only once per epoch, even if a lease renewal gives it a new token (§4).
     StartOnce,
-    /// In asynchronous mode, a candidate checks again before its swap that the leader's lease has expired. It
-    /// checks the same version of the record that the swap replaces (§5).
+    /// In asynchronous mode, the leader may renew its lease during an election. So a candidate checks the
+    /// lease again, in the version of the record that its swap will replace (§5).
     LeaseAtWin,
     /// In asynchronous mode, only writing the record renews the leader's lease. Reading it does not (§5).
     OwnLease,
     /// In asynchronous mode, a member that has just confirmed its leader starts no election for a while (§5).
     KeepGrant,
-    /// In asynchronous mode a candidate must know how much WAL it lacks (§1.2).
+    /// In asynchronous mode, a candidate can win only if it knows how much WAL it lacks (§1.2).
     LagIsKnown,
     /// In an asynchronous switchover, the successor must have the complete log (§4 "planned switchover").
     PlannedHoldsAll,
@@ -90,11 +91,12 @@ pub enum Rule {
     HeardGeneration,
     /// A human's request to force a promotion names an epoch, and is void in every other epoch.
     ForceOnce,
-    /// After a forced promotion, elections need the new leader's seal until `fence_xid` is written (I8).
+    /// After a forced promotion, no election succeeds without the promoted member's seal. This ends when
+    /// `fence_xid` is written (I8).
     ForceCounts,
 
     // The rules of the generic Lease election:
-    /// The holder must stop leading at a deadline that counts from before its request, not from the response.
+    /// The holder's deadline is measured from before it sends a request, not from the response.
     FromRequest,
     /// The holder stops at its deadline, without waiting to hear of another holder.
     OwnDeadline,
@@ -108,7 +110,7 @@ pub enum Rule {
     UnknownProlongsNothing,
     /// A candidate that creates a missing Lease waits one TTL before taking it: the old holder may still act.
     MissingIsUnknown,
-    /// A candidate waits one TTL before it takes a never-held Lease, which may have replaced a deleted Lease.
+    /// A Lease that was never held may have replaced a deleted one, so a candidate waits one TTL to take it.
     NeverHeldIsUnknown,
     /// A holder stops acting as leader before it sends the request that releases the Lease.
     StopBeforeRelease,
@@ -130,7 +132,6 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Whether this rule holds.
     #[cfg(not(any(test, feature = "switchable-rules")))]
     #[inline(always)]
     #[expect(clippy::unused_self, reason = "a simulator's build asks the value")]
@@ -138,7 +139,6 @@ impl Rules {
         true
     }
 
-    /// Whether this rule holds.
     #[cfg(any(test, feature = "switchable-rules"))]
     pub const fn hold(self, rule: Rule) -> bool {
         self.off & (1 << rule as u64) == 0

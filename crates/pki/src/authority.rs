@@ -43,7 +43,6 @@ pub enum AuthorityError {
     Validity(#[source] ValidityError),
 }
 
-/// A certificate authority with its private key.
 pub struct Authority {
     certificate_pem: String,
     key_pem: String,
@@ -74,7 +73,7 @@ impl Authority {
         Self::from_pem(&certificate.pem(), &key.serialize_pem())
     }
 
-    /// Reads an authority from its Secret and checks that certificate and key belong together.
+    /// Parses an authority, and checks that the certificate and the key belong together.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, AuthorityError> {
         tls::keys_match(certificate_pem, key_pem).map_err(AuthorityError::Mismatch)?;
         let key = KeyPair::from_pem(key_pem).map_err(AuthorityError::ReadKey)?;

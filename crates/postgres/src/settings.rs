@@ -2,8 +2,7 @@
 //!
 //! Users' parameters go to `postgresql.conf`. The parameters that the failover protocol relies on go to
 //! `postgresql.auto.conf`, and users cannot set them. PostgreSQL reads that file last, so its values take
-//! precedence (§2). No value can inject an extra line into a file. Also tested by
-//! `tests/servers/settings.rs`.
+//! precedence (§2). No value can inject an extra line into a file. More tests: `tests/servers/settings.rs`.
 
 mod hba;
 mod initdb_choices;
@@ -95,7 +94,7 @@ impl ServerSettings {
 
     /// Writes only `postgresql.auto.conf`, for a running server. Returns whether the file differed, either
     /// because a value is new or because a user ran `ALTER SYSTEM` (P15). The file needs no flush, because
-    /// [`ServerSettings::write`] renders it again before every start (decision 15).
+    /// [`ServerSettings::write`] renders it again before every start (`docs/decisions/0015`).
     pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let files = vec![("postgresql.auto.conf", self.protocol.render()?)];
         write_files(layout, files, durable::replace_if_changed).await

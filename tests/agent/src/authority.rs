@@ -39,7 +39,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that the member's copy of a certificate equals the certificate in the Secret.
+/// Checks that the member has installed the certificate that is now in the Secret.
 fn has_current_certificate(cluster: &TestCluster, member: &str, kind: &str) -> Result<(), String> {
     let secret = match kind {
         "server" => names::server_secret(objects::CLUSTER),

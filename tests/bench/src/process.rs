@@ -14,16 +14,14 @@ const TICK: Duration = Duration::from_millis(10);
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ProcessMemory {
     pub(crate) resident: u64,
-    /// The peak of the resident memory.
     pub(crate) peak: u64,
 }
 
-/// Fails if the process does not exist.
 pub(crate) fn memory(pid: u32) -> Result<ProcessMemory> {
     Ok(ProcessMemory { resident: status(pid, "VmRSS")?, peak: status(pid, "VmHWM")? })
 }
 
-/// Resident memory that is not file-backed, in KiB. Fails if the process does not exist.
+/// Resident memory that is not file-backed, in KiB.
 pub(crate) fn anonymous(pid: u32) -> Result<u64> {
     status(pid, "RssAnon")
 }
@@ -49,7 +47,7 @@ pub(crate) fn name(pid: u32) -> Option<String> {
     Some(String::from_utf8_lossy(name).into_owned())
 }
 
-/// The user and system CPU time of all threads of a process. Fails if the process does not exist.
+/// The user and system CPU time of all threads of a process.
 pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .with_context(|| format!("read the computing time of process {pid}"))?;

@@ -58,7 +58,7 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().context("making a runtime")
 }
 
-/// Runs the sequence of this seed and returns the difference, if any.
+/// Returns the difference between the model and the servers, if there is one.
 fn sequence(lab: &Comparison, arguments: &Arguments, seed: u64) -> Result<Option<String>> {
     let plan = OperationPlan::new(seed, arguments.length);
     let shown = arguments.seed.is_some();

@@ -1,8 +1,8 @@
 //! The model checker's compact form of the record on the Lease, and its conversion from and to `ha::Record`.
 //!
-//! The compact form omits what no decision in the model depends on: nodes (each member has its own), UIDs,
-//! and the number and epochs of past terms. A term is one leader's epoch. The form also omits terms that
-//! started no new timeline, because they change neither the timeline history nor the highest timeline.
+//! No decision in the model depends on nodes, UIDs, the count of past terms or their epochs, so the compact
+//! form omits them. A term is one leader's epoch. Terms that started no new timeline are omitted too, because
+//! they change neither the timeline history nor the highest timeline.
 
 use std::sync::Arc;
 
@@ -12,7 +12,6 @@ use crate::member_index::{MemberIndex, MemberSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ModelElectorate {
-    /// The standbys.
     pub members: MemberSet,
     /// How many standbys must flush a commit. `docs/protocol.md` calls this number w.
     pub acks: u8,
@@ -21,7 +20,7 @@ pub struct ModelElectorate {
 }
 
 impl ModelElectorate {
-    /// Whether a commit is acknowledged once the members in `flushed` have flushed it.
+    /// Whether `flushed` contains enough standbys of this electorate to acknowledge a commit.
     pub fn acknowledged_by(&self, flushed: MemberSet) -> bool {
         self.members.iter().filter(|who| flushed.contains(*who)).count() >= usize::from(self.acks)
     }
@@ -85,7 +84,6 @@ pub struct ModelRecord {
     pub electorates: Vec<ModelElectorate>,
     /// Whether enough standbys have flushed the first WAL record of this epoch.
     pub committed: bool,
-    /// Past terms.
     pub terms: Vec<Term>,
 }
 
@@ -139,7 +137,7 @@ impl ModelRecord {
         real
     }
 
-    /// Converts a real record. `None` if it has no leader, or names a leader that is not in the model.
+    /// `None` if the record has no leader, or names a leader that is not in the model.
     pub fn of(real: &ha::Record) -> Option<Arc<Self>> {
         let leader = real.leader.as_ref()?;
         let electorates = real
@@ -177,7 +175,7 @@ impl ModelRecord {
     }
 }
 
-/// Converts a number to `u8`, saturating at `u8::MAX`. All numbers in the model fit.
+/// All numbers in the model fit into a `u8`, so this never saturates.
 pub fn small(number: impl TryInto<u8>) -> u8 {
     number.try_into().unwrap_or(u8::MAX)
 }

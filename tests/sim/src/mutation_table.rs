@@ -1,9 +1,10 @@
-//! Tests mutations and builds the table of results. A mutation switches off one rule of the protocol, to show
-//! that the rule is needed.
+//! Runs the mutations and builds the table of results. A mutation switches off one rule of the protocol, to
+//! show that the rule is needed.
 //!
 //! Each seed gives one simulated run. Each rule has one of three purposes:
 //! - Safety: with the rule off, some seed must violate an invariant.
-//! - Redundancy: the rule backs up another. Some seed must fail with both off, but pass with only one off.
+//! - Redundancy: the rule repeats a main rule's protection. Some seed must fail with both rules off, but pass
+//!   with only the main rule off.
 //! - Progress: with the rule off, the same seeds must have more downtime or use more epochs (`Cost`).
 //!
 //! Switching off a single redundancy or progress rule must never lose data.
@@ -20,7 +21,7 @@ const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
 /// How many seeds must run without a safety violation when a redundancy or progress rule is switched off.
 const COMPARED_SEEDS: u64 = 150;
-/// After a seed that only stalls the cluster (L1), the search for a safety violation tries this many more.
+/// How many more seeds `safety` tries after it has found a seed that only stalls the cluster (L1).
 const EXTRA_SEEDS: u64 = 150;
 
 /// The number of seeds tried, and the text of the violation.
@@ -30,7 +31,7 @@ type Caught = (u64, String);
 #[derive(Debug)]
 pub struct Row {
     pub mutation: &'static Mutation,
-    /// The violation that was found. For a redundancy rule, it occurs with the backed-up rule off as well.
+    /// The violation that was found. For a redundancy rule, it was found with the main rule off as well.
     pub caught: Option<Caught>,
     /// The text for the table's column "caught by", for a redundancy or progress rule.
     shown: String,
@@ -48,7 +49,6 @@ impl Row {
         format!("| `{}` | {} | {by} | {seeds} |", self.mutation.name, self.mutation.what)
     }
 
-    /// One line for a terminal.
     pub fn line(&self) -> String {
         let mut line = format!("{:<26}", self.mutation.name);
         if let Some((seeds, violation)) = &self.caught {
@@ -117,8 +117,8 @@ fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     row(stands_still)
 }
 
-/// Finds the first seed that fails with two rules off, but passes with only one of them off. The two are the
-/// mutation's rule and `behind`, the rule that it backs up.
+/// `behind` names the main rule. Finds the first seed that fails when both the main rule and the mutation's
+/// rule are off, but passes when only the main rule is off.
 fn redundancy(mutation: &'static Mutation, behind: &'static str, from: u64, seeds: u64) -> Row {
     let kind = mutation.kind();
     let (rules, world_rules) = mutation.rules();
@@ -171,8 +171,8 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // `focus` lists the faults that matter to this mutation. If there are any, use only even seeds: they get
-    // just those faults, while odd seeds get the other faults too.
+    // `focus` lists the faults that matter to this mutation. Even seeds inject only those faults, so use
+    // only even seeds unless the list is empty.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));

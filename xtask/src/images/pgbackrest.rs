@@ -5,7 +5,7 @@
 //! version instead of an exact one. The image's bill of materials names the version that was used.
 //!
 //! Some PostgreSQL images, such as Alpine's, do not use glibc. So the bundle includes its shared libraries
-//! and their loader. An init container copies the bundle to [`HOME`]. pgBackRest is patched to look there.
+//! and their loader. pgBackRest is patched to load them from [`HOME`], where an init container puts them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -113,7 +113,7 @@ fn build_bundle(cache: &Cache, root: &Path) -> Result<()> {
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for packages")?;
     let suite = scratch.path().join("suite");
     let mut extract = Command::new("mmdebstrap");
-    // Unpack without installing. Keep the `.deb` files: `used_packages` looks up bundled files in them.
+    // Unpack without installing. Keep the `.deb` files, because `used_packages` reads their file lists.
     extract.args(["--variant=extract", "--skip=essential/unlink,cleanup/apt"]);
     extract.arg(format!("--include={PROGRAM},{AUTHORITIES},base-files"));
     extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", SUITE]).arg(&suite);
@@ -165,7 +165,6 @@ fn dependencies(libraries: &Path, program: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Concatenates all public CA certificates into one file.
 fn write_authorities(suite: &Path, to: &Path) -> Result<()> {
     let mut all = String::new();
     for file in entries(&suite.join("usr/share/ca-certificates/mozilla"))? {

@@ -14,7 +14,7 @@ use crate::golang::RigPrograms;
 /// The address at which the rig's own programs reach the API server.
 pub(crate) const CONTROL_ADDRESS: &str = V4.control;
 pub(crate) const API_PORT: u16 = 6443;
-/// The port on 127.0.0.1 that the relay tries first. The relay connects the host to the API server.
+/// A relay connects the host to the API server. It tries to listen on this port of 127.0.0.1 first.
 pub(crate) const RELAY_PORT: u16 = 16443;
 /// The directory that holds the persistent volumes, as seen from inside a node. Each node has its own /run.
 pub(crate) const VOLUMES_IN_NODE: &str = "/run/volumes";
@@ -103,7 +103,7 @@ impl std::str::FromStr for RigNode {
     }
 }
 
-/// The options given to `cargo xtask rig up`, and whether the start was completed.
+/// How a rig was started, and whether the start was completed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) nodes: u8,
@@ -150,11 +150,10 @@ impl RigLayout {
     pub(crate) fn state(&self) -> PathBuf {
         self.home().join("state")
     }
-    /// A path below [`Self::state`].
     pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.state().join(relative)
     }
-    /// The node's home directory. It is kept when the node is killed.
+    /// The directory with the node's files. It is kept when the node is killed.
     pub(crate) fn node(&self, node: RigNode) -> PathBuf {
         self.path(&node.name())
     }
@@ -178,18 +177,16 @@ impl RigLayout {
         self.home().join("lock")
     }
 
-    /// The setup of the rig, if it was started.
+    /// `None` if the rig was never started, or if its setup file cannot be parsed.
     pub(crate) fn setup(&self) -> Result<Option<Setup>> {
         let path = self.path("rig.json");
         match fs::read(&path) {
-            // A file that cannot be parsed counts as an incomplete start.
             Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
         }
     }
 
-    /// Returns the setup, or fails if the rig is not up.
     pub(crate) fn running(&self) -> Result<Setup> {
         self.setup()?
             .filter(|setup| setup.complete)

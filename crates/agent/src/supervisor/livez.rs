@@ -56,11 +56,11 @@ impl Livez {
             self.bind_at = now.after(BIND_RETRY_INTERVAL);
             self.listener = Some(listener::bind_std(self.address)?);
         }
-        // Answer complete requests first, because a new connection may evict the oldest open connection.
+        // Serve the open connections first, because accepting a new one may evict the oldest.
         self.connections.retain_mut(|connection| connection.read_and_answer(now));
         let Some(listener) = &self.listener else { return Ok(()) };
         for _ in 0..MAX_ACCEPTS_PER_ITERATION {
-            // An error means that no connection is waiting, or that the client has already closed it.
+            // An error usually means that no connection is waiting. The next call tries again in any case.
             let Ok((stream, _)) = listener.accept() else { break };
             if stream.set_nonblocking(true).is_err() {
                 continue;

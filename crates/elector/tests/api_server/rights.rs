@@ -64,7 +64,7 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
         sidecar
             .until("the problem is reported", |sidecar| sidecar.get("/readyz").body.contains("Unauthorized"));
     }
-    // Write the valid token to the same two paths, as the kubelet does when it updates a mounted volume.
+    // Replace the token in both files, as the kubelet does when it updates a mounted volume.
     inline(&good);
     std::fs::write(&token, &good).unwrap();
     for sidecar in [&one, &two] {

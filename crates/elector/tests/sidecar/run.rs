@@ -107,7 +107,6 @@ fn sigterm_gives_the_command_its_grace() {
     assert_eq!(api.holder(), None);
 }
 
-/// Starts a leader whose command exits with 0 on SIGTERM, and waits until the command runs.
 fn start_leader_with_obedient_command(listener: &MockListener, directory: &Path, ttl: &str) -> Sidecar {
     let pids = directory.join("pids");
     let script = format!("trap 'exit 0' TERM; echo $$ >> {}; sleep 1000 & wait", pids.display());

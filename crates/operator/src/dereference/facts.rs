@@ -41,20 +41,18 @@ pub struct ClusterFacts {
     pub writable: bool,
     /// Whether the record is known and says that the cluster has never had data.
     pub uninitialised: bool,
-    /// The members in any of the record's electorates (the sets of standbys that acknowledge commits).
     pub in_any_electorate: BTreeSet<String>,
-    /// Empty if the record is known. Otherwise lists every current or former member that has a volume,
-    /// because any of them may have the newest data.
+    /// While the record is unknown, every current or former member that has a volume, because any of them may
+    /// have the newest data. Empty if the record is known.
     pub unrecorded_copies: BTreeSet<String>,
     /// The members in the newest electorate. In asynchronous mode, the streaming standbys instead.
     pub in_current_electorate: BTreeSet<String>,
     /// How many acknowledgements a commit needs from the newest electorate.
     pub acks: u32,
-    /// What the primary does when too few standbys are available.
     pub when_short: WhenShort,
     /// How long a pod may stay unscheduled before the operator deletes its claim. `None` means forever.
     pub replace_after: Option<Duration>,
-    /// For each existing or expected member, the digest of the certificates that it uses, as last reported.
+    /// The certificate digest that each existing or expected member last reported, if it has reported one.
     pub certificates: BTreeMap<String, Option<String>>,
     /// The zone of each member's node, by pod name. Omits nodes that the operator cannot read.
     pub zones: BTreeMap<String, String>,
@@ -73,12 +71,13 @@ pub struct MemberFacts {
     pub terminating: bool,
     /// How long ago the pod's deletion was requested.
     pub terminating_for: Duration,
-    /// At most the init containers have run, so replacing the pod loses nothing.
+    /// No container other than an init container has run, so replacing the pod loses nothing.
     pub never_started: bool,
     /// The reason why the pod does not become ready, if one is known.
     pub obstacle: Option<PodObstacle>,
     pub age: Duration,
-    /// How long the PostgreSQL container has been running while the pod is unready.
+    /// How long an unready pod's PostgreSQL container has been running. Time before the pod's last change of
+    /// readiness does not count. Meaningless for a ready pod.
     pub unready_for: Duration,
     /// The agent reports progress in a long replay, rewind or clone.
     pub recovering: bool,
@@ -193,7 +192,7 @@ impl ClusterFacts {
         self.members.get(pod).is_some_and(|member| member.ready)
     }
 
-    /// Names of the pods that should exist and are not ready.
+    /// Names of the pods that should exist but are absent, unready or terminating.
     pub fn missing_members(&self) -> Vec<String> {
         self.pod_names(0..self.instances)
             .filter(|pod| !self.members.get(pod).is_some_and(|member| member.ready && !member.terminating))
@@ -298,8 +297,7 @@ fn zones(observed: &ObservedObjects) -> BTreeMap<String, String> {
     observed.pods.iter().filter_map(zone).collect()
 }
 
-/// The certificate digest that each member last reported. A report still counts while the pod is gone,
-/// because the next pod starts with the same certificates, which are stored on the member's volume.
+/// A member's last report still counts while its pod is gone.
 fn reported_certificates(
     cluster: &PostgresCluster,
     replicas: Option<u32>,
@@ -346,9 +344,8 @@ fn member_facts(
             let age = pod.metadata.creation_timestamp.as_ref().map_or(Duration::ZERO, since);
             let ready = seen.ready == Some(true) && !seen.finished;
             let report = reported.iter().find(|member| member.name == seen.name);
-            // Ignore a report about an older spec, because the parameters may have changed since. Accept a
-            // report without `observedGeneration`. Old agents omit that field, and they keep running after an
-            // operator upgrade.
+            // Ignore a report about an older spec, which may have had other parameters. Accept a report
+            // without `observedGeneration`: old agents omit it, and they outlive an operator upgrade.
             let pending = report
                 .filter(|member| {
                     member.observed_generation.is_none_or(|seen| Some(seen) >= cluster.metadata.generation)

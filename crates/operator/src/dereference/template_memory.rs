@@ -8,8 +8,8 @@ pub const LAST_GOOD: &str = "good.json";
 const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
 const GIVEN_UP_REFERENCES: &str = "bad-references";
-/// A stored rollback with this text in its reason is ignored. Only older operator versions wrote this text:
-/// they rolled a template back even if a pod was merely waiting for a node.
+/// Older operator versions rolled a template back even if a pod was merely waiting for a node. This text in
+/// the stored reason identifies such a rollback, which is ignored.
 const WAITED_FOR_A_NODE: &str = ": Unschedulable: ";
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,7 +30,7 @@ pub struct GivenUpTemplate {
 }
 
 impl TemplateMemory {
-    /// Reads the ConfigMap's data. Ignores a template that cannot be parsed, since members run without it.
+    /// Reads the ConfigMap's data. A stored template that cannot be parsed counts as absent.
     pub fn from_data(data: &BTreeMap<String, String>) -> Self {
         let given_up = data.get(GIVEN_UP_HASH).map(|hash| GivenUpTemplate {
             hash: hash.clone(),

@@ -1,5 +1,5 @@
-//! Tests where the superuser may log in from. In a new cluster, the superuser may log in only inside the pod.
-//! A cluster that an older operator created still allows logins over the network, and a condition says so.
+//! Tests the superuser's logins. In a new cluster, the superuser may log in only inside the pod. A cluster
+//! that an older operator created still allows logins over the network, and a condition says so.
 
 use crate::common::{
     MINIMAL, accepted, cluster, defaults, observed_at, plain_settings, rolled_out, with_spec,
@@ -13,8 +13,8 @@ use operator::{
     validate::{cluster::ValidatedCluster, validate},
 };
 
-/// The objects of a cluster that an older operator created. The members run an older agent. The ConfigMaps
-/// lack `superuserLogin` and `choices.json`, where the operator stores its choices for omitted fields.
+/// The objects of a cluster that an older operator created. The members run an older agent, the settings lack
+/// `superuserLogin`, and there is no `choices.json` (the values that the operator chose for omitted fields).
 fn older() -> ObservedObjects {
     let mut made = accepted("");
     "registry.test/matriarch:0".clone_into(&mut made.choices.agent_image);
@@ -30,7 +30,7 @@ fn found(cluster: &PostgresCluster, observed: &ObservedObjects) -> ValidatedClus
     validate(&observed_at(Timestamp::UNIX_EPOCH, cluster, observed), &defaults()).cluster.unwrap()
 }
 
-/// Returns `observed` as it is after the operator has stored its choices for omitted fields in a ConfigMap.
+/// Returns `observed` with the `choices.json` that the operator would write for `cluster`.
 fn written(cluster: &ValidatedCluster, observed: &ObservedObjects) -> ObservedObjects {
     let memory = observed.templates.as_ref().unwrap().data.clone().unwrap();
     ObservedObjects { templates: Some(config_map::templates(cluster, memory)), ..observed.clone() }

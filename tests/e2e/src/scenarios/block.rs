@@ -17,8 +17,8 @@ use crate::world::{E2eWorld, now};
 
 /// Writes count as blocked after this time without an acknowledgement.
 const BLOCKED_AFTER_MICROS: u64 = 3_000_000;
-/// How long writes must stay blocked. With `whenShort: continue`, writes would resume after
-/// `failover.shrinkAfter`, so the scenario waits several times as long.
+/// How long writes must stay blocked. This is several times `failover.shrinkAfter`, the time after which
+/// `whenShort: continue` would let writes resume.
 const STALL_DURATION: Duration = Duration::from_secs(20);
 
 /// Cordons all nodes and deletes the pods of both standbys, so that their replacement pods stay pending.

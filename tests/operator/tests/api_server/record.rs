@@ -1,7 +1,5 @@
 //! The operator never replaces a lost record with an empty one while data may exist. An empty record would
 //! let a member run initdb (K15, K20).
-//!
-//! Fails if the operator creates a missing record although data may exist.
 
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ use crate::peers::MemberNotes;
 /// The maximum length of `parametersRefused` in the PostgresCluster's schema.
 const MAX_REFUSAL_CHARS: usize = 1000;
 
-/// The status reports a problem for a member whose agent is silent this long. An agent restart takes less.
+/// The status reports a problem once a member's agent is silent this long. An agent restarts in less time.
 const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 
 /// Builds the status that a leader writes. It contains no WAL position, lag or age, so that it is not
@@ -63,8 +63,8 @@ pub(super) fn leader_status(
                     Some("the leader does not hear its agent".to_owned())
                 },
                 recovering: is_heard && findings.is_some_and(|it| it.recovering),
-                // Only the leader compares the roles' passwords with their Secrets. A peer's result dates
-                // from when that peer was the leader, so ignore it.
+                // Only the leader compares passwords with their Secrets. A peer can only have an outdated
+                // result from its own time as leader, so ignore that result.
                 passwords_differ: findings
                     .filter(|_| own)
                     .and_then(|findings| findings.passwords_differ.clone()),

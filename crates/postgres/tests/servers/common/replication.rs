@@ -22,14 +22,13 @@ use rustix::process::Signal;
 use super::{COPY_TIMEOUT, PgLab, PgMember, TIMEOUT, TestQueries, send_signal};
 
 impl PgMember {
-    /// Starts a primary and a standby. Commits block, because they wait for a different, nonexistent standby.
+    /// Starts a primary and a standby. A commit hangs, because it waits for a standby that does not exist.
     pub(crate) async fn pair(lab: &Arc<PgLab>) -> (Self, Self) {
         let mut one = Self::primary(lab, 1).await;
         let two = Self::standby_of(&mut one, 2).await;
         (one, two)
     }
 
-    /// Starts a primary and a synchronous standby.
     pub(crate) async fn synchronous_pair(lab: &Arc<PgLab>) -> (Self, Self) {
         let (mut one, two) = Self::pair(lab).await;
         one.set_names(any_of(&[&two])).await;
@@ -158,7 +157,6 @@ impl PgMember {
     }
 }
 
-/// Promotes the server and waits until it is a primary on the timeline `expected`.
 pub(crate) async fn promote(session: &Session, expected: Timeline) -> Result<Promoted, PromoteError> {
     request_promotion(session).await?;
     wait_until_promoted(session, expected, || Sample::fixed(TIMEOUT)).await

@@ -10,11 +10,11 @@ use postgres::Binaries;
 use super::{PgLab, TIMEOUT};
 
 /// The environment variable that lists the PostgreSQL `bin` directories to test, separated as in `PATH`.
-/// `cargo xtask` sets the variable when it runs the tests in a root file system with a private `/tmp`.
+/// `cargo xtask` sets the variable when it runs the tests inside an unpacked PostgreSQL image.
 pub(super) const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
 /// Runs the test with each major version in [`SERVERS_VARIABLE`], or with each installed version if the
-/// variable is unset. PostgreSQL refuses to run as root, so root reruns the test as an unprivileged user.
+/// variable is unset. PostgreSQL refuses to run as root, so under root the test reruns as another user.
 pub(crate) fn run_on_each_major<F>(module: &str, name: &str, test: F)
 where
     F: AsyncFn(Arc<PgLab>),
