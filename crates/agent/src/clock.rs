@@ -1,7 +1,7 @@
 //! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
-//! Instants from different machines are never compared. Some requests extend a deadline, for example a lease
-//! renewal. The new deadline then counts from an instant taken *before* the request was sent.
+//! Instants from different machines are never compared. So when a request extends a deadline, as a lease
+//! renewal does, the new deadline counts from a local instant taken *before* the request was sent.
 
 use std::time::Duration;
 

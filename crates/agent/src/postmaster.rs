@@ -29,7 +29,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// PostgreSQL could not be started or stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PostmasterError {
-    /// For example, an old process still runs, another pod holds the volume's lock, or the binary is missing.
+    /// Possible causes: an old process still runs, another pod holds the volume's lock, or the binary is
+    /// missing.
     #[error("the supervisor does not start PostgreSQL: {why}")]
     Refused { why: String },
     #[error("the supervisor does not answer within {timeout:?}")]
@@ -184,9 +185,8 @@ impl Postmaster {
         self.send(&ToSupervisor::Finished)
     }
 
-    /// Stores the start time of this leader's lease in the supervisor, where a restarted agent can read it
-    /// back ([`ha::Memory::lease_from`]). Only asynchronous mode has this lease, which limits how long a
-    /// leader may serve.
+    /// In asynchronous mode, a leader may serve only while its lease lasts. This stores the lease's start in
+    /// the supervisor, where a restarted agent can read it back ([`ha::Memory::lease_from`]).
     pub fn keep_lease(&self, from: Instant) -> Result<(), PostmasterError> {
         self.send(&ToSupervisor::LeaseFrom { at: from })
     }
@@ -220,7 +220,6 @@ impl Postmaster {
         self.inner.boot
     }
 
-    /// Whether the supervisor holds the volume's lock.
     pub fn holds_lock(&self) -> bool {
         *self.inner.lock.borrow()
     }

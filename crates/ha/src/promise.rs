@@ -11,7 +11,7 @@ use crate::types::{Boot, Epoch, Incarnation, MemberId, Timeline};
 pub enum Bootstrap {
     /// There is no data directory yet, or only an unfinished clone.
     Empty,
-    /// Created by `initdb`, and the record does not name this member yet. It has never served a client.
+    /// The directory comes from `initdb` and has never served a client. No record names this member yet.
     Unrecorded,
     /// A copy of the cluster's database. It is wiped only if other copies are proven to exist.
     Member,
@@ -39,9 +39,9 @@ pub struct Promise {
     /// A rewind began and did not end, so the directory must never be started (§4 step 10).
     #[serde(default)]
     pub rewinding: bool,
-    /// Set while the directory has been rewound but is not consistent yet. The value is the timeline of the
-    /// leader that was the rewind's source. The directory may need WAL that the source had not flushed, and
-    /// may hold WAL that a later leader lacks. Cleared once PostgreSQL has accepted a connection.
+    /// The timeline of a rewind's source, from the rewind until PostgreSQL accepts a connection. During that
+    /// time the directory is not consistent, and it may hold WAL that a later leader lacks. So it is cloned
+    /// again if the record moves to a higher timeline (P12).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catching_up: Option<Timeline>,
     /// The last record that this member saw. An election's winner stores its record here before it promotes.
@@ -50,9 +50,9 @@ pub struct Promise {
     /// The last life of this member that won a term. It is stored before PostgreSQL leaves recovery. `None`
     /// if the member never led, or if an older agent version wrote the promise.
     ///
-    /// `led.stopped` is set once that life has stopped PostgreSQL cleanly and sealed itself. Until then, that
-    /// life may still run as a primary. While it may, a later life's seal does not count in the electorates
-    /// of the terms that this member led (§2).
+    /// `led.stopped` is set once that life has stopped PostgreSQL cleanly and sealed itself. A later life may
+    /// be unable to rule out that the older one still runs as a primary. The later life's seal then does not
+    /// count in the electorates of the terms that this member led (§2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
 }
@@ -77,12 +77,12 @@ impl Promise {
 
     /// Stores `record` if it supersedes `last_record`.
     ///
-    /// If `record` names the current life (`me` and `boot`) as leader, sets `led` to this life. That happens
-    /// even if this life learns of its win too late to lead. If `led` kept naming an older life, this
-    /// member's seal would not count in the new term's electorate, and the next election could get stuck.
+    /// If `record` names the current life (`me` and `boot`) as leader, sets `led` to this life, even if it
+    /// learns of its win too late to lead. An older life in `led` could keep this member's seal from counting
+    /// in the new term's electorate, which could block the next election.
     ///
-    /// Forgetting older lives is safe: an election's winner holds every commit that those lives acknowledged,
-    /// and they cannot acknowledge any more commits (§2).
+    /// Forgetting older lives is safe: an election's winner holds every commit that those lives confirmed to
+    /// clients, and they cannot complete any more commits (§2).
     pub fn keep(&mut self, record: &Record, me: &MemberId, boot: Boot) {
         if self.last_record.as_ref().is_some_and(|kept| !record.supersedes(kept)) {
             return;

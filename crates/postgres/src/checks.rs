@@ -141,7 +141,6 @@ impl CheckSession {
 }
 
 impl From<tokio_postgres::Error> for CheckError {
-    /// Prefers PostgreSQL's own message if there is one.
     fn from(error: tokio_postgres::Error) -> Self {
         let reported = error.as_db_error().map(|reported| reported.message().to_owned());
         Self::Refused(reported.unwrap_or_else(|| error.to_string()))

@@ -5,12 +5,12 @@
 //! old `primary_conninfo`. Two conditions prove that:
 //!
 //! 1. The startup process has read the empty `primary_conninfo`. The agent sends it SIGHUP, then pauses
-//!    replay *twice* and waits each time until the startup process confirms the pause. The startup process
-//!    handles signals before each confirmation. For the first pause, it may have done so just before SIGHUP
-//!    arrived. For the second pause, it does so afterwards.
-//! 2. No walreceiver that the startup process requested earlier is still starting. The agent opens two probe
+//!    replay *twice* and waits each time until the startup process confirms the pause. That process checks
+//!    for signals before each confirmation. The first check may have come just before SIGHUP arrived, but the
+//!    second cannot have.
+//! 2. No walreceiver that the startup process requested earlier is still starting. The agent opens two
 //!    connections. Once the postmaster has accepted both, it has forked every requested walreceiver (see
-//!    `has_processed_requests`). `/proc` then lists these processes, even if they have no process title yet.
+//!    `has_processed_requests`). `/proc` then lists these processes, even before they set their `ps` title.
 //!
 //! Tested by `tests/servers/seal.rs` (P8, P9, P13).
 
@@ -165,7 +165,7 @@ pub async fn has_no_walreceiver(
 /// Finds the end of local WAL on a sealed standby, even if replay has not reached it yet (§4 steps 3c and
 /// 3d). Fails if the end is still unknown and replay has made no progress for the time `patience`.
 ///
-/// The caller must have stopped the stream. It must also flush its promise file before it reports the end.
+/// The caller must stop the stream first, and must flush the promise file before reporting the end.
 pub async fn find_end_of_wal(
     layout: &Layout,
     session: &Session,
@@ -404,8 +404,7 @@ fn terminate(processes: &[i32]) -> Result<(), SealError> {
     processes.iter().try_for_each(|pid| signal(*pid, Signal::TERM)).map_err(SealError::Processes)
 }
 
-/// Ends every client session, because any of them may block replay. If this standby became the leader, it
-/// would end them anyway.
+/// Ends all client sessions except the agent's, because any of them may block replay.
 async fn end_sessions(session: &Session) -> Result<(), SealError> {
     const QUERY: &str = "\
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity

@@ -20,7 +20,6 @@ pub const KILL_AGENT: u8 = b'k';
 
 static TEST_CONNECTION: Mutex<Option<UnixStream>> = Mutex::new(None);
 
-/// Runs as supervisor or agent.
 pub fn main() -> ExitCode {
     let ended = match AgentCli::parse().mode {
         AgentMode::Run(config) => {
@@ -78,7 +77,6 @@ fn report_step(kind: StepKind, what: &str) {
     });
     if asked && answer == [KILL_AGENT] {
         kill_process(getpid(), Signal::KILL).unwrap();
-        // Do nothing more until the signal takes effect.
         loop {
             std::thread::park();
         }

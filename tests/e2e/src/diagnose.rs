@@ -13,7 +13,7 @@ use crate::snapshot::ClusterSnapshot;
 use crate::world::E2eWorld;
 
 const LOG_LINES: i64 = 25;
-/// More lines are printed for Patroni, because it has no status page that explains its decisions.
+/// Benchmarks also run Patroni. It gets more lines, because no status page explains its decisions.
 const PATRONI_LOG_LINES: i64 = 400;
 /// In these tests only Patroni's pods have this label.
 const PATRONI_LABEL: &str = "application";
@@ -46,7 +46,6 @@ pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     }
 }
 
-/// Formats a log line. Returns `None` if it is outside `when`, is from a client backend, or is [`NOISE`].
 fn relevant_log_line(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(Timestamp, String)> {
     let Ok(Value::Object(mut fields)) = serde_json::from_str::<Value>(line) else { return None };
     let mut text = |name: &str| match fields.remove(name) {

@@ -49,7 +49,6 @@ impl Hasher for FastHasher {
 
 type MemoTable<K, V> = Mutex<HashMap<K, V, BuildHasherDefault<FastHasher>>>;
 
-/// `decide` with a cache.
 #[derive(Debug)]
 pub struct Decider {
     rules: Rules,

@@ -21,7 +21,6 @@ use crate::golang::RigPrograms;
 /// How long containerd may take to start or to stop.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the template directory, and builds it if it is missing.
 pub(crate) fn ensure(cache: &Cache, programs: &RigPrograms, archives: &[PathBuf]) -> Result<PathBuf> {
     let mut key = Key::new("template 1").with(programs.containerd.to_string_lossy().as_bytes());
     for archive in archives {
@@ -77,7 +76,6 @@ fn copy_below(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A temporary containerd that imports the images.
 struct Containerd {
     child: Child,
     socket: PathBuf,
@@ -120,8 +118,8 @@ impl Containerd {
         Ok(server)
     }
 
-    /// Stops containerd cleanly, so that its databases are consistent. `self.child` is the `unshare` process,
-    /// so SIGTERM goes to the child of that process.
+    /// Stops containerd cleanly, so that its databases are consistent. `self.child` is `unshare`, and
+    /// containerd is its child.
     fn stop(mut self) -> Result<()> {
         let children = format!("/proc/{0}/task/{0}/children", self.child.id());
         let children = fs::read_to_string(children).unwrap_or_default();

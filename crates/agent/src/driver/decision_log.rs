@@ -79,7 +79,6 @@ impl DecisionLog {
     }
 }
 
-/// Writes lines until the log ends, a write fails, or the file reaches its size limit.
 fn write_lines(mut file: impl Write, waiting: &Receiver<String>) {
     let mut written = 0;
     while let Ok(line) = waiting.recv() {

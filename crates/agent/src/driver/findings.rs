@@ -6,7 +6,6 @@ use postgres::diverged_wal::{self, KeptContents};
 use super::context::Context;
 use crate::http::{DivergedWal, Findings};
 
-/// Applies `change` to the findings, and logs them if they have changed.
 pub(crate) fn update_findings(context: &Context, change: impl FnOnce(&mut Findings)) {
     context.findings.send_if_modified(|findings| {
         let before = findings.clone();
@@ -27,8 +26,8 @@ pub(crate) fn update_findings(context: &Context, change: impl FnOnce(&mut Findin
     });
 }
 
-/// Updates only the finding that lists diverged WAL. A rewind or clone discards diverged WAL from the data
-/// directory, but saves it on the volume. Call this if the saved WAL changes while PostgreSQL is stopped.
+/// Call this if the saved diverged WAL changes while PostgreSQL is stopped, because the regular inspection
+/// needs a running server.
 pub(crate) async fn update_diverged_wal(context: &Context) -> anyhow::Result<()> {
     let diverged_wal = list_diverged_wal(&context.layout).await?;
     update_findings(context, |findings| findings.diverged_wal = diverged_wal);

@@ -33,9 +33,9 @@ pub(super) async fn read(context: &Context) -> Postgres {
 
 /// Whether `seen` may be cached. `ended` means that all processes of the server have exited.
 ///
-/// A primary's files are read even before its processes exit, because the next leader waits for the result.
-/// If they show a clean stop, caching is safe: PostgreSQL does not write its control file after the shutdown
-/// checkpoint.
+/// During a switchover the next leader waits for this member's state, so a primary's files are read even
+/// before its processes exit. A clean stop may be cached that early, because PostgreSQL does not write its
+/// control file after the shutdown checkpoint.
 fn is_final(seen: &Postgres, ended: bool) -> bool {
     match seen {
         Postgres::Unknown { .. } => false,

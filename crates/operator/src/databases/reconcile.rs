@@ -45,14 +45,13 @@ pub enum Error {
     Timeout,
 }
 
-/// The controller's entry point. Skips clusters that no resource refers to, and applies the timeout.
 pub(super) async fn reconcile(
     cluster: Arc<PartialObjectMeta<PostgresCluster>>,
     context: Arc<DatabasesContext>,
 ) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    // Remove the cluster from `referenced_clusters` before reading its resources. A resource that appears
-    // during the reconciliation then adds the cluster again.
+    // `referenced_clusters` holds the clusters that resources refer to. Remove the entry before reading the
+    // resources: a later removal could erase the reference of a resource that was created meanwhile.
     let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_resources(&context, &key.0, &key.1, &from));
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));
@@ -157,8 +156,7 @@ pub async fn reconcile_resources(
     })))
 }
 
-/// Removes a resource's finalizer after the leader has dropped its role or database. For a role, first
-/// deletes the Secret with the login credentials.
+/// Call this only after the leader has dropped the resource's role or database.
 async fn finish_deletion(calls: &Calls, resource: &Resource) -> Result<(), CallError> {
     if resource.kind == Kind::Role {
         let namespace = resource.metadata.namespace.as_deref().unwrap_or_default();
@@ -222,7 +220,6 @@ fn resources(roles: &[PostgresRole], databases: &[PostgresDatabase]) -> Vec<Reso
     roles.iter().map(Resource::of_role).chain(databases.iter().map(Resource::of_database)).collect()
 }
 
-/// Writes into the status of each resource that its cluster does not exist.
 async fn report_missing_cluster(
     calls: &Calls,
     namespace: &str,
@@ -253,7 +250,6 @@ async fn refuse_all(
     Ok(())
 }
 
-/// Computes the status of a resource and writes it if it has changed.
 async fn report_outcome(
     calls: &Calls,
     cluster: &str,

@@ -18,7 +18,7 @@ pub struct StatusInputs<'a> {
     pub progress: Progress,
     /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
-    /// A member whose replacement is needed but blocked, and why.
+    /// A member whose pod or volume should be replaced but may not be: the pod's name, and the reason.
     pub held: Option<(String, String)>,
     /// The condition's reason and message, if the spec or one of the cluster's objects was refused.
     pub refusal: Option<(&'static str, String)>,
@@ -33,7 +33,6 @@ pub struct StatusInputs<'a> {
 }
 
 impl<'a> StatusInputs<'a> {
-    /// Inputs that report nothing but what was observed.
     pub fn of_observed(observed: &'a ObservedCluster) -> Self {
         Self {
             observed,

@@ -140,7 +140,8 @@ fn what_users_write_is_accepted() {
         "  podTemplate: {metadata: {annotations: {a: b}}, spec: {containers: [{name: postgres, env: [{name: TZ, value: UTC}]}]}}",
         "  securityContext: {}",
         "  postgres: {hbaSecret: {name: pg-ldap}, hba: ['host all all all ldap ldapserver=a ldapbindpasswd=$(pw)']}",
-        // Without `hbaSecret`, `$(b)` inside a longer value is plain text. Released versions accept it too.
+        // Without `hbaSecret`, `$(b)` inside a longer value is plain text.
+        // Released operators accept this line, so it must stay valid.
         "  postgres: {hba: ['host all all all ldap ldapserver=a ldapbindpasswd=a$(b)c']}",
         "  update: {strategy: manual, maintenanceWindows: [\"Mon-Fri 22:00-01:30 Europe/Berlin\"]}",
         "  podTemplate: {metadata: {creationTimestamp: null}, spec: {containers: [], tolerations: [{operator: Exists, tolerationSeconds: 5}], volumes: [{name: v, emptyDir: {sizeLimit: 1Gi}}], initContainers: [{name: i, image: x, livenessProbe: {httpGet: {port: 80}}, resources: {limits: {cpu: \"1\"}}}]}}",

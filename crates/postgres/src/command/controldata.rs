@@ -33,7 +33,7 @@ impl ClusterState {
         matches!(self, Self::ShutDown | Self::ShutDownInRecovery)
     }
 
-    /// Whether the server was last in recovery.
+    /// Whether the server last ran in archive recovery, as a standby does. Crash recovery does not count.
     pub fn is_standby(&self) -> bool {
         matches!(self, Self::ShutDownInRecovery | Self::InArchiveRecovery)
     }

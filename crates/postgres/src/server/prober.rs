@@ -43,11 +43,9 @@ pub struct ObservedStandby {
     /// received WAL is at least this old.
     pub heard_ago: Option<Duration>,
     pub replayed: Option<Lsn>,
-    /// Whether there is a walreceiver that streams.
     pub streaming: bool,
     /// The process id of the walreceiver, if there is one.
     pub receiver: Option<i32>,
-    /// The timeline that the walreceiver receives.
     pub received_timeline: Option<Timeline>,
     /// The host name that the walreceiver connects to. The upstream server's certificate has the same name.
     pub upstream_host: Option<String>,
@@ -56,7 +54,6 @@ pub struct ObservedStandby {
     pub paused: bool,
 }
 
-/// A server out of recovery.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObservedPrimary {
     /// The start time of the postmaster in Unix microseconds.
@@ -78,7 +75,6 @@ pub struct Prober {
     session: Option<Session>,
     /// Connected only while the replay timeline has to be read.
     replication: ReplicationConnection,
-    /// The last known replay timeline.
     timeline: Option<Timeline>,
 }
 
@@ -115,7 +111,6 @@ enum ObserveError {
 }
 
 impl Prober {
-    /// Creates a prober without connecting. The first use opens the session.
     pub fn new(layout: Layout) -> Self {
         Self { replication: ReplicationConnection::new(&layout), layout, session: None, timeline: None }
     }
@@ -139,7 +134,6 @@ impl Prober {
         })
     }
 
-    /// Returns the prober's session, so that callers can run their own queries. Opens it if necessary.
     pub async fn session(&mut self, timeout: Duration) -> Result<&Session, ConnectError> {
         let session = match self.session.take() {
             Some(session) if !session.is_closed() => session,

@@ -2,15 +2,16 @@
 //! locale and time zone.
 //!
 //! [`super::ServerSettings::write`] replaces `postgresql.conf`, so the values are kept in `initdb.conf` in
-//! the data directory. Clones and rewinds copy that file, so all members have the same values. An older data
-//! directory may lack `initdb.conf`. It then keeps PostgreSQL's defaults, because any stored results of
-//! `to_tsvector(text)` depend on those defaults (decision 31). Also tested by `tests/servers/stock.rs`.
+//! the data directory. Clones and rewinds copy that file, so all members have the same values.
+//!
+//! A data directory without `initdb.conf` keeps PostgreSQL's defaults. Other values could break text search,
+//! because stored results of `to_tsvector(text)` were computed with the defaults (decision 31). Also tested
+//! by `tests/servers/stock.rs`.
 
 use std::path::Path;
 
 use crate::durable::{self, DurableError};
 
-/// The name of the file in the data directory.
 const FILE: &str = "initdb.conf";
 
 /// The parameters that are kept. The other values that `initdb` writes are either PostgreSQL's built-in

@@ -1,9 +1,9 @@
 //! Limits how much of its volume the write-ahead log takes.
 //!
-//! PostgreSQL's defaults can fill a small volume: they keep unlimited WAL for an absent standby, and allow 1
-//! GB of WAL between checkpoints. So this module derives defaults for four parameters from the volume's size
-//! and from the space that data leaves free. All four take effect with a reload, so the data and the volume
-//! can grow without a restart. Also tested by `tests/servers/slots.rs`.
+//! PostgreSQL's defaults can fill a small volume: they keep unlimited WAL for an absent standby, and allow
+//! 1 GB of WAL between checkpoints. So this module derives defaults for four parameters from the size of the
+//! volume and of the data. All four take effect with a reload, so the data and the volume can grow without a
+//! restart. Also tested by `tests/servers/slots.rs`.
 
 use crate::wal::SegmentSize;
 
@@ -47,7 +47,7 @@ impl WalRetention {
         self.reserve
     }
 
-    /// How much WAL may be kept for absent standbys and for an archive that cannot be reached.
+    /// How much WAL may be kept for absent standbys. The agent also uses it to limit unarchived WAL.
     pub fn limit_for_absent_members(self) -> u64 {
         self.max_slot_wal_keep_size
     }

@@ -63,7 +63,6 @@ pub(crate) async fn node_gone(world: &E2eWorld) -> Result<()> {
     world.discard_shared().await
 }
 
-/// Waits until the node's condition `Ready` has this status.
 async fn wait_for_node(nodes: &Api<Node>, node: &str, status: &str) -> Result<()> {
     wait::until(&format!("{node} has Ready={status}"), HEAL_TIMEOUT, async || {
         let conditions = nodes.get(node).await?.status.and_then(|it| it.conditions).unwrap_or_default();

@@ -15,8 +15,6 @@ use serde_json::json;
 use crate::cluster::FORM_TIMEOUT;
 use crate::world::{E2eWorld, merge_patch};
 
-/// Uses a member's token for requests that must be refused, such as changing a pod's image, changing another
-/// cluster's record, and reading Secrets.
 pub(crate) async fn member_token(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

@@ -11,12 +11,11 @@ use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollOutStep {
-    /// Every pod has the active template, which is the template that the operator chose for the StatefulSet.
+    /// Every pod has the StatefulSet's template.
     Done,
     /// No pod may be replaced yet, for this reason.
     Wait(String),
-    /// This member is next. Before its pod is deleted, the member leaves the electorate. If it is the leader,
-    /// it first switches over.
+    /// This member is next. It first switches over if it leads, and leaves the electorate if it can.
     Replace {
         pod: String,
         /// `None` until the member may stop.
@@ -85,7 +84,7 @@ pub fn decide_roll_out(facts: &ClusterFacts, target: &str) -> RollOutStep {
     RollOutStep::Replace { pod: pod.clone(), delete }
 }
 
-/// Whether a member's pod can be deleted without losing the leader or the quorum (K16).
+/// Whether a member's pod may be deleted now (K16).
 fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     if pod == leader {
         return facts.instances == 1;
@@ -93,8 +92,8 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     if !facts.in_any_electorate.contains(pod) {
         return true;
     }
-    // With `whenShort: block`, a standby cannot leave the electorate if commits need its acknowledgements. So
-    // stop the standby while it is still in the electorate. Commits wait until its pod is back.
+    // With `whenShort: block`, a standby that commits need never leaves the electorate. Its pod is deleted
+    // anyway, and commits wait until the pod is back.
     let left = facts.in_current_electorate.iter().filter(|name| *name != pod).count();
     facts.when_short == WhenShort::Block && left < facts.acks as usize
 }
