@@ -16,7 +16,7 @@ use backup::{BackupKind, Error, Installation, PgBackRest, RepositoryConfig, S3, 
 use rustix::process::{Pid, Signal, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The S3 secret key and the encryption passphrase. Neither may ever be visible to other processes.
+/// The S3 secret key and the encryption passphrase. pgBackRest must never show them to other processes.
 const SECRETS: [&str; 2] = ["geheimer-schluessel", "geheime-losung"];
 
 struct BackupFixture {
@@ -36,7 +36,7 @@ impl Drop for BackupFixture {
 }
 
 impl BackupFixture {
-    /// Starts the S3 server. Returns `None` if the programs are missing.
+    /// Returns `None` if the programs are missing.
     fn start() -> Option<Self> {
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
         let (Some(programs), Some(pgbackrest), Some(store)) = (
@@ -106,7 +106,6 @@ impl BackupFixture {
         }
     }
 
-    /// Configures pgBackRest for the data directory named `database`.
     fn configure(&self, database: &str, repository: &RepositoryConfig) -> PgBackRest {
         let server = Server {
             standby: None,
@@ -119,7 +118,6 @@ impl BackupFixture {
         PgBackRest::configure(&self.pgbackrest, &directory, repository, &server).unwrap()
     }
 
-    /// Starts PostgreSQL on the data directory named `database`, with WAL archiving through pgBackRest.
     fn serve_archiving(&self, database: &str) -> PostgresServer {
         let program = std::env::var("MATRIARCH_PGBACKREST").unwrap();
         let configuration = self.path(&format!("{database}.pgbackrest/pgbackrest.conf"));
@@ -147,7 +145,6 @@ impl BackupFixture {
         PostgresServer(server.spawn().unwrap())
     }
 
-    /// Retries a query until it succeeds, and returns its result.
     fn query(&self, sql: &str) -> String {
         let begun = Instant::now();
         loop {
@@ -185,7 +182,7 @@ fn watch_processes(end: &AtomicBool) -> Vec<String> {
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
             let environment = std::fs::read(process.path().join("environ")).unwrap_or_default();
             let environment = String::from_utf8_lossy(&environment).into_owned();
-            // Search only pgBackRest's environment, because the S3 server's environment does contain the key.
+            // Skip the environments of other programs, because the S3 server's does contain the key.
             let shown = if line.contains("pgbackrest") { line.clone() + &environment } else { line };
             if SECRETS.iter().any(|secret| shown.contains(secret)) {
                 found.push(shown);
@@ -256,7 +253,6 @@ async fn what_was_archived_and_backed_up_is_restored() {
     check_damage_is_noticed(&fixture, &info.backup[0].label).await;
 }
 
-/// Corrupts one byte of the backup `full` in the S3 store, and checks that the restore reports the damage.
 async fn check_damage_is_noticed(fixture: &BackupFixture, full: &str) {
     let bundle = fixture.path("s3/backups/here/uid/backup/postgres").join(full).join("bundle/1");
     let mut bytes = std::fs::read(&bundle).unwrap();

@@ -1,7 +1,7 @@
 //! Each member reports a digest of the certificates that it uses. This module computes that digest (K10).
 //!
-//! The operator computes the same digest from the authorities and certificates that it has published. If the
-//! digests are equal, the member uses all of them. A different or missing digest proves nothing.
+//! The operator computes the same digest from the authorities and certificates that it has published. Equal
+//! digests prove that the member has loaded all those files. A different or missing digest proves nothing.
 
 use std::collections::BTreeMap;
 

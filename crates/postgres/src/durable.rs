@@ -1,6 +1,7 @@
 //! Writes, renames and removes files so that a crash at any moment leaves either the old or the new state.
 //!
-//! Readers never see half a file, and a function returns only when the new state is durable.
+//! Readers never see half a file, and a function returns only when the new state is durable. There are two
+//! exceptions: `remove_tree` is not atomic, and `replace_if_changed` does not flush.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -22,7 +23,6 @@ pub struct DurableError {
 }
 
 impl DurableError {
-    /// Returns a function for `map_err` that adds the step and the path to an I/O error.
     pub(crate) fn at(step: &'static str, path: &Path) -> impl Fn(io::Error) -> Self + Copy {
         move |source| Self { step, path: path.to_owned(), source }
     }
@@ -32,11 +32,7 @@ pub(crate) fn parent_directory(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("."))
 }
 
-/// Replaces the file at `path`. Writes and flushes a temporary file in the same directory, renames it to
-/// `path`, and flushes the directory.
-///
-/// After a crash, the file has the old or the new content. The next call overwrites a leftover temporary
-/// file.
+/// Replaces the file at `path`. After a crash, the file has the old or the new content.
 pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), DurableError> {
     replace(path, content, mode, true)
 }
@@ -127,8 +123,7 @@ fn finish_removal(step: &'static str, path: &Path, removed: io::Result<()>) -> R
     Ok(true)
 }
 
-/// Lists the name and path of each directory entry whose file type passes the filter `wanted`. A missing
-/// directory counts as empty.
+/// A missing directory counts as empty.
 pub(crate) fn list_entries(
     path: &Path,
     wanted: fn(&fs::FileType) -> bool,
@@ -172,7 +167,6 @@ pub async fn run_in_order<T: Send + 'static>(
     .map_err(io::Error::other)
 }
 
-/// Like [`run_in_order`], for work that fails with [`DurableError`].
 pub(crate) async fn run_file_work_in_order<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, DurableError> + Send + 'static,

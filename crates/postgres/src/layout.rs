@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use crate::durable::{self, DurableError};
 
-/// The default directory of PostgreSQL's Unix socket.
 pub const RUN_DIRECTORY: &str = "/var/run/postgresql";
 pub const PORT: u16 = 5432;
 
@@ -52,7 +51,7 @@ impl Layout {
         self.volume.join("pgdata.old")
     }
 
-    /// If a clone replaces a data directory with diverged WAL, the old WAL and control file are kept here.
+    /// If a data directory has diverged and a clone replaces it, the old WAL and control file are kept here.
     /// They stay until a user deletes them (§4 step 10).
     pub fn diverged_data(&self) -> PathBuf {
         self.volume.join("pgdata.diverged")
@@ -90,7 +89,6 @@ impl Layout {
         &self.run
     }
 
-    /// The port, which is also part of the socket's name.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -116,7 +114,6 @@ impl Layout {
     }
 }
 
-/// Creates a directory with mode 0700, or corrects its mode.
 pub(crate) fn private_directory(path: &Path) -> Result<(), DurableError> {
     let failed = |step| DurableError::at(step, path);
     match fs::DirBuilder::new().mode(0o700).create(path) {

@@ -26,8 +26,8 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// How long the state must stay unchanged before the reference run counts as finished.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
-/// The cluster may reach its final state before the step that triggers the kill, because some steps, such as
-/// maintenance, come late. The test then waits this long for that step.
+/// How long to wait for the step that triggers the kill, if the cluster is already in its final state. Some
+/// steps, such as maintenance, come that late.
 const LATE_STEP_WAIT: Duration = Duration::from_secs(6);
 /// The settings for scenarios in which the primary does not come back.
 const FAST_FAILOVER: TestSettings<'static> =
@@ -56,7 +56,6 @@ pub(crate) enum CrashScenario {
 pub(crate) struct ScenarioResult {
     /// The steps of the agent that the scenario tests.
     pub(crate) steps: Vec<AgentStep>,
-    /// The final state of the cluster.
     pub(crate) end: Value,
     /// Whether the agent was killed. False if the step that triggers the kill never occurred.
     pub(crate) killed: bool,
@@ -146,8 +145,7 @@ impl CrashScenario {
         Ok(ScenarioResult { steps, end, killed })
     }
 
-    /// Brings the cluster into the scenario's initial state. Returns a session that must stay open during the
-    /// scenario, if there is one.
+    /// Returns a session that must stay open during the scenario, if there is one.
     async fn prepare(self, cluster: &TestCluster) -> anyhow::Result<Option<Session>> {
         match self {
             Self::Failover => {
@@ -170,7 +168,6 @@ impl CrashScenario {
         Ok(None)
     }
 
-    /// Waits until the cluster has the expected roles and has not changed for a while. Returns that state.
     async fn settle(self, cluster: &TestCluster) -> anyhow::Result<Value> {
         let (_, leader, standby) = self.roles();
         let start = Instant::now();
@@ -361,8 +358,8 @@ pub(crate) async fn open_many_savepoints(cluster: &TestCluster, member: &str) ->
     Ok(session)
 }
 
-/// Makes the standby replay a new checkpoint of the leader and create a restartpoint from it. After its next
-/// start, the standby then begins recovery at the leader's current WAL position.
+/// Makes the standby replay a new checkpoint of the leader and create a restartpoint from it. At its next
+/// start, the standby begins recovery at that checkpoint.
 pub(crate) async fn advance_restartpoint(
     cluster: &TestCluster,
     leader: &str,

@@ -1,7 +1,7 @@
 //! Mutations are deliberate bugs: each switches off one rule of the protocol, to show that the rule matters.
 //!
-//! Without most of the rules, an invariant fails in the simulation. Each remaining rule either duplicates
-//! another rule's protection, or only reduces downtime or the number of elections.
+//! Most mutations make an invariant fail in the simulation. The others switch off a rule that duplicates
+//! another rule's protection, or that only reduces downtime or the number of elections.
 
 use ha::{Rule, Rules};
 
@@ -26,8 +26,8 @@ pub struct WorldRules {
     pub flush_before_reply: bool,
     /// A new volume has a new incarnation (I3).
     pub new_incarnation: bool,
-    /// The agent finds the end of a standby's WAL by reading the WAL. A sleeping startup process does not
-    /// prove that replay has reached the end (P8).
+    /// The agent finds the end of a standby's WAL by reading the WAL. It cannot rely on the replay position,
+    /// because PostgreSQL's startup process can sleep while WAL is still unread (P8).
     pub measure_end: bool,
     /// Timeline history files are written before a promotion, so that PostgreSQL takes the recorded timeline
     /// (P11).
@@ -42,7 +42,7 @@ pub struct WorldRules {
     pub end_every_process: bool,
     /// A compare-and-swap expects the version of the record on which the decision was based.
     pub snapshot_version: bool,
-    /// A leader of an older epoch cannot change the write route (the EndpointSlice of `pgwrite`) (S5).
+    /// A leader of an older epoch cannot change the write route, the EndpointSlice of `pgwrite` (S5).
     pub route_guard: bool,
     /// Before a rewind begins, the promise file marks the copy as being rewound (§4 step 10).
     pub mark_rewinding: bool,
@@ -61,8 +61,8 @@ pub struct WorldRules {
     pub give_up_rereads: bool,
     /// A lost record is restored only after every member has reported its stored copy of the record (§2).
     pub rebuild_with_all: bool,
-    /// A member reports its stored copy of the record only after it has seen for itself that the record is
-    /// lost. It does not report while one of its swaps is pending (§2).
+    /// A member reports its stored copy of the record only if it has itself seen that the record is lost, and
+    /// if none of its swaps is pending (§2).
     pub rebuild_closed: bool,
     /// The operator creates an empty Lease before it asks the members about a lost record, and restores the
     /// record only into that same Lease (§2).
@@ -135,7 +135,6 @@ pub enum Cost {
 pub struct Mutation {
     /// The name on the command line and in the table.
     pub name: &'static str,
-    /// The description in the table.
     pub what: &'static str,
     pub serves: Serves,
     /// Faults that are made much more frequent, to expose the mutation sooner.
@@ -147,7 +146,6 @@ pub struct Mutation {
     switch: fn(&mut Rules, &mut WorldRules),
 }
 
-/// A mutation of a safety rule. By default it is tested in quorum mode, with the usual mix of faults.
 const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &mut WorldRules)) -> Mutation {
     Mutation {
         name,
@@ -161,19 +159,16 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
 }
 
 impl Mutation {
-    /// The switches with only this mutation's rule off.
     pub fn rules(&self) -> (Rules, WorldRules) {
         let (mut rules, mut world) = (Rules::default(), WorldRules::default());
         self.switch_off(&mut rules, &mut world);
         (rules, world)
     }
 
-    /// Switches this rule off, in addition to those that are already off.
     pub fn switch_off(&self, rules: &mut Rules, world: &mut WorldRules) {
         (self.switch)(rules, world);
     }
 
-    /// The options of the simulations that test this mutation.
     pub fn kind(&self) -> SeedKind {
         SeedKind { faults: true, asynchronous: self.asynchronous, focus: self.focus }
     }

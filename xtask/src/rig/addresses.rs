@@ -38,7 +38,6 @@ impl Stack {
     }
 }
 
-/// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Family {
     /// The `addressType` of an EndpointSlice.

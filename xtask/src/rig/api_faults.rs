@@ -27,10 +27,8 @@ use super::relay;
 use crate::command::wait_until;
 use crate::{checkout, command};
 
-/// The base name of the relay's log file and PID file.
 const NAME: &str = "api-faults";
 const PORT: u16 = 6444;
-/// The nftables table that redirects pods to the relay.
 const TABLE: &str = "matriarch_answers";
 /// How long the relay may take to start or to stop.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +46,8 @@ pub(crate) enum ApiFault {
     Failing,
 }
 
-/// Starts the relay and redirects all pods to it. An open connection breaks when its pod next sends a packet.
+/// Starts the relay and redirects all pods to it. The redirection breaks each open connection as soon as the
+/// pod sends a packet on it.
 pub(crate) fn inject(layout: &RigLayout, fault: ApiFault) -> Result<()> {
     clear(layout)?;
     let own = checkout::own_program()?.to_string_lossy().into_owned();
@@ -143,7 +142,6 @@ impl RelayTls {
     }
 }
 
-/// Reads one request from the pod (`near`). Either refuses it or forwards it to the API server (`far`).
 fn answer<F: Read + Write>(
     mut near: impl Read + Write,
     far: impl FnOnce() -> Result<F>,
@@ -198,14 +196,12 @@ fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
     fields.find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
 }
 
-/// Replaces the `Connection` header with `Connection: close`.
 fn with_connection_close(head: &str) -> String {
     let kept = |line: &&str| !line.is_empty() && !line.to_ascii_lowercase().starts_with("connection:");
     let lines: Vec<&str> = head.lines().filter(kept).chain(["Connection: close", "", ""]).collect();
     lines.join("\r\n")
 }
 
-/// Returns a 409, 429 or 500 response in the API server's format. `chance` selects it. A GET never gets 409.
 fn refusal(head: &str, chance: u64) -> String {
     let (code, reason) = match chance % 3 {
         0 if !head.starts_with("GET ") => (409, "Conflict"),
@@ -230,7 +226,6 @@ mod tests {
 
     use super::*;
 
-    /// An in-memory connection.
     #[derive(Debug, Default)]
     struct Pipe {
         incoming: Cursor<Vec<u8>>,

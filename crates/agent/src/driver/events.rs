@@ -5,7 +5,6 @@ use ha::{Decision, Reason};
 use super::event_sender::EventSender;
 use crate::http::Findings;
 
-/// What was reported last.
 #[derive(Debug, Default)]
 pub(super) struct ReportedEvents {
     refused: Option<String>,
@@ -14,7 +13,6 @@ pub(super) struct ReportedEvents {
 }
 
 impl ReportedEvents {
-    /// Sends an Event when PostgreSQL refuses its configuration parameters, and again when `why` changes.
     pub(super) fn report_refused_parameters(
         &mut self,
         event_sender: &EventSender,
@@ -30,7 +28,6 @@ impl ReportedEvents {
         }
     }
 
-    /// Sends an Event for each kind of problem in `found` that is new or has changed.
     pub(super) fn report_findings(&mut self, event_sender: &EventSender, cluster_uid: &str, found: Findings) {
         let lowered = found.lowered_durability.join("; ");
         if found.lowered_durability != self.findings.lowered_durability && !lowered.is_empty() {

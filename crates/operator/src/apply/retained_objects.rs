@@ -1,8 +1,7 @@
 //! Patches the metadata of objects that outlive their cluster: volume claims, the Lease and password Secrets.
 //!
-//! Kubernetes creates the volume claims, and members write the record on the Lease. So the operator only adds
-//! annotations to those objects. A user may choose a password by creating its Secret before the cluster. The
-//! operator then has to adopt that Secret.
+//! The claims and the Lease only get annotations, because Kubernetes creates the claims and members write the
+//! record. A user may choose a password by creating its Secret before the cluster. Such a Secret is adopted.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;
@@ -41,7 +40,7 @@ async fn add_annotations<K: Object>(calls: &Calls, object: &K) -> Result<(), App
     patch_metadata(calls, object, &json!({"uid": object.uid(), "annotations": wanted})).await
 }
 
-/// Adds the cluster's label to user-created password Secrets. The label lets the operator write to them.
+/// Adds the cluster's label to user-created password Secrets, so that the operator treats them as its own.
 pub(super) async fn adopt_secrets(
     calls: &Calls,
     cluster: &ValidatedCluster,

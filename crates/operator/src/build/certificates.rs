@@ -6,8 +6,9 @@
 //! - was signed by another authority, or
 //! - has reached two thirds of its lifetime.
 //!
-//! Members load a new certificate without a restart (K10). The authority's key is in a Secret that members
-//! cannot read. The module [`rotation`] replaces the authority itself.
+//! Members load a reissued certificate without a restart (K10).
+//!
+//! The authority's key is in a Secret that members cannot read. [`rotation`] replaces the authority itself.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +75,6 @@ pub fn build(
     })
 }
 
-/// Describes the server, client and peer certificates, in this order, each with the name of its Secret.
 fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     let (write, read) = (cluster.write_service(), cluster.read_service());
     let mut server_names = pki::names::server_names(&cluster.name, &cluster.namespace, &[&write, &read]);
@@ -117,7 +117,6 @@ fn authority_secret(
     Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() }
 }
 
-/// The authority that signs new certificates, and the fingerprints of all trusted authorities.
 struct Signing<'a> {
     authority: &'a Authority,
     trusted_by_all: bool,

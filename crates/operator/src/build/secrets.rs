@@ -23,7 +23,6 @@ pub fn random_password() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH)
 }
 
-/// The password in a Secret, unless it is empty or not UTF-8.
 pub fn password_of(secret: &Secret) -> Option<String> {
     text(secret, "password").filter(|password| !password.is_empty())
 }
@@ -53,8 +52,8 @@ pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
 const LIBPQ_TIMEOUTS: &str = "connect_timeout=2&keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3\
                             &tcp_user_timeout=2500";
 
-/// The timeouts for pgjdbc. `socketTimeout` is omitted, because the driver would abandon long statements that
-/// the server then commits. `loginTimeout` is omitted, because a slow JVM's startup time counts against it.
+/// The timeouts for pgjdbc. `socketTimeout` is omitted, because pgjdbc would give up on a long statement that
+/// the server still commits. `loginTimeout` is omitted, because it includes a slow JVM's startup time.
 const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 
 /// The connect timeout in seconds for programs that read libpq's environment variables. Some programs apply
@@ -77,7 +76,6 @@ pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) 
 pub struct Login<'a> {
     pub user: &'a str,
     pub password: &'a str,
-    /// The database name to put into the URIs.
     pub database: &'a str,
 }
 

@@ -70,7 +70,7 @@ pub enum SpecRefusal {
     PodTemplate { why: String },
     #[error("podTemplate: {field} belongs to the operator; remove it")]
     PodTemplateField { field: &'static str },
-    /// Pods of the template could access their node. `fields` has the path and value of each refused field.
+    /// The template gives a pod access to its node. `fields` has the path and value of each refused field.
     #[error(
         "podTemplate: a pod could reach its node with {fields}, which the pod security standard baseline forbids; remove it, or allow it to every cluster with the chart's value podTemplate.allowHostAccess: true"
     )]
@@ -84,12 +84,10 @@ pub enum SpecRefusal {
 pub struct SpecRefusals(Vec<SpecRefusal>);
 
 impl SpecRefusals {
-    /// Stores the error of a failed check, or returns the value of a successful one.
     pub fn keep<T>(&mut self, checked: Result<T, SpecRefusal>) -> Option<T> {
         checked.map_err(|refusal| self.0.push(refusal)).ok()
     }
 
-    /// Returns the value in `checked` if no check has failed, and otherwise all refusals as one error.
     pub fn finish<T>(mut self, checked: Option<T>) -> Result<T, SpecRefusal> {
         match checked {
             Some(checked) if self.0.is_empty() => Ok(checked),

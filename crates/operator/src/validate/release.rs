@@ -23,7 +23,6 @@ impl PostgresRelease {
         Some(Self { major: major.parse().ok()?, minor: rest.get(..end)?.parse().ok()? })
     }
 
-    /// The release that an image's tag names, if its major version is `major`.
     pub fn of_image(image: &str, major: i32) -> Option<Self> {
         let without_digest = image.split('@').next()?;
         let (_, tag) = without_digest.rsplit('/').next()?.split_once(':')?;

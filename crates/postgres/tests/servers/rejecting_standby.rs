@@ -10,7 +10,6 @@ use postgres::subtransactions::find_overflowed;
 
 use crate::common::{PgMember, ShutdownMode, TIMEOUT, each_major, wait_until};
 
-/// Opens a transaction with `count` savepoints, each of which inserts a row.
 async fn savepoints(on: &PgMember, count: usize) -> tokio_postgres::Client {
     let client = on.client().await;
     let mut script = "BEGIN;".to_owned();
@@ -38,7 +37,7 @@ each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promo
     assert!(matches!(two.observe().await, Observation::Starting { .. }), "{:?}", two.observe().await);
     two.stop(ShutdownMode::Immediate).await;
 
-    // Restart `two` without an upstream, as after a seal. `two` then never sees the open transaction end.
+    // Restart `two` without an upstream, as after a seal. It never learns that the transaction has ended.
     let flushed = one.flushed().await;
     one.kill().await;
     drop(open);

@@ -17,7 +17,6 @@ use crate::process::{self, ProcessMemory};
 /// Events, and runs queued reconciles.
 const SETTLE: Duration = Duration::from_secs(15);
 
-/// The result of one repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ScaleResult {

@@ -1,7 +1,7 @@
 //! Parses a PostgreSQL connection URI, such as the one in a cluster's app Secret, and resolves its host.
 //!
 //! Parameters have libpq's units: milliseconds for `tcp_user_timeout`, and seconds for other durations. An
-//! unknown parameter is an error, because a test could otherwise pass only because a setting was ignored.
+//! unknown parameter is an error, so that no test passes just because its setting was ignored.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -85,7 +85,6 @@ impl DatabaseUri {
                     config.tcp_user_timeout(Duration::from_millis(number()?));
                 }
                 "sslrootcert" => authority = Some(PathBuf::from(value)),
-                // These parameters are accepted and ignored.
                 "target_session_attrs" | "application_name" | "channel_binding" | "options" => {}
                 other => bail!("parameter {other} of the URI is not understood"),
             }
@@ -102,7 +101,6 @@ impl DatabaseUri {
         }
     }
 
-    /// Sets the password, unless the URI already has a password.
     #[must_use]
     pub(crate) fn or_password(mut self, password: Option<String>) -> Self {
         if let Some(password) = password
@@ -155,7 +153,6 @@ fn percent_decode(text: &str) -> Result<String> {
     String::from_utf8(bytes).context("the URI is not UTF-8")
 }
 
-/// Resolves one name, and caches the address for [`DNS_CACHE_TIME`] or forever.
 #[derive(Debug, Default)]
 pub(crate) struct Resolver {
     forever: bool,
@@ -168,12 +165,10 @@ impl Resolver {
         Self { forever: true, known: Mutex::default() }
     }
 
-    /// A resolver that returns `address` without a lookup.
     pub(crate) fn known(address: IpAddr) -> Self {
         Self { forever: true, known: Mutex::new(Some((address, Instant::now()))) }
     }
 
-    /// Returns the first address that `target.host` resolves to.
     pub(crate) async fn resolve(&self, target: &DatabaseUri) -> Result<IpAddr> {
         if let Ok(address) = target.host.parse() {
             return Ok(address);

@@ -1,6 +1,6 @@
-//! Checks that a primary does not serve clients too early. Its commits must wait for an electorate in the
-//! record. Enough standbys of that electorate must have the first WAL record of the primary's epoch.
-//! Otherwise a failover could lose acknowledged commits (I7, I13).
+//! Checks that a primary does not serve clients too early, because a failover could then lose acknowledged
+//! commits. The primary's commits must wait for an electorate in the record. Enough standbys of that
+//! electorate must have the first WAL record of the primary's epoch (I7, I13).
 //!
 //! The checks run when a leader sets `synchronous_standby_names` and when it opens its gate. They read the
 //! state of PostgreSQL and the disks, because the agent's own view may be wrong.
@@ -11,8 +11,7 @@ use crate::world::World;
 
 impl World {
     /// Checks that a new value of `synchronous_standby_names` matches an electorate in the record, because an
-    /// election considers only the recorded standbys. The value may be empty only if the record has an empty
-    /// electorate (I7, I9).
+    /// election considers only the recorded standbys. An empty value matches an empty electorate (I7, I9).
     pub(crate) fn judge_named(&mut self, m: usize, names: &Names) {
         if !self.names_life_of(m) || self.is_forced_out(m) {
             return;
@@ -33,7 +32,7 @@ impl World {
     ///
     /// - In every process of PostgreSQL, commits wait for an electorate in the record (I7).
     /// - The primary's first WAL record has been flushed by as many standbys as a commit needs (I13).
-    /// - The leader has read the next transaction id (I13).
+    /// - The leader has read the primary's next transaction id, which becomes the record's `fence_xid` (I13).
     ///
     /// While the electorate changes, the record has both the old and the new one. Flushes in either
     /// electorate are enough, because an election needs enough seals from both.

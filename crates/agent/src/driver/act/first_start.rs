@@ -16,7 +16,6 @@ use crate::driver::context::Context;
 use crate::driver::init_attempt::InitAttempt;
 use crate::driver::parameters::ValidationExtent;
 
-/// Starts PostgreSQL with a closed gate, provisions it, runs the user's SQL and restore checks, and stops it.
 pub(super) async fn first_start(
     context: &Context,
     binaries: &Binaries,
@@ -54,8 +53,8 @@ async fn start_provision_and_stop(
     stop::stop_postgres(context, StopMode::Fast).await
 }
 
-/// Returns the errors in the user's `pg_hba.conf` lines. Temporarily writes the file for an open gate, and
-/// asks the server to parse the file. Does not reload, because a reload would admit clients.
+/// Returns the errors in the user's `pg_hba.conf` lines. The server can only check the file on disk, so this
+/// briefly writes the file for an open gate. It does not reload, because a reload would admit clients.
 async fn find_hba_errors(context: &Context) -> anyhow::Result<Vec<String>> {
     let session = context.session().await?;
     context.configuration(None, &Names::Alone, GateState::Open)?.write_hba(&context.layout).await?;

@@ -9,8 +9,8 @@ use postgres::settings::{GateState, ServerSettings};
 use crate::driver::context::Context;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay between opening the gate and verifying the reload. The postmaster accepts no connections during
-/// the verification, so the delay lets waiting clients connect first.
+/// The delay between opening the gate and verifying the reload. The verification reloads again, and the
+/// postmaster accepts no connections while it reloads. So the delay lets waiting clients connect first.
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 /// Opens the gate of a primary. The last known record must name this life of this member as leader. The agent
@@ -28,7 +28,7 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     ensure!(facts.fence_xid.is_some() && facts.first_record.is_some(), "the first transaction is not known");
     let settings = context.configuration(None, &facts.names, GateState::Open)?;
-    // Make sure that `led` in the promise names this life as leader. `led` can be missing if a seal was
+    // The promise must record in `led` that this life has won a term. That entry can be missing if a seal was
     // interrupted, or if an older agent version wrote the promise (§2).
     if context.promise.get().led.as_ref() != Some(leader) {
         let led = leader.clone();
@@ -51,10 +51,9 @@ pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Res
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // `closed_by_this_agent` guarantees that no client can get in, so clear it before opening the gate. Set
-    // `facts.gate` only after success, so that a cancelled attempt is repeated. In between, `facts.gate` may
-    // say `Closed` while the gate is open. That is safe, because a promotion closes the gate again unless
-    // `closed_by_this_agent` is set.
+    // If `closed_by_this_agent` is set, a promotion assumes that no client is logging in. So clear it before
+    // opening the gate. Set `facts.gate` only after success, so that a cancelled attempt is repeated. The
+    // late update is safe, because a promotion does not trust `facts.gate` to skip closing the gate.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);
@@ -74,8 +73,8 @@ pub(in crate::driver) async fn close_for_switchover(context: &Context) -> anyhow
     Ok(())
 }
 
-/// A guard that requests a rewrite of the whole configuration when dropped. If closing the gate fails or is
-/// cancelled, the server's configuration is unknown. After success, the guard is passed to `mem::forget`.
+/// Requests a rewrite of the whole configuration when dropped. The rewrite is needed if closing the gate
+/// fails or is cancelled, because the server's configuration is then unknown.
 struct ReconfigureOnDrop<'a>(&'a Context);
 
 impl Drop for ReconfigureOnDrop<'_> {

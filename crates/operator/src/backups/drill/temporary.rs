@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 
 use crate::{dereference::choices::Choices, ownership::owner_reference};
 
-/// Whether the operator made `temporary` for the drills of `cluster`.
 pub(super) fn belongs_to(temporary: &PostgresCluster, cluster: &PostgresCluster) -> bool {
     let is_owner = |uid: &str| cluster.metadata.uid.as_deref() == Some(uid);
     temporary.owner_references().iter().any(|owner| owner.controller == Some(true) && is_owner(&owner.uid))
@@ -116,8 +115,8 @@ fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     }
 }
 
-/// Returns the user's pod template without labels, annotations and sidecars. They could make other programs
-/// treat the drill's pod as a member of the original. The scheduling fields in `DROPPED` are removed, too.
+/// Returns the user's pod template without the fields in `DROPPED`, and without labels, annotations and
+/// sidecars. Those three could make other programs treat the drill's pod as a member of the original.
 fn pod_template(template: &Value) -> Option<Value> {
     const DROPPED: [&str; 4] = ["affinity", "topologySpreadConstraints", "priorityClassName", "priority"];
     let mut spec: BTreeMap<String, Value> = serde_json::from_value(template.get("spec")?.clone()).ok()?;

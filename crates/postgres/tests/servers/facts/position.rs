@@ -15,7 +15,7 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x text)").await.unwrap();
     two.override_setting(LONG_RETRY_INTERVAL).await;
-    // The startup process sleeps only if streaming fails twice within the retry interval. Fail it once now.
+    // The startup process sleeps only if streaming fails twice in a retry interval. Cause the first failure.
     let first = two.process("walreceiver").await;
     send_signal(first, Signal::TERM);
     wait_gone(first, TIMEOUT).await;
@@ -23,8 +23,8 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     client.batch_execute("INSERT INTO public.t VALUES ('x')").await.unwrap();
     two.wait_replayed(one.flushed().await).await;
 
-    // Both new WAL and the walreceiver's exit wake the startup process. Freeze the process during both
-    // events, so that it wakes only once. It then sees the exit first, and sleeps without reading the WAL.
+    // Two events wake the startup process: new WAL and the walreceiver's exit. Freeze the process during
+    // both, so that it wakes only once. It then sees the exit first, and sleeps without reading the WAL.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let much = "INSERT INTO public.t SELECT repeat('x', 1000) FROM generate_series(1, 1000)";
