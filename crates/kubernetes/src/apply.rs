@@ -11,9 +11,7 @@ use kube::api::{Patch, PatchParams, PostParams};
 pub struct FieldManager(&'static str);
 
 impl FieldManager {
-    /// Used by the operator for the objects that it builds.
     pub const OPERATOR: Self = Self("matriarch.dev/operator");
-    /// Used by the operator for the status fields that it owns.
     pub const OPERATOR_STATUS: Self = Self("matriarch.dev/operator-status");
     /// Used by the leader's agent for the status fields that it owns (K19).
     pub const AGENT_STATUS: Self = Self("matriarch.dev/agent-status");
@@ -22,8 +20,7 @@ impl FieldManager {
     pub const DRILL_STATUS: Self = Self("matriarch.dev/drill-status");
     /// Used by agents for `status.restored`, the point up to which a new cluster was restored from backup.
     pub const RESTORE_STATUS: Self = Self("matriarch.dev/restore-status");
-    /// Used by agents for the record, EndpointSlices and labels. They use compare-and-swap or patch for these
-    /// writes, not apply.
+    /// Used by agents to swap or patch the record, EndpointSlices and labels. They do not use apply for this.
     pub const AGENT: Self = Self("matriarch.dev/agent");
     /// Used by the candidates of a Lease-based leader election ([`crate::leader_election`]).
     pub const ELECTION: Self = Self("matriarch.dev/election");

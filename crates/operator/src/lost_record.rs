@@ -3,7 +3,7 @@
 //! Each member keeps a copy of the record. The operator first creates an empty placeholder Lease. Then it
 //! asks all members for their copies and picks the newest, by the rule in [`ha::lost_record`]. It writes that
 //! copy only if the placeholder is unchanged, so it never overwrites a record that appeared meanwhile. It
-//! restores nothing if the record may still exist, or if a required member does not answer.
+//! restores nothing unless the Lease is known to be gone and every required member answers.
 //!
 //! Tested in `tests/reconciliation/lost_record.rs`, and against an API server by `tests/operator` and the
 //! end-to-end fault `record-deleted`.
@@ -29,7 +29,7 @@ pub const RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inquiry {
-    /// The current members (those within `spec.instances`) that have a volume. All of them must answer.
+    /// The members that have a volume and must answer: those within `spec.instances`, or all if that is 0.
     pub members: BTreeSet<MemberName>,
     /// Former members whose volumes still exist. [`ha::lost_record`] decides whether they must answer.
     pub former: BTreeSet<MemberName>,
@@ -58,7 +58,6 @@ pub type Replies = BTreeMap<MemberName, Result<Kept, NoCopyReason>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Restoration {
     NotLost,
-    /// The record was restored from the members' newest copy.
     Restored {
         epoch: Epoch,
         /// The record's write counter.
@@ -109,10 +108,7 @@ fn is_ours(cluster: &PostgresCluster, observed: &ObservedObjects, pod: &Pod) -> 
     is_owned_by(set, cluster.metadata.uid.as_deref()) && is_owned_by(pod, set.metadata.uid.as_deref())
 }
 
-/// Chooses the newest of the members' copies of the record.
-///
-/// # Errors
-/// Returns a message for the cluster's status if no record can be restored.
+/// Chooses the newest of the members' copies. The error is a message for the cluster's status.
 pub fn choose_record(inquiry: &Inquiry, replies: &Replies) -> Result<Record, String> {
     let answers =
         replies.iter().filter_map(|(name, reply)| Some((name.clone(), reply.as_ref().ok()?.clone())));
@@ -126,7 +122,6 @@ pub fn choose_record(inquiry: &Inquiry, replies: &Replies) -> Result<Record, Str
     }
 }
 
-/// Formats the error, and adds why each silent member did not answer.
 fn explain(why: &NotRebuilt, replies: &Replies) -> String {
     let NotRebuilt::Silent { members } = why else { return why.to_string() };
     let reason = |name: &MemberName| match replies.get(name) {
@@ -137,7 +132,6 @@ fn explain(why: &NotRebuilt, replies: &Replies) -> String {
     format!("{why} ({})", reasons.join(", "))
 }
 
-/// Restores a lost record from the copies of all members.
 pub async fn restore_record(
     calls: &Calls,
     cluster: &PostgresCluster,

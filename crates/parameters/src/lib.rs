@@ -13,7 +13,6 @@ pub mod hba;
 /// The oldest supported major version of PostgreSQL. The programs of PostgreSQL 14 lack options that the
 /// agent needs, such as `initdb --locale-provider`.
 pub const OLDEST_MAJOR: u16 = 15;
-/// The newest supported major version of PostgreSQL.
 pub const NEWEST_MAJOR: u16 = 19;
 
 /// Parameters that users must not set, in lower case and sorted. The admission rules use this list.
@@ -110,9 +109,8 @@ pub const OWNED: &[&str] = &[
 /// The operator also owns every parameter with one of these prefixes. The CRD's validation rules do not check
 /// prefixes, because iterating over all parameters would exceed the API server's cost limit (K23).
 ///
-/// `hosts_file` and `wal_sender_` are listed because of PostgreSQL 19. There, `hosts_file` selects
-/// certificates by host name. `wal_sender_shutdown_timeout` would let a primary finish a clean shutdown
-/// before its standbys have all WAL (P23).
+/// Two prefixes cover parameters of PostgreSQL 19. `hosts_file` selects certificates by host name.
+/// `wal_sender_shutdown_timeout` can end a primary's clean shutdown before its standbys have all WAL (P23).
 pub const OWNED_PREFIXES: &[&str] = &[
     "debug_",
     "hosts_file",
@@ -137,7 +135,7 @@ pub fn is_owned(name: &str) -> bool {
         || OWNED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Returns the minimum that `value` violates, if the parameter has one. A non-integer counts as too low.
+/// Returns the parameter's minimum if `value` is below it. A non-integer counts as too low.
 #[must_use]
 pub fn too_low(name: &str, value: &str) -> Option<u64> {
     let name = name.to_ascii_lowercase();

@@ -13,7 +13,6 @@ use jiff::Timestamp;
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Creates a directory in `parent`. The new directory's name begins with `prefix`.
     pub fn new_in(parent: &Path, prefix: &str) -> std::io::Result<Self> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         // Add the time, because test runs in separate PID namespaces can have the same PID.

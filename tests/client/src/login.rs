@@ -1,9 +1,9 @@
 //! Reduces the CPU cost of logins, for a test client that runs on the same machine as the database.
 //!
-//! A SCRAM login costs the client 4096 rounds of hashing, about ten milliseconds on a small machine. Real
-//! applications spend that time on their own machines. The test client would take it from the database,
-//! especially when all clients reconnect at once. So this module stores the same password again, hashed with
-//! only one round. Such a weak hash is acceptable only for a disposable database.
+//! A SCRAM login costs the client 4096 rounds of hashing, about ten milliseconds on a small machine. That
+//! work would slow the database down, especially when all clients reconnect at once. Real applications do it
+//! on their own machines. So this module stores the same password again, hashed with only one round. Such a
+//! weak hash is acceptable only for a disposable database.
 
 use anyhow::{Context, Result};
 use base64::Engine as _;

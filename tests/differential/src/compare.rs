@@ -18,8 +18,8 @@ use crate::plan::OperationPlan;
 use crate::real_servers::{self, RealServers};
 use crate::server::STEP_TIMEOUT;
 
-/// The timeout that applies while shrinking a plan or testing a deliberately wrong model. It can be short: in
-/// those two cases, it does little harm to mistake a slow server for a difference.
+/// The timeout while shrinking a plan or testing a deliberately wrong model. A slow server may be mistaken
+/// for a difference, but that does little harm in these two cases.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Runs plans on one major version of PostgreSQL. All servers start from a copy of `template`.
@@ -75,20 +75,20 @@ impl Comparison {
             };
         }
         if difference.is_none() {
-            // Compare once more: a commit that was seen waiting must still wait.
+            // A commit that seemed blocked may only have been slow, so compare once more.
             difference = converge(&model, &mut real, timeout).await;
         }
         // Put the difference first, because a summary shows only the first lines.
         Ok(difference.map(|difference| format!("{difference}after {steps}\n{}", real.logs())))
     }
 
-    /// Whether a plan with a deliberately wrong model shows a difference. Uses the short timeout.
+    /// Whether a plan with a deliberately wrong model shows a difference.
     pub async fn finds_difference(&self, plan: &OperationPlan) -> Result<bool> {
         Ok(self.run_within(plan, SHORT_TIMEOUT, &|_| ()).await?.is_some())
     }
 
-    /// Removes as many operations as possible while the plan still shows a difference. Returns the shortened
-    /// plan and its difference.
+    /// Removes operations as long as the plan still shows a difference, and stops trying after five minutes.
+    /// Returns the shortened plan and its difference.
     pub async fn shrink(&self, plan: &OperationPlan, found: String) -> Result<(OperationPlan, String)> {
         let (mut plan, mut found) = (plan.clone(), found);
         let until = Instant::now() + Duration::from_secs(300);

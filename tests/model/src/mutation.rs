@@ -1,6 +1,6 @@
-//! The model checker's mutations. Each one switches off a rule of the protocol, and the search must then find
-//! a violated invariant. No violation is expected if the rule only adds redundancy, only ensures progress, or
-//! guards against something outside the model.
+//! The model checker's mutations. Each one switches off a rule of the protocol. For most rules, the search
+//! must then find a violated invariant. The exceptions are rules that only add redundancy, only ensure
+//! progress, or guard against something outside the model.
 
 use ha::{Rule, Rules};
 
@@ -19,7 +19,6 @@ pub struct ModelMutation {
 }
 
 impl ModelMutation {
-    /// Switches this mutation's rule off in `bound`. A [`Bound`] holds a search's rules and limits.
     pub fn apply(&self, mut bound: Bound) -> Bound {
         (self.switch)(&mut bound.rules, &mut bound.world);
         bound
@@ -78,8 +77,8 @@ impl ModelMutation {
             name: "start-as-master",
             what: "a recorded leader starts as primary without a fresh authority (§4)",
             bound: None,
-            // `HeardGeneration` must be off too. Otherwise the leader would be fenced and restarted forever,
-            // which exceeds any bound.
+            // `HeardGeneration` makes a member distrust its record when a peer announces a newer one. With
+            // that rule on, the leader would be fenced and restarted forever, which exceeds any bound.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {

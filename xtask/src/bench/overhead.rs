@@ -1,7 +1,7 @@
 //! `bench overhead`: compares members with plain PostgreSQL servers. The benchmark program runs in the root
 //! file system of a PostgreSQL image.
 //!
-//! The program is statically linked and optimized like the product, or its memory figures would be distorted.
+//! The program is statically linked and optimized like the product, so that its memory figures are realistic.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;

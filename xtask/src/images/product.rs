@@ -14,10 +14,8 @@ use crate::{checkout, command, packages};
 
 /// Programs for this target are statically linked and therefore run in any image.
 pub(super) const TARGET: &str = "x86_64-unknown-linux-musl";
-/// The UID and GID of the programs.
 const UID: u32 = 65532;
 
-/// An image that contains programs from this workspace.
 pub(crate) struct Product {
     pub(crate) reference: &'static str,
     file: &'static str,
@@ -65,7 +63,7 @@ pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
             path.display()
         );
     }
-    // Build `more` separately, or cargo would enable its test and benchmark features in the products too.
+    // In a joint build, the products would also get the test and benchmark features that `more` enables.
     if more.is_empty() { Ok(directory) } else { build(profile, more) }
 }
 

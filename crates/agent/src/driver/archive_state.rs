@@ -1,5 +1,5 @@
-//! The shared state of WAL archiving and backups. The main loop reads the status and sets this member's
-//! [`Duty`]: whether it archives or keeps finished WAL. The tasks in [`super::archiving`] do the work.
+//! The state of WAL archiving and backups, shared by the driver and the tasks in [`super::archiving`]. The
+//! driver sets this member's [`Duty`]: whether it archives or keeps finished WAL. The tasks do the work.
 
 pub(super) mod destination;
 pub(super) mod duty;
@@ -31,8 +31,8 @@ pub(crate) struct Archiving {
     /// pod's in-memory volume, so that no copy of the data volume contains the repositories' credentials.
     pub(super) directory: PathBuf,
     pub(super) duty: watch::Sender<Duty>,
-    /// The repositories to push WAL to. Empty unless this member leads. Each pushed file also wakes
-    /// receivers.
+    /// The repositories to push WAL to. Empty unless this member leads. The channel also signals a change
+    /// after each pushed file.
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
     /// Held during a backup, so that several repositories do not multiply the load on the database.
     pub(super) backup_lock: tokio::sync::Mutex<()>,
@@ -57,9 +57,9 @@ impl Archiving {
         }
     }
 
-    /// Returns PostgreSQL's archive settings. They depend on whether the pod has pgBackRest, not on the
-    /// current spec. A change of `archive_mode` needs a restart, and a change of `spec.backup` replaces the
-    /// pods anyway.
+    /// Returns PostgreSQL's archive settings. A change of `archive_mode` needs a restart, so the settings
+    /// depend on whether the pod has pgBackRest, not on the current spec. Turning backups on or off replaces
+    /// the pods anyway.
     pub(super) fn setting(&self, bootstrap: Bootstrap) -> anyhow::Result<ArchiveMode> {
         if self.installation.is_none() {
             return Ok(ArchiveMode::Off);
@@ -134,8 +134,8 @@ impl Archiving {
             (Some(epoch), Some(timeline)) if said.condition == Condition::Leading => {
                 Duty::Push { epoch, timeline }
             }
-            // The condition is `Unknown` if the probe of PostgreSQL times out, as it may under a backup's
-            // load. Keep pushing then, because a change of duty would abort the backup.
+            // A backup's load can make the probe of PostgreSQL time out, which gives the condition `Unknown`.
+            // The leader must keep pushing, because a change of duty would abort the backup.
             _ if said.condition == Condition::Unknown
                 && matches!(*self.duty.borrow(), Duty::Push { epoch, .. } if epoch == said.record_epoch) =>
             {

@@ -29,7 +29,6 @@ impl MemberPods {
         Self { client, namespace: namespace.to_owned(), channel, watched: BTreeMap::new(), facts }
     }
 
-    /// Returns the known pods by name.
     pub(crate) fn facts(&self) -> BTreeMap<String, PodFacts> {
         self.facts.borrow().clone()
     }

@@ -1,6 +1,6 @@
 //! A pidfd for a process of PostgreSQL. Unlike a PID, it can never refer to another process.
 //!
-//! The exit of the process can be awaited without polling. The tests of `act::stop` cover this module.
+//! The tests of `act::stop` cover this module.
 
 use std::os::fd::OwnedFd;
 

@@ -1,6 +1,6 @@
 //! Sets up what the agent's main loop needs: API clients, the promise, watches and background tasks.
 //!
-//! The start fails if the promise cannot be read, because a member that does not know its seals must not take
+//! The setup fails if the promise cannot be read, because a member that does not know its seals must not take
 //! part in the protocol.
 
 use std::sync::Arc;

@@ -91,9 +91,7 @@ struct CandidateHost {
 pub struct LeaseWorld {
     /// The simulated time since the start, in nanoseconds. Unlike the candidates' clocks, it is exact.
     pub now: u64,
-    /// The number of events so far.
     pub events: u64,
-    /// The number of terms so far.
     pub terms: u64,
     /// The first violated invariant.
     pub violation: Option<String>,
@@ -182,7 +180,7 @@ impl LeaseWorld {
         world
     }
 
-    /// Picks a random clock rate (1000 is exact) and a wall clock offset. `Chaos` favors the extreme rates.
+    /// Picks a clock's rate (1000 is exact) and its wall clock time at the start of the simulation.
     fn draw_clock_error(&mut self) -> (u64, u64) {
         match self.kind {
             WorldKind::Chaos => {
@@ -297,7 +295,7 @@ impl LeaseWorld {
         node.watched = self.now;
         let same = self.mutation.is_some_and(|mutation| mutation.same_identity);
         let me = if same { "same".to_owned() } else { format!("n{index}.{}", node.life) };
-        // Priorities are random. A few candidates get priority 0, which means that they never lead.
+        // A candidate with priority 0 never leads.
         let priority = if only_watches && index > 2 { 0 } else { u32::try_from(priority).unwrap_or(1) };
         let rules = self.mutation.map(|mutation| mutation.rules).unwrap_or_default();
         let candidate =
@@ -337,7 +335,6 @@ impl LeaseWorld {
         }
     }
 
-    /// Makes the candidate step down, but only if it leads, is not paused and has no request in flight.
     pub fn step_down(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         if node.call.is_some() || node.paused {

@@ -45,7 +45,6 @@ impl ClusterPlan {
         self
     }
 
-    /// Notes in the plan that `pod` is not replaced, because deleting it would lose its copy of the data.
     fn keep_copy(&mut self, pod: String) {
         let claim = names::data_claim(&pod);
         let why = format!(
@@ -85,10 +84,10 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
 fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // With `whenShort: block`, the leader never removes its last electable standby from the electorate. So a
-    // cluster can shrink to one member only if the leaving standbys are marked unelectable. Do not mark them
-    // if the leader accepts no writes and a leaving standby is ready. The leader may have failed, and that
-    // standby could succeed it.
+    // With `whenShort: block`, the leader never removes its last electable standby from the electorate. To
+    // shrink the cluster to one member, the operator must therefore mark the leaving standbys unelectable.
+    // But a leader that accepts no writes may have failed, and a ready standby could succeed it. In that
+    // case the standbys stay electable.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))

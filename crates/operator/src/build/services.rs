@@ -17,8 +17,7 @@ use k8s_openapi::{
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// The Service that gives members stable host names. The names resolve even before a member is ready, because
-/// a member needs them to clone a peer and to join the cluster.
+/// The Service that gives members stable host names. The names resolve even before a member is ready.
 pub fn headless(cluster: &ValidatedCluster) -> Service {
     let port = |name: &str, number: u16| ServicePort {
         target_port: Some(IntOrString::String(name.to_owned())),
@@ -41,13 +40,11 @@ pub fn headless(cluster: &ValidatedCluster) -> Service {
     }
 }
 
-/// The Service that routes to the leader.
 pub fn write(cluster: &ValidatedCluster) -> Service {
     let service = &cluster.spec.services.write;
     routed(cluster, cluster.write_service(), service.type_, &service.annotations)
 }
 
-/// The Service that routes to the standbys.
 pub fn read(cluster: &ValidatedCluster) -> Service {
     let service = &cluster.spec.services.read;
     routed(cluster, cluster.read_service(), service.type_, &service.annotations)

@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::refusal::SpecRefusal;
 use crate::host_access::host_access;
 
-/// Parses and checks the user's template. With `allow_host_access`, the template may access the node.
 pub(super) fn check(
     spec: &PostgresClusterSpec,
     allow_host_access: bool,

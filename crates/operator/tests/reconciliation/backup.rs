@@ -1,4 +1,4 @@
-//! Tests that `spec.backup` adds to a cluster's objects, and that nothing is added if the field is omitted.
+//! Tests what `spec.backup` adds to a cluster's objects, and that nothing is added without the field.
 
 use std::collections::BTreeSet;
 

@@ -41,7 +41,6 @@ each_major!(a_password_that_was_changed_by_sql_outlives_a_failover, async |lab| 
     assert!(logs_in(&two, "by SQL").await && !logs_in(&two, "first").await);
     assert_eq!(difference(&session, "first").await, Some(Difference::Changed));
 
-    // A changed password in the Secret is applied exactly once.
     assert!(provision(&session, "second").await);
     assert!(!provision(&session, "second").await);
     assert!(logs_in(&two, "second").await && !logs_in(&two, "by SQL").await);
@@ -119,8 +118,8 @@ each_major!(a_marker_from_a_dump_of_another_cluster_is_ignored, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     provision(&session, "first").await;
-    // Simulate restoring another cluster's `pg_dumpall`. The dump overwrites the password of `app` and of its
-    // marker role, the extra role that stores the last password applied from the Secret.
+    // Simulate restoring another cluster's `pg_dumpall`. The dump overwrites the passwords of both `app` and
+    // its marker role `matriarch_app_secret`.
     let restore = format!(
         "ALTER ROLE matriarch_app_secret PASSWORD '{}'; ALTER ROLE app PASSWORD '{}'",
         Verifier::new("theirs").as_str(),

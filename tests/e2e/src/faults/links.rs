@@ -37,7 +37,6 @@ pub(super) enum Unreachable {
     OtherNodes,
 }
 
-/// Drops all packets between `node` and the `unreachable` hosts.
 pub(super) async fn cut_from(world: &E2eWorld, node: &str, unreachable: Unreachable) -> Result<()> {
     let api = api_servers(world).await?;
     ensure!(!api.is_empty(), "the API server has no address");

@@ -13,8 +13,8 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Fails if `pg_hba.conf` lacks a user, the read Service `pgread` leads to the primary, or a pod gets its
-/// label `role` too early.
+/// Checks that a new cluster has one primary and two standbys with the right `role` labels, that clients can
+/// write, and that the Service `pgread` leads only to the standbys.
 pub(crate) async fn ready(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -49,7 +49,6 @@ pub(crate) async fn ready(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-/// Checks a member's HTTP endpoints: `/status` (its decisions and their reasons), `/metrics` and `/readyz`.
 async fn check_pages(world: &E2eWorld, namespace: &str, pod: &str) -> Result<()> {
     let text = status_page(world, namespace, pod).await?.to_string();
     ensure!(text.contains("because") && text.contains(pod), "{pod} /status shows no decision: {text}");

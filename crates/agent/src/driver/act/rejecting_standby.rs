@@ -2,8 +2,9 @@
 //! restart and a signal instead (P29).
 //!
 //! A sealed standby may report the end of its WAL only once it can no longer stream. Without SQL, the only
-//! sure way to end the stream is a restart without an upstream. A normal promotion first terminates all
-//! client sessions, but this standby has no sessions.
+//! sure way to end the stream is a restart without an upstream.
+//!
+//! Unlike a normal promotion, this one terminates no client sessions, because the standby has none.
 
 use std::time::Duration;
 
@@ -45,7 +46,6 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Finds the end of the WAL by reading its files.
 pub(super) async fn find_end_of_log(context: &Context) -> anyhow::Result<Position> {
     if !context.server_facts.get().detached {
         // An earlier agent process may have set an upstream. Restart the server without an upstream.
@@ -62,7 +62,6 @@ pub(super) async fn find_end_of_log(context: &Context) -> anyhow::Result<Positio
     Ok(end)
 }
 
-/// Promotes the standby, whose WAL ends at `end`, to the timeline of the fence token.
 pub(super) async fn promote(
     context: &Context,
     fence: &FenceToken,

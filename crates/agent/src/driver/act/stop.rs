@@ -2,12 +2,12 @@
 //!
 //! An immediate stop kills every process, and is used for fencing (§5, P7). A clean stop first pauses
 //! archiving (P17). PostgreSQL then writes its last WAL record, the shutdown checkpoint, and sends it to the
-//! standbys. The stop ends when every walsender has exited. Except in asynchronous mode, it waits only 200 ms
-//! for them after the checkpoint. A clean stop that stalls turns into an immediate stop.
+//! standbys. Each walsender exits once its standby has that record. The agent kills the server if walsenders
+//! remain 200 ms after the checkpoint, except in asynchronous mode. It also kills a server whose stop stalls.
 //!
-//! A standby needs the checkpoint record to take over, so its walsender must keep running until the
-//! checkpoint is durable. If a standby reads nothing, its walsender blocks the checkpoint, and the agent may
-//! terminate that walsender (`crates/postgres/tests/servers/planned_stop.rs`).
+//! A walsender whose standby reads nothing can block the checkpoint. The agent terminates such a walsender
+//! only if another standby keeps up, because a standby needs the checkpoint record to take over
+//! (`crates/postgres/tests/servers/planned_stop.rs`).
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
 use crate::postmaster::StopOutcome;
 
-/// How long a clean stop may go without progress. Also the longest wait for the standbys after the shutdown
-/// checkpoint. Most stops take 100 ms, but a checkpoint that makes progress has no time limit (P17).
+/// How long a clean stop may go without progress. A shutdown checkpoint that makes progress has no time
+/// limit. This is also the longest wait for the standbys after that checkpoint (P17).
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a running archive command may take to end.
@@ -49,7 +49,7 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 struct WalsenderProcess {
     process: ProcessHandle,
-    /// The walsender has not sent all WAL from before the stop, because its standby reads nothing.
+    /// The walsender did not send all WAL from before the stop within `STUCK_AFTER`.
     stuck: bool,
     /// The walsender's standby keeps up and can take over.
     can_take_over: bool,
@@ -106,8 +106,8 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes checkpoints and pauses archiving. On a primary, also opens handles of the walsenders and the
-/// checkpointer, because a stopping server can no longer list them. Returns `None` on a standby.
+/// Writes checkpoints and pauses archiving. Returns `None` on a standby. On a primary, looks up the
+/// walsenders and the checkpointer now, because a stopping server accepts no queries.
 async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcesses>> {
     super::checkpoint_before_stop::write_until_short(context).await?;
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
@@ -201,7 +201,6 @@ async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Polls the control file for the shutdown checkpoint. Walsenders are asked to exit only after it is written.
 async fn wait_for_shutdown_checkpoint(context: &Context) {
     let began = clock::now();
     while !stopped_server::is_primary_shut_down(context).await {
