@@ -108,9 +108,9 @@ impl Elector {
         self.handle.lead().await
     }
 
-    /// Ends this candidate's term and hands the Lease to the candidate named `to`. The default successor is
-    /// the candidate with the highest priority. Returns after every [`Lead`] of the term has been dropped and
-    /// the request to release the Lease has finished.
+    /// Ends this candidate's term and hands the Lease to the candidate named `to`. If `to` is `None`, the
+    /// successor is the candidate with the highest priority. Returns after every [`Lead`] of the term has
+    /// been dropped and the request to release the Lease has finished.
     ///
     /// # Errors
     /// If this candidate does not lead, or no candidate is named `to`.

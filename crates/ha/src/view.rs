@@ -15,7 +15,6 @@ use crate::types::{
     Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version,
 };
 
-/// What the agent knows of the record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "state")]
 pub enum RecordView {
@@ -32,14 +31,15 @@ pub enum RecordView {
         /// The `resourceVersion` that a compare-and-swap based on this snapshot must send.
         version: Version,
         lease_uid: String,
-        /// When the agent last sent a read request that returned this version. Watch events are ignored.
+        /// When the agent last sent a read request that returned this version. A watch event does not advance
+        /// this time.
         confirmed_at: Instant,
         /// When this agent first saw this version.
         changed_at: Instant,
     },
 }
 
-/// The member and life that a standby streams from.
+/// The member that a standby streams from, in one specific life.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Upstream {
@@ -72,7 +72,6 @@ pub struct Standby {
     pub timeline: Timeline,
     /// The server that `primary_conninfo` points to. `None` if that setting is empty.
     pub upstream: Option<Upstream>,
-    /// The walreceiver is streaming.
     pub streaming: bool,
     /// How far the walreceiver has flushed. Unknown (`None`) right after a restart of PostgreSQL (P8).
     pub received: Option<Lsn>,
@@ -135,7 +134,6 @@ pub enum Names {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Walsender {
-    /// The `state` column is `streaming`.
     pub streaming: bool,
     /// The flush position, or `None` if it is NULL (P14).
     pub flushed: Option<Lsn>,
@@ -158,12 +156,11 @@ pub struct Primary {
     /// A position at or after the first WAL record that the server wrote after becoming primary. The gate
     /// opens only after enough standbys have flushed up to this position (I13).
     pub first_record: Lsn,
-    /// A transaction id above those of all visible transactions of earlier leaders (§4 step 8). `None` until
-    /// the agent has read it from the running primary.
+    /// A transaction id. Every visible transaction of an earlier leader has a lower id (§4 step 8). `None`
+    /// until the agent has read it from the running primary.
     pub fence_xid: Option<u64>,
-    /// The connected standbys.
     pub walsenders: BTreeMap<Incarnation, Walsender>,
-    /// The members whose slot and replication role exist.
+    /// The members that have both a replication slot and a replication role on this server.
     pub prepared: BTreeSet<Incarnation>,
     /// Roles, passwords and the first database exist.
     pub provisioned: bool,
@@ -172,7 +169,6 @@ pub struct Primary {
     pub wal_begins: Option<Lsn>,
 }
 
-/// What the agent knows of its own PostgreSQL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 pub enum Postgres {
@@ -182,25 +178,20 @@ pub enum Postgres {
     Absent,
     /// A long-running action (initdb, clone or rewind) is using the data directory.
     Busy { with: String },
-    /// PostgreSQL has data but is not running.
     Stopped(Stopped),
     /// PostgreSQL is running but does not accept connections yet.
     Starting,
-    /// PostgreSQL is running in recovery.
     Standby(Standby),
-    /// PostgreSQL is running and has left recovery.
     Primary(Box<Primary>),
 }
 
-/// The latest information about a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Peer {
     pub announcement: Announcement,
-    /// When `announcement`, the peer's periodic status message, arrived.
     pub heard_at: Instant,
-    /// The send time of our newest announcement that the peer has confirmed in our current life. The peer
-    /// heard from us after this instant, so deadlines can safely start from this instant (§5).
+    /// When we sent the newest announcement that the peer has confirmed. Only our current life counts. The
+    /// peer heard from us after this instant, so it is a safe start for deadlines (§5).
     pub confirmed_at: Option<Instant>,
     /// After the peer's last announcement, our connections to the peer were reset and it refused a new one.
     pub refused: bool,
@@ -231,7 +222,6 @@ pub struct View {
     pub node: String,
     /// The supervisor holds the volume's lock.
     pub holds_volume_lock: bool,
-    /// The pod is terminating.
     pub terminating: bool,
     pub settings: Settings,
     pub record: RecordView,
@@ -243,14 +233,14 @@ pub struct View {
     /// This member has sent a swap and does not know the outcome yet. If the response was lost, this stays
     /// true until the record is read again.
     pub swapping: bool,
-    /// A promotion is in progress, but PostgreSQL does not report itself as a primary yet.
+    /// A promotion is running, or it ended after the last probe began. So `postgres` may still show a
+    /// standby.
     #[serde(default)]
     pub promoting: bool,
     /// When the running promotion last made progress. A promotion can take long if it has much WAL to replay.
     #[serde(default)]
     pub promotion_moved_at: Option<Instant>,
-    /// Where the WAL ends in a data directory after `pg_rewind`. Set only while PostgreSQL neither accepts
-    /// connections nor streams.
+    /// The end of the local WAL after a `pg_rewind`. `None` once PostgreSQL accepts connections or streams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewound_wal_end: Option<Lsn>,
 }

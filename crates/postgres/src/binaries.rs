@@ -30,7 +30,6 @@ pub enum BinariesError {
         wanted: Option<Major>,
         /// The major versions that were found, supported or not.
         found: Vec<Major>,
-        /// The directories that were searched.
         places: Vec<PathBuf>,
     },
     #[error("cannot read the version of {}", path.display())]
@@ -85,8 +84,7 @@ impl Binaries {
     /// The programs in this directory, if all of [`PROGRAMS`] are there.
     pub fn at(directory: &Path) -> Option<Self> {
         // `postgres` may be a symlink in a directory that lacks the other programs, so use the directory of
-        // the symlink's target. Debian's `/usr/bin` is rejected here, because it has only client wrappers and
-        // no `postgres`.
+        // the symlink's target.
         let postgres = directory.join("postgres").canonicalize().ok()?;
         let directory = postgres.parent()?.to_owned();
         if !PROGRAMS.iter().all(|program| directory.join(program).is_file()) {

@@ -40,7 +40,6 @@ impl Verifier {
         parts(&self.0).map(|parts| parts.salt).unwrap_or_default()
     }
 
-    /// The salt in base64, as in the verifier.
     pub fn salt_text(&self) -> String {
         STANDARD.encode(self.salt())
     }

@@ -41,8 +41,8 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let kept = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1", "otherPassword": true}]);
     until("the new leader's report", || reports(cluster, "pg-1", &kept)).await?;
 
-    // Request the role `app`, which exists and does not belong to the requesting PostgresRole. This request
-    // fails, but the other requests are still applied.
+    // The role `app` exists already and does not belong to this PostgresRole. So the leader must refuse it,
+    // and still apply the other objects.
     wanted.roles.push(role("other", "app"));
     request_objects(cluster, &wanted, "second");
     until("the refusal", || match reported(cluster, "pg-1")? {
@@ -85,7 +85,6 @@ fn reports(cluster: &TestCluster, leader: &str, wanted: &Value) -> Result<(), St
     if reported == *wanted { Ok(()) } else { Err(reported.to_string()) }
 }
 
-/// Returns `status.databases`, or an error while the status does not name this leader.
 fn reported(cluster: &TestCluster, leader: &str) -> Result<Value, String> {
     Ok(cluster.status_from(leader)?["databases"].clone())
 }

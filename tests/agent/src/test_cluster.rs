@@ -85,7 +85,6 @@ impl TestCluster {
         state::record(self.api.get("leases", &names::lease(CLUSTER))?)
     }
 
-    /// Returns the record if it names this leader and standby (see [`has_roles`]), and an error otherwise.
     pub(crate) fn record_with_roles(&self, leader: &str, standby: Option<&str>) -> Result<Record, String> {
         match self.record() {
             Some(record) if has_roles(&record, leader, standby) => Ok(record),
@@ -102,7 +101,6 @@ impl TestCluster {
         until(what, || self.record_with_roles(leader, standby).map(drop)).await
     }
 
-    /// Starts `pg-0` as the leader, and then `pg-1` as its standby.
     pub(crate) async fn start_both(&self) -> anyhow::Result<()> {
         self.member("pg-0").start();
         self.wait_for_roles("the first leader", "pg-0", None).await?;
@@ -110,12 +108,10 @@ impl TestCluster {
         self.wait_for_roles("its standby", "pg-0", Some("pg-1")).await
     }
 
-    /// The status of the PostgresCluster.
     pub(crate) fn status(&self) -> Value {
         self.api.get("postgresclusters", CLUSTER).unwrap_or_default()["status"].clone()
     }
 
-    /// Returns the status if it names this leader, and an error otherwise.
     pub(crate) fn status_from(&self, leader: &str) -> Result<Value, String> {
         let status = self.status();
         if status["master"] == leader { Ok(status) } else { Err(format!("{} leads", status["master"])) }
@@ -141,14 +137,13 @@ impl TestCluster {
     }
 }
 
-/// The PostgreSQL programs in the directory that `MATRIARCH_POSTGRES` names.
 pub(crate) fn postgres_binaries() -> Binaries {
     let directory = PathBuf::from(std::env::var_os("MATRIARCH_POSTGRES").expect("the directory of programs"));
     Binaries::at(&directory).expect("the programs of a server")
 }
 
-/// Whether the record names this leader and exactly this standby. No promotion or change of the electorate
-/// may be pending.
+/// Whether the record names this leader and exactly this standby. False while a promotion or a change of the
+/// electorate is unfinished.
 pub(crate) fn has_roles(record: &Record, leader: &str, standby: Option<&str>) -> bool {
     let leads = record.leader.as_ref().is_some_and(|it| it.name.0 == leader);
     let [electorate] = record.electorates.as_slice() else { return false };
@@ -156,7 +151,6 @@ pub(crate) fn has_roles(record: &Record, leader: &str, standby: Option<&str>) ->
     leads && members == standby.into_iter().collect() && record.fence_xid.is_some()
 }
 
-/// Polls `check` until it succeeds. After [`WAIT_TIMEOUT`], fails with the last error.
 pub(crate) async fn until(what: &str, check: impl Fn() -> Result<(), String>) -> anyhow::Result<()> {
     let start = Instant::now();
     while let Err(why) = check() {

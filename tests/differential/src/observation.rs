@@ -121,8 +121,8 @@ impl RealServers {
         Ok(seen)
     }
 
-    /// Records how many table rows each standby of server `m` has flushed. Counts the rows that are visible
-    /// on `m`, and the rows whose commit is still waiting for standbys.
+    /// Records how many table rows each standby of server `m` has flushed. A row counts if it is visible on
+    /// `m`, or if its commit there still waits for standbys.
     fn record_flushed(
         &self,
         m: usize,
@@ -139,7 +139,7 @@ impl RealServers {
         for (name, position) in names.iter().zip(positions) {
             let same = |i: &ha::Incarnation| ha::types::application_name(*i) == *name;
             let Some(standby) = self.incarnations.iter().position(same) else { continue };
-            // Report a standby that lags: WAL in flight would make the next operation's result unpredictable.
+            // WAL in flight makes the next operation's result unpredictable, so the caller must know of it.
             if Some(position) < flushed {
                 in_flight.insert(standby);
             }
@@ -152,7 +152,6 @@ impl RealServers {
     }
 }
 
-/// Reads the timeline from the control file of a stopped server.
 async fn control_file_timeline(server: &RealServer) -> Result<u32> {
     let output = server.program("pg_controldata", &[&server.layout.data().display().to_string()]).await?;
     let line = output.lines().find_map(|line| line.strip_prefix("Latest checkpoint's TimeLineID:"));

@@ -1,10 +1,10 @@
 //! One simulated member: a volume, which survives restarts, and a pod with supervisor, agent and PostgreSQL.
 //!
 //! **Clocks.** Each member has a `CLOCK_BOOTTIME` that never goes back, with its own offset and a rate of 0.9
-//! to 1.1. After a suspend, the clock has jumped ahead. After a pause of the virtual machine, the clock
-//! resumes where it stopped (`World::thaw`). Only quorum mode tolerates such a pause (§1.2). The wall clock
-//! is not modeled, because no decision uses it. The fault that steps the wall clock has an effect only under
-//! the mutation `wall-clock`, which makes deadlines depend on that clock.
+//! to 1.1. This clock keeps running while the node is suspended, but stands still while the virtual machine
+//! is paused (`World::thaw`). Only quorum mode tolerates such a pause (§1.2). Members have no wall clock,
+//! because no decision uses one. The mutation `wall-clock` simulates deadlines on a wall clock: it lets a
+//! fault step `CLOCK_BOOTTIME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,6 @@ use ha::{
 use crate::api_server::Hidden;
 use crate::wal::Wal;
 
-/// The content of a data directory.
 #[derive(Debug, Clone, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a file or a state of its own")]
 pub struct Data {
@@ -49,7 +48,6 @@ pub struct Data {
     pub unstartable: bool,
 }
 
-/// A hot standby.
 #[derive(Debug, Clone, Default)]
 pub struct StandbyState {
     /// `primary_conninfo`.
@@ -59,7 +57,6 @@ pub struct StandbyState {
     pub conn: Option<u64>,
     /// How far the standby has received WAL since this start of PostgreSQL.
     pub received: Option<usize>,
-    /// When `received` last grew.
     pub received_at: Option<u64>,
     /// When the driver last searched for the end of the log.
     pub measured_at: u64,
@@ -70,13 +67,12 @@ pub struct StandbyState {
     /// The standby accepts no connections until this time, because a transaction with more than 64
     /// subtransactions is open on the leader (P29).
     pub silent_until: u64,
-    /// While replay is stalled: until when, and at which position. The cause is a recovery conflict, a
-    /// restart or a slow disk (P8).
+    /// Replay stalls until this time, at this position. This models a recovery conflict, a restart or a slow
+    /// disk (P8).
     pub stall: Option<(u64, usize)>,
 }
 
 impl StandbyState {
-    /// Whether replay is paused indefinitely.
     pub fn is_paused(&self) -> bool {
         self.stall.is_some_and(|(until, _)| until == u64::MAX)
     }
@@ -90,7 +86,6 @@ pub struct Sender {
     pub flushed: Option<usize>,
 }
 
-/// A server out of recovery.
 #[derive(Debug, Clone)]
 pub struct PrimaryState {
     pub timeline: u32,
@@ -107,7 +102,6 @@ pub struct PrimaryState {
     pub fence_xid: Option<u64>,
     /// When the driver will have read `fence_xid`.
     pub fence_read_at: u64,
-    /// The walsenders, by the incarnation of their standby.
     pub senders: BTreeMap<Incarnation, Sender>,
     /// The members that have a replication slot.
     pub prepared: BTreeSet<Incarnation>,
@@ -122,11 +116,10 @@ pub struct PrimaryState {
     pub epoch: Epoch,
 }
 
-/// The state of a member's PostgreSQL.
 #[derive(Debug, Clone)]
 pub enum PostgresState {
     Down,
-    /// Holds the `synchronous_standby_names` if the server starts as a primary.
+    /// `Some` if the server is started as a primary, with this `synchronous_standby_names`.
     Starting(Option<Names>),
     Standby(StandbyState),
     Primary(Box<PrimaryState>),
@@ -141,11 +134,10 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Replaces `id` when the swap's outcome is unknown until the next read of the record.
+    /// The `id` of a swap whose outcome is unknown until the next read of the record.
     pub(crate) const UNKNOWN: u64 = 0;
 }
 
-/// The record as an agent knows it.
 #[derive(Debug, Clone)]
 pub struct SeenRecord {
     pub record: Record,
@@ -167,7 +159,6 @@ pub enum LongAct {
 }
 
 impl LongAct {
-    /// The action's name in `ha::View`, the input of `ha::decide`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Initdb => "initdb",
@@ -187,7 +178,6 @@ pub enum ShortAct {
     Label,
 }
 
-/// A running agent.
 #[derive(Debug)]
 pub struct Agent {
     pub life: u64,
@@ -201,7 +191,7 @@ pub struct Agent {
     /// ignores that record.
     pub hidden_by: u64,
     /// The time of the agent's last decision, and what the agent knew of the record then. The operator asks
-    /// for this knowledge when it restores a lost record.
+    /// the agents for this when it has to rebuild a lost record.
     pub kept: Option<(u64, ha::Kept)>,
     /// The decision log, if `World::logs` is set.
     pub log: Option<String>,
@@ -214,15 +204,15 @@ pub struct Agent {
     pub pending: Option<Pending>,
     pub busy: Option<LongAct>,
     pub doing: BTreeSet<ShortAct>,
-    /// The `synchronous_standby_names` that the agent requested last. An older request that is still under
-    /// way has no effect.
+    /// The `synchronous_standby_names` that the agent requested last. A request for any other value is
+    /// ignored when it completes.
     pub names_ordered: Option<Names>,
     pub decision: Decision,
     /// When the agent last sent its state to its peers, by the world's clock.
     pub announced: u64,
     /// When the agent last requested the record, by the world's clock. Setting it to 0 forces a read.
     pub asked: u64,
-    /// If PostgreSQL was running when this agent started: the world time at which it first answers the agent.
+    /// Until this world time, a newly started agent does not know the state of a running PostgreSQL.
     pub first_answer_at: u64,
     /// The time of the next periodic decision. Stored so that the decision is not scheduled twice.
     pub next_tick: u64,
@@ -247,13 +237,12 @@ impl Agent {
     }
 }
 
-/// A running pod.
 #[derive(Debug)]
 pub struct Pod {
     /// Identifies this run of the supervisor.
     pub boot: Boot,
     pub agent: Option<Agent>,
-    /// When the agent was last alive. `u64::MAX` if the postmaster has died and only its backends remain.
+    /// When the agent was last alive. `u64::MAX` marks a zombie of backends that outlived their postmaster.
     pub beat: u64,
     /// Identifies this run of PostgreSQL.
     pub pg: u64,
@@ -292,9 +281,9 @@ pub struct Member {
     pub node_gone: Option<u64>,
     /// The node on which the pod runs or ran last.
     pub node: u64,
-    /// The true identity of the volume, independent of the incarnation that is stored on it.
+    /// The simulator's own id of the volume. Used to check that no two volumes share an incarnation (I10).
     pub volume: u64,
-    /// This entry is a zombie: an old server of a real member that is still running (`zombie.rs`).
+    /// This entry is a zombie: an old server that still runs beside its member's new one (`zombie.rs`).
     pub zombie: bool,
     /// The clock's offset in nanoseconds.
     pub offset: u64,
@@ -317,7 +306,6 @@ impl Member {
         at.0.saturating_sub(self.offset) / self.rate.max(1) * 1000 + 1000
     }
 
-    /// How far this standby has replayed.
     pub fn replayed(&self, now: u64) -> usize {
         let flushed = self.data.as_ref().map_or(0, |data| data.wal.flushed);
         match self.standby().and_then(|standby| standby.stall) {
@@ -366,7 +354,7 @@ impl Member {
         self.pod.as_ref()?.agent.as_ref()
     }
 
-    /// The running agent, if its run has the id `life`.
+    /// Here `life` identifies one run of the agent, not of the supervisor. `None` if that run has ended.
     pub fn agent_mut(&mut self, life: u64) -> Option<&mut Agent> {
         self.pod.as_mut()?.agent.as_mut().filter(|agent| agent.life == life)
     }
@@ -375,12 +363,10 @@ impl Member {
         Some(self.agent()?.life)
     }
 
-    /// The newest record that the running agent has seen.
     pub(crate) fn known_record(&self) -> Option<&Record> {
         Some(&self.agent()?.known.as_ref()?.record)
     }
 
-    /// Stores the record in the promise, if the pod is running.
     pub(crate) fn keep_record(&mut self, record: &Record) {
         if let Some(boot) = self.boot() {
             let id = self.id();

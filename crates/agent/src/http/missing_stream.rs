@@ -1,7 +1,7 @@
 //! Detects a standby that should stream from the leader but does not, and therefore is not ready (K7).
 //!
-//! A standby must stream only while a leader serves, so an election does not change any member's readiness. A
-//! standby that loses its stream has a grace period to reconnect. A standby that has not streamed since its
+//! A missing stream counts only while a leader serves, so an election does not change any member's readiness.
+//! A standby that loses its stream has a grace period to reconnect. A standby that has not streamed since its
 //! start has no grace period.
 
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl MissingStream {
         }
     }
 
-    /// Whether the leader serves and this standby should stream from it, but does not.
+    /// Whether this standby does not stream from a serving leader, and has no grace period left.
     pub(super) fn is_missing(&self, now: Instant) -> bool {
         self.missing_since.is_some_and(|since| !self.streamed || now.since(since) >= RECONNECT_GRACE)
     }

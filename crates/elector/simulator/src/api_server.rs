@@ -57,7 +57,6 @@ impl LeaseApiServer {
         LeaseResponse::Written(self.revision)
     }
 
-    /// Stores a Lease directly, without checking its version and without incrementing `writes`.
     pub fn put(&mut self, content: Content) {
         self.revision += 1;
         self.lease = Some(StoredLease { version: self.revision, content });

@@ -2,10 +2,10 @@
 
 use std::{ffi::OsString, fs, process::ExitCode};
 
-/// The first argument that makes this program copy itself: `__copy TARGET`.
+/// The subcommand in `__copy TARGET`.
 pub(super) const COPY: &str = "__copy";
 
-/// Copies this program to the path in the first of `arguments`. Returns `None` if `arguments` is empty.
+/// Returns `None` if `arguments` names no target.
 pub(super) fn copy_self(arguments: &[OsString]) -> Option<ExitCode> {
     let target = arguments.first()?;
     Some(match fs::copy("/proc/self/exe", target) {

@@ -2,7 +2,8 @@
 //! tools can read them. An annotation holds the rest of the state.
 //!
 //! Another program, for example one based on client-go, may hold the same Lease and update only the spec.
-//! This module also detects the renewals of that program (`tests::renewals_by_another_program_count`).
+//! This module also detects when such a program renews the Lease
+//! (`tests::renewals_by_another_program_count`).
 
 use ha::{
     Version,
@@ -40,7 +41,7 @@ pub(super) fn version(lease: &Lease) -> Version {
     Version(lease.metadata.resource_version.clone().unwrap_or_default())
 }
 
-/// Reads the state of the election from a Lease. An unreadable annotation is treated as missing.
+/// An unreadable annotation is treated as missing.
 pub(super) fn read_record(lease: &Lease) -> ElectionRecord {
     let annotation = annotation(lease);
     let spec = lease.spec.clone().unwrap_or_default();

@@ -9,9 +9,9 @@ use crate::validate::cluster::ValidatedCluster;
 
 /// These annotations keep Argo CD from deleting an object and from reporting it as out of sync.
 ///
-/// Argo CD can track objects by the label `app.kubernetes.io/instance`. An object without an owner then
-/// belongs to the Argo CD application that this label names. We set the label to the cluster's name, and an
-/// application often has the same name. Argo CD would then prune the object, because it is not in Git.
+/// Argo CD can assign an object without an owner to the Argo CD application that the label
+/// `app.kubernetes.io/instance` names. We set that label to the cluster's name, which is often the
+/// application's name too. Without the annotations, Argo CD would prune the object, because it is not in Git.
 const FOR_ARGO_CD: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
@@ -32,7 +32,6 @@ pub fn retained(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
     ObjectMeta { annotations: Some(retaining_annotations()), ..named(cluster, name) }
 }
 
-/// Selects the pods of all members.
 pub(super) fn member_selector(cluster: &ValidatedCluster) -> LabelSelector {
     let match_labels = Some(labels::pool_selector(&cluster.name, DEFAULT_POOL));
     LabelSelector { match_labels, match_expressions: None }

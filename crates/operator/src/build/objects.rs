@@ -29,9 +29,7 @@ pub struct DesiredObjects {
     pub app: Secret,
     pub certificates: Certificates,
     pub headless: Service,
-    /// The Service that routes to the leader.
     pub write: Service,
-    /// The Service that routes to the standbys.
     pub read: Service,
     /// The EndpointSlices of `write` and `read`.
     pub routes: [SliceRoute; 2],
@@ -39,7 +37,7 @@ pub struct DesiredObjects {
     /// `None` if `spec.networkPolicy.enabled` is false.
     pub network_policy: Option<NetworkPolicy>,
     pub repository: Option<VolumeRepository>,
-    /// The existing claims that are smaller than `spec.storage.size`.
+    /// The existing claims that are smaller than `spec.storage.size` and not `Pending`.
     pub growing_claims: Vec<PersistentVolumeClaim>,
     pub create_record: bool,
 }

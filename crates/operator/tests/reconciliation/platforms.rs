@@ -47,7 +47,7 @@ fn pod_fields_of_newer_kubernetes_versions_are_accepted() {
 }
 
 /// Reconciles the server certificate. Returns:
-/// - the host name in the user's certificate, or `None` if the members do not use a user's certificate,
+/// - the host name in the user's certificate, or `None` if the members use the operator's certificate,
 /// - why the certificate in `spec.tls` is refused, or an empty string if it is accepted.
 fn reconcile(
     cluster: &PostgresCluster,

@@ -148,7 +148,7 @@ each_major!(a_frozen_postmaster_is_silent_and_a_full_one_answers, async |lab| {
     assert_eq!(probe_connection(&one.layout, TIMEOUT).await, ProbeResult::Answered);
     assert!(!is_process_stopped(postmaster).unwrap());
 
-    // Use up all connections (SQLSTATE 53300). The postmaster must still answer the probe.
+    // Use up all connections (SQLSTATE 53300).
     let mut clients = Vec::new();
     let full = loop {
         match Session::open(&one.layout, TIMEOUT).await {

@@ -92,8 +92,8 @@ each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
     ] {
         session.sql(lower).await;
     }
-    // A subscription has `synchronous_commit = off` by default. So it confirms changes to its publisher while
-    // a failover could still lose them.
+    // A subscription has `synchronous_commit = off` by default. The subscriber then confirms changes to its
+    // publisher while a failover could still lose them.
     let subscribe = "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
     session.sql(subscribe).await;
     let found = parameters::lowered_synchronous_commit(&session).await.unwrap();

@@ -9,7 +9,7 @@ use crate::attempt::LoggedAttempt;
 use crate::outcome::AttemptOutcome;
 use crate::workload::KEPT_FOR;
 
-/// Compares a log with the database. `rows` maps an attempt's number to how many rows have that number.
+/// `rows` maps an attempt's number to how many rows in the database have that number.
 pub(crate) fn compare(attempts: &[LoggedAttempt], rows: &BTreeMap<i64, i64>) -> Verdict {
     let mut verdict = Verdict::default();
     let (outcomes, in_flight) = super::outcomes_by_number(attempts);
@@ -42,7 +42,6 @@ mod tests {
     use super::super::examples::attempt;
     use super::*;
 
-    /// Returns `count` attempts, which are acknowledged unless `exceptions` gives another outcome.
     fn attempts(count: i64, exceptions: &[(i64, AttemptOutcome)]) -> Vec<LoggedAttempt> {
         let exceptions: BTreeMap<_, _> = exceptions.iter().copied().collect();
         let outcome = |n| exceptions.get(&n).copied().unwrap_or(AttemptOutcome::Ok);

@@ -32,12 +32,10 @@ use state::{PatroniState, Serving};
 const NAME: &str = "pg";
 /// PGDATA, as in `patroni.yml`.
 const PGDATA: &str = "/var/lib/postgresql/data/pgdata";
-/// The port of Patroni's REST API.
 const PORT: u16 = 8008;
 /// Timeout of a switchover request. Patroni answers only when the switchover is complete.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A choice of Patroni's timing settings.
 pub(crate) trait Setting {
     /// The name of this Patroni variant in results and tables.
     const PEER: &'static str;
@@ -74,14 +72,14 @@ pub(crate) struct Patroni<S> {
     setting: PhantomData<S>,
 }
 
-/// Counts the terms of Patroni. A member may lose its pod or container and then regain the leader lock.
-/// Patroni's own `transitions` counter ignores this case, but clients see it as a failover like any other.
+/// Counts the terms of Patroni. We cannot rely on its `transitions` counter, which stays the same when the
+/// leader loses its pod or container and then regains the lock. For clients, that is a failover too.
 #[derive(Debug, Default)]
 struct Terms {
     count: u64,
     last: Option<Serving>,
-    /// The pod's `status` annotation as its previous container left it. Set only if the same pod leads again.
-    /// The leader does not count as running until it writes a different status.
+    /// The `status` annotation that the previous container left on the leader's pod. Empty unless the same
+    /// pod led the previous term. The leader counts as running only once it writes a different status.
     stale: String,
 }
 
@@ -129,8 +127,8 @@ impl<S: Setting> System for Patroni<S> {
         &self.cluster
     }
 
-    /// Patroni has no operator and none of Matriarch's objects, such as the record. Clock faults need an
-    /// image whose clock can be changed.
+    /// Patroni has no operator and none of Matriarch's objects, such as the record. The clock of its image
+    /// cannot be changed.
     fn supports(fault: Fault) -> bool {
         let operator =
             matches!(fault, Fault::DeleteOperatorDown | Fault::OperatorDown | Fault::OperatorKilled);
@@ -219,8 +217,8 @@ impl<S: Setting> System for Patroni<S> {
 impl<S> Patroni<S> {
     fn victim(&self, state: &PatroniState) -> Result<Victim> {
         let primary = state.primary().context("no primary")?;
-        // Patroni runs as PID 1 and one child process, which play the roles of `supervisor` and `agent`. Both
-        // have the same command line, so they share one shell pattern.
+        // Patroni has two processes: PID 1 stands for `supervisor`, and its child for `agent`. Both have the
+        // same command line, so they share one shell pattern.
         let program = "*python3' '-m' 'patroni*".to_owned();
         Ok(Victim {
             namespace: self.cluster.namespace.clone(),

@@ -40,7 +40,7 @@ async fn wait_until_restored(
 ) {
     wait::until(&format!("the state before {what}"), async || {
         let mut now = dump(world).await;
-        // This claim is left after a test sets `replicas: 4`, because removed members keep their claims.
+        // A test that sets `replicas: 4` leaves this claim behind, because removed members keep their claims.
         now.remove("PersistentVolumeClaim/pgdata-pg-3");
         let differs = difference(before, &now);
         if differs.is_empty() { Ok(()) } else { Err(differs) }
@@ -140,8 +140,8 @@ async fn a_selector_on_the_write_or_read_service_is_removed() {
     for service in [names::write_service("pg"), names::read_service("pg")] {
         let selector = json!({"spec": {"selector": {"matriarch.dev/cluster": "pg"}}});
         world.merge(&world::SERVICE, &service, &selector).await;
-        // Kubernetes creates an EndpointSlice for the selector, and the operator must delete it. The test
-        // does not wait for that slice to appear, because it may already be deleted.
+        // Kubernetes creates an EndpointSlice for the selector, and the operator must delete it. The operator
+        // may do so before the test could see the slice, so the test does not wait for it to appear.
         wait_until_restored(&world, &operator, &before, &format!("{service} got a selector")).await;
         let only_our_slice = async || {
             let slices = world.dynamic(&world::SLICE);
@@ -230,7 +230,6 @@ async fn a_pod_is_recreated_soon_after_its_predecessor_stopped_slowly() {
     };
     hold(json!(["matriarch.dev/test"])).await;
     world.delete(&world::STATEFUL_SET, "pg").await;
-    // This sleep simulates the slow stop of the old pod.
     tokio::time::sleep(SLOW_STOP).await;
     hold(Value::Null).await;
     let gone = Instant::now();

@@ -44,7 +44,7 @@ impl World {
     }
 
     pub(crate) fn handle_request(&mut self, m: usize, agent: u64, id: u64, sent: u64, request: AgentRequest) {
-        // A restore from a backup restarts the API server, so requests sent before the restore are lost.
+        // Restoring the API server from a backup restarts it, so earlier requests are lost.
         if self.api.down || sent < self.api.restored_at {
             return;
         }
@@ -133,8 +133,8 @@ impl World {
             Response::Hidden(why) => {
                 agent.hidden = Some(why);
                 agent.hidden_by = agent.hidden_by.max(id);
-                // There is no record to show whether a pending swap succeeded. Drop the swap, as the real
-                // driver does.
+                // Without a record, the agent cannot learn whether a pending swap succeeded. Drop the swap,
+                // as the real driver does.
                 agent.pending =
                     agent.pending.take().filter(|pending| pending.id != id && pending.id != Pending::UNKNOWN);
             }
@@ -168,8 +168,8 @@ impl World {
                 }
             }
             Response::Conflict { record, version } => {
-                // An earlier attempt of this same swap may have caused the conflict. So treat the outcome as
-                // unknown until the next read (§2).
+                // The request may have been delivered twice, so the swap may conflict with its own write.
+                // Treat the outcome as unknown until the next read (§2).
                 agent.lose_outcome_of(id);
                 self.learn_record(m, life, &record, version, sent);
             }

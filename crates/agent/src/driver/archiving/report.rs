@@ -50,7 +50,7 @@ fn stored(backup: &BackupInfo) -> Option<StoredBackup> {
     })
 }
 
-/// A backup can only be restored to a time after its end. `stop` is rounded down, so add one second.
+/// A backup can only be restored to a time after its end. pgBackRest rounds that end down, so add a second.
 fn restorable_from(backup: &BackupInfo) -> Option<Time> {
     time(backup.timestamp.stop.saturating_add(1))
 }

@@ -17,9 +17,9 @@ use crate::driver::context::Context;
 /// More processes would not speed up a backup, and would take CPU time from PostgreSQL.
 const MAX_PROCESSES: usize = 4;
 
-/// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files. A backup
-/// waits for its WAL to be archived, so its lock must not keep the archive task from reopening the
-/// repository.
+/// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files. With shared
+/// locks, a running backup could block the archive task, although the backup waits for that task to archive
+/// its WAL.
 pub(super) async fn open_own(
     context: &Context,
     destination: &Destination,
@@ -63,7 +63,6 @@ async fn configure(
     Ok(configured.await??)
 }
 
-/// Reads the Secrets that `repository` names, and returns its configuration including the credentials.
 async fn read(
     context: &Context,
     repository: &Repository,
@@ -134,8 +133,8 @@ fn with_credentials(
     })
 }
 
-/// Returns a cluster's path in a repository. `cluster` is the cluster's UID. PostgreSQL's system identifier
-/// would not be unique, because a restored or cloned cluster has the same identifier as its original (B1).
+/// `cluster` is the cluster's UID. We do not use PostgreSQL's system identifier, because a restored or cloned
+/// cluster has the same identifier as its original (B1).
 fn path(prefix: Option<&str>, cluster: Option<&str>) -> String {
     let path = Path::new("/").join(prefix.unwrap_or_default());
     cluster.map_or(path.clone(), |cluster| path.join(cluster)).display().to_string()

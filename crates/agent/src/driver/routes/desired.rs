@@ -44,7 +44,7 @@ pub(super) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
     DesiredRoutes { write: route(&wanted.services.write), read: route(&wanted.services.read), families }
 }
 
-/// This member while it serves as the leader: its gate is open, and `pgwrite` points to it.
+/// This member as a leader that serves clients: its gate is open, and `pgwrite` points to it.
 pub(super) struct ServingLeader<'a> {
     pub(super) record: &'a Record,
     pub(super) primary: &'a Primary,
@@ -165,7 +165,6 @@ mod tests {
         Walsender { streaming: true, flushed: Some(Lsn(flushed)), replayed: None }
     }
 
-    /// All inputs of `readers`; each case changes one of them.
     struct ReaderInputs {
         view: View,
         primary: Primary,

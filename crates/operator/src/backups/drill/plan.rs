@@ -1,8 +1,8 @@
 //! Decides when a restore drill begins, what its state is and when it has ended. A drill tests the backups by
 //! restoring them into a temporary cluster with one member. This module makes no API calls.
 //!
-//! A drill has no overall time limit, because the restoring member itself aborts a stalled step and reports
-//! the failure. A drill fails only after it has been `DrillState::Blocked` for too long.
+//! A drill fails only after it has been `DrillState::Blocked` for too long. It needs no overall time limit:
+//! if a step of the restore stalls, the member aborts it and reports the failure.
 
 use std::time::Duration;
 
@@ -55,7 +55,6 @@ impl DrillState {
     }
 }
 
-/// `has_temporary` says whether the drill's temporary cluster exists.
 pub(super) fn next(cluster: &PostgresCluster, has_temporary: bool, now: Timestamp) -> DrillStep {
     let drill = cluster.spec.backup.as_ref().and_then(|backup| backup.restore_drill.as_ref());
     let status = cluster.status.as_ref().and_then(|status| status.restore_drill.clone()).unwrap_or_default();
@@ -118,7 +117,6 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
     DrillState::blocked(format!("the pod of the temporary cluster does not run{why}"))
 }
 
-/// Returns the new status of a running drill that is in `state`.
 pub(super) fn advance(
     before: RestoreDrillStatus,
     running: &RunningDrill,
@@ -223,7 +221,6 @@ mod tests {
         assert_eq!(next(&unwanted, false, at("27T04:05")), DrillStep::Forget);
     }
 
-    /// A temporary cluster whose condition `Ready` has this status and reason.
     fn temporary(status: &str, reason: &str) -> PostgresCluster {
         let mut temporary = cluster(&Value::Null);
         temporary.status = serde_json::from_value(json!({
