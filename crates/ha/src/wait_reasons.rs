@@ -1,13 +1,11 @@
-//! The reasons why a member waits. Each branch of `decide` that waits has its own reason.
+//! The reasons why a member waits.
 //!
-//! Each reason has a fixed text, which appears in the log and in `/status`. Tests compare these texts. The
-//! reasons are an enum instead of strings, so that every case is listed here.
+//! Each reason has a fixed text, which appears in the log and in `/status`. Tests compare these texts.
 
 use serde::{Deserialize, Serialize};
 
 macro_rules! awaited {
     ($($name:ident = $words:literal,)+) => {
-        /// What a member waits for. Each variant is serialised as its text.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Awaited {
             $(#[doc = $words] #[serde(rename = $words)] $name,)+

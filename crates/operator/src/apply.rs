@@ -1,9 +1,9 @@
 //! Step 4 of a reconciliation: writes the desired state. It is safe to interrupt this step after any write.
 //!
-//! Roles, Secrets and Services are written before the pods that need them, and the StatefulSet comes last.
-//! The record (on the Lease) must exist before the first volume. Otherwise the cluster would look like one
-//! that has data and has lost its record. `write_objects` destructures the desired state without `..`, so the
-//! compiler warns if a desired object is never written.
+//! The RBAC objects, Secrets and Services are written before the StatefulSet, because its pods need them. The
+//! record is also created first, because a cluster with a volume but no record seems to have lost its record.
+//!
+//! `write_objects` destructures the desired state without `..`, so the compiler reports an unwritten object.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +53,6 @@ pub use error::ApplyError;
 #[derive(Debug, Default)]
 pub struct ApplyOutcome {
     pub changes: Changes,
-    /// The progress of a rotation of the certificate authority.
     pub rotation: RotationProgress,
     /// Whether the API server refuses the new pod template. If so, the last good template stays in effect.
     pub is_template_refused: bool,
@@ -69,8 +68,8 @@ pub struct Changes {
     pub deleted_pod: Option<(String, String)>,
     /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
-    /// The first error from growing a claim, or from applying the backup server that stores backups on a
-    /// volume. The remaining writes go ahead, so that the operator still manages the members.
+    /// The first error from growing a volume claim or from applying the backup server. Such an error does not
+    /// stop the remaining writes, so that the operator still manages the members.
     storage_error: Option<ApplyError>,
 }
 

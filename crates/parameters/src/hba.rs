@@ -1,8 +1,8 @@
 //! Validates the lines that users add to `pg_hba.conf`.
 //!
-//! The admission check, the operator and the agent all validate lines with this module. A line must never
-//! become two lines or include another file. It must not grant access to the Unix socket, which is reserved
-//! for the agent. PostgreSQL checks everything else, and reports errors in `pg_hba_file_rules`.
+//! The operator and the agent both validate lines with this module. A line must never become two lines or
+//! include another file. It must not grant access to the Unix socket, which is reserved for the agent.
+//! PostgreSQL checks everything else, and reports errors in `pg_hba_file_rules`.
 //!
 //! [`with_password`] keeps a permissive line from admitting the superuser without a password. [`references`]
 //! finds options whose value is in a Secret. `crates/postgres/tests/servers/gate.rs` tests these rules with a
@@ -20,11 +20,8 @@ pub const KINDS: [&str; 5] = ["host", "hostssl", "hostnossl", "hostgssenc", "hos
 pub enum Refused {
     /// The line contains a control character other than tab, such as a line break or NUL.
     Control,
-    /// The line ends with a backslash, which would join it with the next line.
     Continued,
-    /// `@name` would read another file on the server.
     File,
-    /// A line for the Unix socket.
     Local,
     /// The line does not begin with one of [`KINDS`]. For example, it is an `include` or a comment.
     Kind,
@@ -57,7 +54,6 @@ impl std::fmt::Display for Refused {
     }
 }
 
-/// Checks that users may write this line.
 pub fn check(line: &str) -> Result<(), Refused> {
     if line.chars().any(|c| c.is_control() && c != '\t') {
         return Err(Refused::Control);
@@ -113,7 +109,6 @@ struct HbaFields<'a> {
     options: Vec<Field<'a>>,
 }
 
-/// The index of the roles among a line's fields.
 const ROLES: usize = 2;
 
 fn parts(line: &str) -> Option<HbaFields<'_>> {

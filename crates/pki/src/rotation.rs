@@ -16,7 +16,6 @@ pub struct RotationState {
     /// Whether `current` is past two thirds of its lifetime, or a user has requested a new authority.
     pub renewal_due: bool,
     pub next: Option<Fingerprint>,
-    /// The authorities in the published bundle.
     pub bundle: BTreeSet<Fingerprint>,
     /// The authorities that each member trusts. `None` means that the member has not reported yet, and the
     /// rotation waits for its report.

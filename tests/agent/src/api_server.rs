@@ -34,7 +34,7 @@ struct StoreContent {
     version: u64,
     objects: BTreeMap<(String, String), Value>,
     events: Vec<WatchEvent>,
-    /// A description of the last write, keyed by writer and by verb and resource, such as `update leases`.
+    /// Describes the last write of each writer and kind. A kind is a verb and a resource: `update leases`.
     last_writes: BTreeMap<(String, String), String>,
 }
 

@@ -18,7 +18,6 @@ const SQL: &str = "SELECT host(inet_server_addr()), pg_is_in_recovery(), inet_se
 pub(crate) struct PeriodicReader {
     pub(crate) connector: Arc<Connector>,
     pub(crate) journal: Arc<Journal>,
-    /// The interval between queries.
     pub(crate) every: Duration,
 }
 

@@ -151,7 +151,6 @@ impl Model {
         }
     }
 
-    /// Whether the operation can be done now.
     pub fn allows(&self, operation: &Operation) -> bool {
         let servers = &self.servers;
         let count = servers.count();
@@ -220,11 +219,11 @@ impl Model {
                 m != from
                     && is(*m, Doing::Down)
                     && is(*from, Doing::Primary)
-                    // The source must be on a higher timeline, as a later leader always is. Otherwise the
-                    // rewind would leave a segment of `m`'s higher timeline behind. An agent would mistake
-                    // that segment for unreplayed WAL (§4 step 5).
+                    // The source must be on a higher timeline than `m`, as a later leader always is. If `m`
+                    // were on the higher one, the rewind would leave a segment of that timeline behind, and
+                    // an agent would mistake the segment for unreplayed WAL (§4 step 5).
                     && control(*m) < control(*from)
-                    // A server whose WAL ends before the fork needs no rewind. Exclude it, because
+                    // Do not rewind a server whose WAL ends before the fork. It needs no rewind, but
                     // `pg_rewind` would first run crash recovery on it, which writes a checkpoint.
                     && servers.diverges(*m, *from)
                     // The source must have flushed all its WAL, because the rewound copy needs it to start.
@@ -327,9 +326,9 @@ impl Model {
 
     /// Returns the expected state of server `m`. `read` holds the rows that were read from the real server.
     ///
-    /// Some rows are allowed to be missing from `read`. A standby starts from a checkpoint, which lists the
-    /// running transactions. A commit that was waiting for standbys during that checkpoint is listed as
-    /// running. Its row may then stay invisible on the standby until another transaction has ended.
+    /// A standby may hide a row whose commit has waited for standbys before this standby started. A
+    /// checkpoint during that wait lists the transaction as running. If the standby starts from such a
+    /// checkpoint, the row may stay invisible until another transaction has ended.
     pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> ServerObservation {
         let seen = self.servers.seen(m);
         let waited_at_start = self.waited_at_start.get(&m).filter(|_| seen.doing == Doing::Standby);
@@ -343,7 +342,6 @@ impl Model {
         self.reachable_upstream(m).is_some_and(|p| self.servers.diverges(m, p))
     }
 
-    /// Returns a standby's upstream if that is a reachable primary.
     fn reachable_upstream(&self, m: usize) -> Option<usize> {
         let p = self.servers.upstream(m)?;
         (self.servers.doing(p) == Doing::Primary && self.servers.linked(m, p)).then_some(p)

@@ -68,7 +68,6 @@ impl ModelState {
         }
     }
 
-    /// Clears what an agent loses when it restarts.
     fn clear_agent_memory(&mut self, who: MemberIndex) {
         let member = self.members.of_mut(who);
         member.known = None;

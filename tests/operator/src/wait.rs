@@ -12,7 +12,6 @@ pub async fn until<T, E: Debug>(what: &str, check: impl AsyncFnMut() -> Result<T
     until_within(TIMEOUT, what, check).await
 }
 
-/// Like [`until`], with another timeout.
 pub async fn until_within<T, E: Debug>(
     timeout: Duration,
     what: &str,

@@ -24,7 +24,6 @@ use crate::{checkout, command};
 /// How long the processes of a killed node may take to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Starts a node unless it is running.
 pub(crate) fn start(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<()> {
     let programs = &setup.programs;
     if running(layout, node) {
@@ -83,7 +82,7 @@ pub(crate) fn cut(layout: &RigLayout, node: RigNode, cut: bool) -> Result<()> {
     } else {
         crate::cache::remove(&mark)?;
     }
-    // A killed node has no cable. `start` creates a new cable, and unplugs it if the file `mark` exists.
+    // A killed node has no cable. `start` creates a new cable, and unplugs it if the file "cut" exists.
     if net::cabled(node) { net::plug(node, !cut) } else { Ok(()) }
 }
 

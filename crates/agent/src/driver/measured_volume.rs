@@ -15,8 +15,8 @@ pub(crate) struct VolumeSizes {
 }
 
 impl VolumeSizes {
-    /// Keeps each `known` size unless the new size differs by over 10%. A changed size changes the WAL
-    /// limits, and that requires a reload of PostgreSQL.
+    /// Keeps each value of `known` unless the new value differs from it by over 10%. Every change affects
+    /// the WAL limits, and so requires a reload of PostgreSQL.
     fn without_small_changes(self, known: Self) -> Self {
         let steady = |now: u64, known: u64| if now.abs_diff(known) > known / 10 { now } else { known };
         Self { size: steady(self.size, known.size), room: steady(self.room, known.room) }
@@ -47,7 +47,7 @@ impl MeasuredVolume {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Measures the volume. After an error, the last values stay.
+    /// After an error, the last values stay.
     pub(crate) fn measure(&self, layout: &Layout) {
         let measured = || Ok::<_, DurableError>((VolumeSpace::of(layout.volume())?, wal_bytes(layout)?));
         match measured() {

@@ -43,8 +43,8 @@ struct WatchdogLimits {
     /// That takes milliseconds on a healthy machine, and a second or two on an overloaded one. Ten seconds in
     /// which no client can connect justify a failover.
     max_unanswered: Duration,
-    /// A postmaster may be stopped by a signal for this long, because a short stop does no harm. If the
-    /// setting `failover.fence` (3 s by default) is longer, the watchdog uses that setting instead.
+    /// How long the watchdog tolerates a postmaster that is stopped by a signal, as a short stop is harmless.
+    /// If the setting `failover.fence` (3 s by default) is longer, the watchdog uses that setting instead.
     min_stopped: Duration,
     /// A longer gap between two polls means that the machine or the container was frozen or overloaded.
     max_poll_gap: Duration,
@@ -83,12 +83,10 @@ pub(super) fn start(context: Arc<Context>, event_sender: EventSender) {
     });
 }
 
-/// Resolves when this postmaster no longer runs.
 async fn wait_until_replaced(processes: &mut watch::Receiver<PostmasterState>, pid: u32) {
     let _ = processes.wait_for(|state| state.pid() != Some(pid)).await;
 }
 
-/// Kills every process of PostgreSQL, unless another postmaster runs by now.
 async fn kill_unresponsive(context: &Context, event_sender: &EventSender, pid: u32, hang: Hang) {
     if context.postmaster.current_state().pid() != Some(pid) {
         return;
@@ -107,7 +105,7 @@ async fn kill_unresponsive(context: &Context, event_sender: &EventSender, pid: u
 
 type RunningProbe = Pin<Box<dyn Future<Output = ProbeResult> + Send>>;
 
-/// Resolves when this postmaster has been silent for too long.
+/// Resolves when this postmaster has been stopped, or has answered no new connection, for too long.
 async fn wait_for_hang(
     layout: &Layout,
     pid: u32,
@@ -162,7 +160,6 @@ struct PostmasterHealth {
     silent_since: Option<Instant>,
 }
 
-/// Whether a poll ran on schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OnTime {
     Yes,
@@ -194,7 +191,6 @@ impl PostmasterHealth {
         Self { limits, last_poll: None, stopped_since: None, silent_since: None }
     }
 
-    /// Records the postmaster's process state. A late poll resets `stopped_since` and `silent_since`.
     fn observe_state(&mut self, now: Instant, stopped: bool) -> OnTime {
         let late = self.last_poll.replace(now).is_some_and(|last| now.since(last) > self.limits.max_poll_gap);
         if late {
@@ -208,7 +204,6 @@ impl PostmasterHealth {
         if late { OnTime::No } else { OnTime::Yes }
     }
 
-    /// Records the result of the test connection that was opened at `asked_at`.
     fn observe_answer(&mut self, asked_at: Instant, answer: &ProbeResult) {
         match answer {
             ProbeResult::Silent => {
@@ -222,8 +217,6 @@ impl PostmasterHealth {
         }
     }
 
-    /// Returns the hang once it has exceeded its limit. For a postmaster that is stopped by a signal, the
-    /// limit is `fence` or `min_stopped`, whichever is longer.
     fn hang_beyond_limit(&self, now: Instant, fence: Duration) -> Option<Hang> {
         let lasted = |since: Option<Instant>| since.map(|since| now.since(since));
         let max_stopped = fence.max(self.limits.min_stopped);
@@ -326,7 +319,7 @@ mod tests {
         ..QUICK
     };
 
-    /// Stands in for a postmaster: a child process that takes signals, and a Unix socket.
+    /// Stands in for a postmaster: a child process to send signals to, and a Unix socket to connect to.
     struct FakePostmaster {
         process: std::process::Child,
         layout: Layout,
@@ -345,7 +338,6 @@ mod tests {
             tokio::net::UnixListener::bind(self.layout.socket()).unwrap()
         }
 
-        /// Answers every connection.
         fn serve(&self) -> tokio::task::JoinHandle<()> {
             let listener = self.listen();
             tokio::spawn(async move {

@@ -1,7 +1,7 @@
 //! Delays a switchover until the leader has written checkpoints, so that its stop is short.
 //!
-//! A stop writes a checkpoint, which takes minutes with many dirty pages on a slow disk. But once a
-//! switchover is announced, the successor closes its gate and the peers expect the stop within seconds.
+//! A stop writes a checkpoint, which takes minutes with many dirty pages on a slow disk. That is too long for
+//! a switchover: the successor closes its gate meanwhile, and the peers expect the stop within seconds.
 //!
 //! A switchover begins with a *leave request*: the leader's pod is terminating, or the operator asks the
 //! leader to step down. This module hides the request from the protocol until checkpoints have written most
@@ -20,7 +20,6 @@ use super::context::Context;
 pub(super) struct SwitchoverCheckpoints(Option<JoinHandle<()>>);
 
 impl SwitchoverCheckpoints {
-    /// Hides this member's request to leave from the protocol while the checkpoints are written.
     pub(super) fn hide_leave_request(&mut self, context: &Arc<Context>, view: &mut View) {
         self.hide_leave_request_during(view, || {
             let context = Arc::clone(context);

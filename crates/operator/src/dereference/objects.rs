@@ -22,7 +22,6 @@ use crate::host_access::host_access;
 
 #[derive(Clone, Debug)]
 pub struct ObservedObjects {
-    /// The record (leader, epoch and electorates), which is stored on the Lease.
     pub record: RecordRead,
     pub stateful_set: Option<StatefulSet>,
     pub pods: Vec<Pod>,
@@ -70,7 +69,7 @@ pub struct CertificateSecrets {
 }
 
 impl CertificateSecrets {
-    /// The leaf certificates, each with its key in the certificate digest that members report.
+    /// The leaf certificates, each with the name that it has in the certificate digest that members report.
     pub fn leaves(&self) -> [(&'static str, Option<&Secret>); 3] {
         [("server", self.server.as_ref()), ("client", self.client.as_ref()), ("peer", self.peer.as_ref())]
     }

@@ -15,8 +15,8 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     else {
         return Ok(cluster);
     };
-    // A restore needs pgBackRest, and pods have pgBackRest only if `spec.backup` is set. The field stays set
-    // after the restore, because removing it would change the pod template and replace all pods.
+    // A restore needs pgBackRest, and pods have pgBackRest only if `spec.backup` is set. Set the field even
+    // when the restore is over, because omitting it would change the pod template and replace all pods.
     let backup = spec.backup.get_or_insert_default();
     if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
         return Ok(cluster);

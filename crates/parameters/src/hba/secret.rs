@@ -1,10 +1,10 @@
 //! Lets an option in a user's `pg_hba.conf` line take its value from a Secret. The user writes a *reference*
 //! to a key of the Secret, such as `ldapbindpasswd=$(password)`.
 //!
-//! In `pg_hba.conf`, each reference is replaced by `@file`, and that file holds the option with its value.
+//! In `pg_hba.conf`, each reference is replaced by `@file`, which makes PostgreSQL read the option and its
+//! value from that file. The value is quoted there, so that it cannot add options to the line.
 //! References are allowed only in options that accept any text. So a changed Secret can neither make
-//! `pg_hba.conf` invalid nor leak into an error message. A value must never be able to add options to its
-//! line.
+//! `pg_hba.conf` invalid nor leak into an error message.
 
 use super::{HbaFields, Refused, Word, original_text, parts};
 
@@ -64,7 +64,6 @@ impl Reference {
     }
 }
 
-/// The key in `$(key)`.
 fn key(text: &str) -> Option<String> {
     let key = text.strip_prefix("$(")?.strip_suffix(')')?;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);

@@ -19,7 +19,7 @@ async fn slot_of(session: &Session, member: Incarnation) -> Slot {
     all.into_iter().find(|slot| slot.member == member).unwrap_or_else(|| panic!("{member} has no slot"))
 }
 
-/// The `xmin` of the member's slot. VACUUM keeps the rows that this transaction or a later one deleted.
+/// The `xmin` of the member's slot. VACUUM keeps the rows that transactions from `xmin` on have deleted.
 async fn xmin_of(session: &Session, member: &PgMember) -> String {
     let query = "SELECT xmin::text FROM pg_replication_slots WHERE slot_name = $1::text::name";
     let name = ha::types::application_name(member.incarnation);
@@ -30,7 +30,6 @@ fn small_server_with(extra: &[(&str, &str)]) -> UserParameters {
     user_parameters(&[&[("shared_buffers", "16MB"), ("max_worker_processes", "4")], extra].concat(), &[])
 }
 
-/// Stops the primary `one`, promotes `two`, and makes `one` its standby.
 async fn switch_over(one: &mut PgMember, two: &mut PgMember) {
     one.stop(ShutdownMode::Fast).await;
     two.seal().await;
@@ -58,8 +57,8 @@ each_major!(wal_stays_within_its_limit_while_a_standby_is_away, async |lab| {
         most = most.max(wal_bytes(&one.layout).unwrap());
     }
     println!("{} MiB of WAL at the most", most / MIB);
-    // Only checkpoints remove WAL, and the test does not wait for them. So the bound of half the volume
-    // allows for the retention limit plus the WAL of one checkpoint interval.
+    // Only checkpoints remove WAL, and the test does not wait for them. So the WAL may exceed the retention
+    // limit by what is written between two checkpoints. Half the volume leaves room for that.
     assert!(most < VOLUME / 2, "{} MiB", most / MIB);
 
     session.sql("CHECKPOINT").await;

@@ -24,7 +24,6 @@ use crate::world::E2eWorld;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
-/// The newest known state of the objects.
 #[derive(Debug)]
 pub(crate) struct WatchedObjects {
     pods: Store<Pod>,
@@ -101,7 +100,7 @@ where
     (store, changes)
 }
 
-/// Probes the API server once a second, and yields whether it answered in time. The probe also needs etcd.
+/// Yields whether the API server answered each probe in time. It can answer only if etcd works, too.
 fn poll_api_server(namespaces: Api<Namespace>, name: String) -> impl Stream<Item = bool> {
     stream::unfold((namespaces, name), async |(namespaces, name)| {
         tokio::time::sleep(PROBE_INTERVAL).await;

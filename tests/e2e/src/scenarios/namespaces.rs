@@ -50,7 +50,7 @@ async fn form_and_delete(world: &E2eWorld, namespace: &str) -> Result<()> {
 }
 
 /// Creates 40 clusters, and measures how long it takes until all have the conditions `Ready` and `SpecValid`.
-/// The status of these conditions does not matter.
+/// It does not matter whether these conditions are true or false.
 pub(crate) async fn create_many(world: &E2eWorld) -> Result<()> {
     const CLUSTERS: usize = 40;
     let namespace = world.namespace("many").await?;
