@@ -18,8 +18,7 @@ const PRINT_INTERVAL: Duration = Duration::from_secs(20);
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Runs a long step. Only the newest line of output is shown, as a sign of progress. If the step fails, the
-/// error includes the last lines of output.
+/// Runs a long step. Only the newest line of output is shown, as a sign of progress.
 pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
     let started = Instant::now();
     let mut progress = ProgressLine::new(label);
@@ -80,7 +79,6 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Runs a short program quietly and returns whether it succeeded.
 pub(crate) fn succeeds(command: &mut Command) -> Result<bool> {
     let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
     Ok(status.with_context(|| format!("starting {}", describe(command)))?.success())
@@ -107,7 +105,6 @@ pub(crate) fn feed(command: &mut Command, input: &[u8]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Polls until `done` returns true. Fails with the message `failure` after `timeout`.
 pub(crate) fn wait_until(
     timeout: Duration,
     interval: Duration,
@@ -151,7 +148,6 @@ pub(crate) fn last_lines(text: &str, count: usize) -> String {
     lines.get(lines.len().saturating_sub(count)..).unwrap_or_default().join("\n  ")
 }
 
-/// Formats the program and its first arguments for an error message.
 pub(crate) fn describe(command: &Command) -> String {
     let mut words = vec![command.get_program().to_string_lossy().into_owned()];
     words.extend(command.get_args().take(4).map(|word| word.to_string_lossy().into_owned()));

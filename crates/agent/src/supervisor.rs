@@ -73,8 +73,8 @@ struct Supervisor {
     postgres: PostgresProcesses,
     postgres_log: ChildLog,
     mark: Option<ServerMark>,
-    /// When the leader's time-limited lease began, as the agent last reported. Only asynchronous replication
-    /// uses this lease. The supervisor stores the time only to pass it to a restarted agent.
+    /// When the leader's lease began (asynchronous mode only), as the agent last reported. The supervisor
+    /// stores the time only to pass it to a restarted agent.
     lease_from: Option<Instant>,
     /// The nonce of the agent's last `Kill` request. The answer, `AllGone`, carries the same nonce.
     nonce: u64,
@@ -139,8 +139,8 @@ impl Supervisor {
     }
 
     /// Ends the container if its shim has died. The shim is the process of the container runtime that manages
-    /// this container. Without it, the container would keep running with no network and hold the volume's
-    /// lock. A replacement container could then never start PostgreSQL.
+    /// this container. A container that outlived its shim would have no network but still hold the volume's
+    /// lock, so a replacement container could never start PostgreSQL.
     ///
     /// The shim reads the supervisor's standard output through a pipe, so its death closes that pipe at once.
     /// A restart of the container runtime leaves the pipe open.

@@ -157,8 +157,8 @@ pub struct Extension {
     /// Name of the extension, such as `pg_trgm`. The image must contain it.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
-    /// An existing schema for the extension's functions and types. Defaults to `public`. If only a superuser
-    /// can create the extension, the default is `extensions`.
+    /// An existing schema for the extension's functions and types. Defaults to `extensions` if only a
+    /// superuser can create the extension, and to `public` otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub schema: Option<String>,
@@ -221,8 +221,8 @@ pub struct ObjectStatus {
     #[schemars(length(max = 253))]
     pub secret: Option<String>,
 
-    /// Digest of the desired state that the conditions refer to. After a failover, the operator keeps the
-    /// conditions until the new leader has reported or the desired state changes.
+    /// Digest of the desired state that the conditions refer to. As long as the desired state has this
+    /// digest, the operator keeps the conditions while it waits for a new leader's report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub reported: Option<String>,

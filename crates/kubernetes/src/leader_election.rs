@@ -8,9 +8,10 @@
 //! sent. The Lease is released only after the program has ended its work as the leader
 //! (`tests::the_lease_is_released_only_after_the_work_ended`).
 //!
-//! The holder of a deleted Lease may still be acting. So candidates wait for one lease duration (TTL) before
-//! they acquire a Lease that is missing or was never held. If the Lease is created beforehand, without a
-//! holder, the candidates do not need the RBAC permission `create`.
+//! Candidates wait for one lease duration (TTL) before they acquire a Lease that is missing or was never
+//! held. An earlier Lease may have been deleted, and its holder may still be acting.
+//!
+//! Candidates need the RBAC permission `create` only if nobody creates the Lease beforehand.
 
 mod lease;
 
@@ -35,7 +36,7 @@ pub use lease::ELECTION_ANNOTATION;
 
 /// The shortest wait in the main loop. It only keeps the loop from spinning; the protocol does not need it.
 const MIN_WAIT: Duration = Duration::from_millis(5);
-/// The watch restarts once per TTL, within these limits. A dead connection can go unnoticed until then.
+/// The watch restarts once per TTL, within these limits. A dead connection can go unnoticed that long.
 const MIN_WATCH_PERIOD: Duration = Duration::from_secs(2);
 const MAX_WATCH_PERIOD: Duration = crate::watch::PERIOD;
 
@@ -66,7 +67,6 @@ impl Leadership {
         matches!(self, Self::Leading { until, .. } if now < *until)
     }
 
-    /// Whether this process may act now.
     pub fn leads(&self) -> bool {
         self.leads_at(boottime())
     }
@@ -78,7 +78,6 @@ pub struct ElectionView {
     pub leadership: Leadership,
     /// Identity and name of the last known holder of the Lease.
     pub holder: Option<(String, String)>,
-    /// The last known epoch.
     pub epoch: Option<u64>,
     /// When the term of `holder` will end if the Lease is not renewed.
     pub expires: Option<Instant>,
@@ -92,7 +91,6 @@ pub struct ElectionView {
     pub problem: Option<Problem>,
 }
 
-/// A failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub class: ErrorClass,
@@ -109,16 +107,14 @@ impl ElectionView {
         self.expires.is_some_and(|expires| now < expires).then_some(name)
     }
 
-    /// How long before `now` this view was last known to be current.
     pub fn age(&self, now: Instant) -> Option<Duration> {
         self.confirmed.map(|confirmed| now.since(confirmed))
     }
 }
 
-/// A command to a running election.
 #[derive(Debug)]
 pub enum ElectionCommand {
-    /// Ends this process's term in favor of the candidate `to`. Without `to`, the highest priority wins.
+    /// Ends this process's term in favor of `to`, or else of the candidate with the highest priority.
     StepDown {
         /// The name or the identity of the next leader.
         to: Option<String>,
@@ -152,8 +148,8 @@ pub struct Election {
 }
 
 impl Election {
-    /// Creates a candidate for the Lease `name`. The candidate's identity must be unique to this start of the
-    /// process. `watches` is the client for the watch, and must have no read timeout
+    /// Creates a candidate for the Lease `name`. Each run of a process needs a new, unique identity in
+    /// `candidate`. `watches` is the client for the watch, and must have no read timeout
     /// ([`crate::client::Clients::watches`]). Requests through `calls` get a timeout derived from the TTL.
     pub fn new(
         calls: &Calls,
@@ -316,7 +312,6 @@ impl Election {
         });
     }
 
-    /// Feeds the state machine with the newest state of the watch.
     fn apply_watch_state(&mut self) {
         let state = self.watch.state();
         match state.lookup(&self.name) {
@@ -348,8 +343,8 @@ impl Election {
                 ("create", self.create(&lease).await)
             }
             Request::Replace { on, content } => {
-                // The update is built from `self.lease`, which must have the version `on`. Otherwise send
-                // nothing and answer `Lost`, which makes the state machine read the Lease again.
+                // The update is built from `self.lease`. If its version is not `on`, send nothing and answer
+                // `Lost`, which makes the state machine read the Lease again.
                 let known = self.lease.as_ref().filter(|lease| lease::version(lease) == *on);
                 let built =
                     known.map(|known| lease::build_lease(Some(known), &self.namespace, &self.name, content));

@@ -7,12 +7,11 @@ use socket2::{Domain, Socket, Type};
 
 const BACKLOG: i32 = 1024;
 
-/// Listens on this address. Must be called within a tokio runtime.
+/// Must be called within a tokio runtime.
 pub fn bind(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
     tokio::net::TcpListener::from_std(bind_std(address)?)
 }
 
-/// Listens on this address with a non-blocking socket.
 pub fn bind_std(address: SocketAddr) -> io::Result<TcpListener> {
     let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
     let socket = match Socket::new(Domain::for_address(address), Type::STREAM, None) {

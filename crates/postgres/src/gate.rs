@@ -48,8 +48,8 @@ pub async fn close(
 }
 
 /// Applies changes of `settings.hba` when the gate is already closed. Unlike [`close`], this does not
-/// terminate connections that are still authenticating. They are checked against the closed gate, so they can
-/// only log in for replication. `settings.hba.gate` must be `Closed`.
+/// terminate connections that are still authenticating, because the closed gate already keeps clients out.
+/// `settings.hba.gate` must be `Closed`.
 pub async fn keep_closed(
     layout: &Layout,
     session: &Session,
@@ -64,7 +64,7 @@ pub async fn keep_closed(
     end_clients(layout, session, deadline).await
 }
 
-/// Writes the closed `pg_hba.conf` and reloads. Returns the deadline for the remaining steps.
+/// Returns the deadline for the remaining steps.
 async fn write_closed_gate(
     layout: &Layout,
     session: &Session,
@@ -82,8 +82,8 @@ async fn write_closed_gate(
 
 /// Opens the gate. `settings.hba.gate` must be `Open`.
 ///
-/// Unlike [`close`], this does not terminate sessions or wait for them to end, because the closed gate has
-/// admitted no client. Waiting could also take forever, because clients keep reconnecting.
+/// Unlike [`close`], this does not terminate sessions, because the closed gate has admitted no client. It
+/// does not wait for sessions to end either: clients keep reconnecting, so the wait might never end.
 pub async fn open(
     layout: &Layout,
     session: &Session,
@@ -98,8 +98,8 @@ pub async fn open(
     Ok(())
 }
 
-/// Updates the list of members that may stream, and reloads the configuration if the list has changed. Does
-/// not open or close the gate.
+/// Updates the list of members that may stream, and reloads if the list has changed. This writes the whole
+/// `pg_hba.conf`, so `settings.hba.gate` must be the gate's current state.
 pub async fn admit_members(
     layout: &Layout,
     session: &Session,
@@ -114,10 +114,9 @@ pub async fn admit_members(
 
 const WHAT: &str = "end client sessions";
 
-/// Lists all logged-in sessions, and terminates the client sessions among them. The agent's own sessions and
-/// physical walsenders are not terminated. Logical walsenders count as clients, because they can run any
-/// statement. The query skips the state `starting`, which PostgreSQL 18 and later show while a session is
-/// still authenticating.
+/// Lists all logged-in sessions, and terminates the client sessions among them. Logical walsenders count as
+/// clients, because they can run any statement. Physical walsenders and the agent's own sessions do not. A
+/// session in the state `starting` (PostgreSQL 18 and later) is still authenticating, so it is not listed.
 ///
 /// The query calls `pg_stat_get_activity` directly. The view `pg_stat_activity` would also look up role and
 /// database names, and takes much longer to plan.
@@ -135,8 +134,8 @@ SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsen
 /// function begins may still authenticate with the old file, and must be terminated too. Backends that are
 /// forked later are ignored: the new file rejects their clients, and waiting for them might never end.
 ///
-/// A process counts as authenticating if it has a socket and PostgreSQL does not list it as logged in. An
-/// unlisted process that has no socket is a background worker that is not connected to a database. Process
+/// A process counts as authenticating if it has a socket and is missing from `SESSIONS`. The check for a
+/// socket spares background workers that have no database connection, which are missing there too. Process
 /// titles are not used, because users can turn `update_process_title` off.
 async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> Result<(), GateError> {
     let mut forked_before_reload: Option<BTreeSet<i32>> = None;

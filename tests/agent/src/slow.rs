@@ -55,7 +55,6 @@ async fn change_buffers(cluster: &TestCluster, buffers: &str) -> anyhow::Result<
     .await
 }
 
-/// Waits until the standby accepts connections, and returns its `shared_buffers`.
 async fn read_buffers(cluster: &TestCluster) -> anyhow::Result<String> {
     until("an answer", async || {
         let session = Session::open(&cluster.member("pg-1").layout, STATEMENT_TIMEOUT).await.ok()?;
@@ -96,9 +95,8 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    // A restarted standby accepts connections only after it has replayed up to its newest flushed page. To
-    // put that point late in the WAL, first write a lot of WAL. Then write so many pages that the standby
-    // must flush some of them.
+    // A restarted standby accepts connections only after it has replayed the WAL of every page that it had
+    // flushed. So write a lot of WAL, and then so many pages that the standby must flush some of them.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);
@@ -116,7 +114,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     standby.start();
     // Poll often, because an unthrottled replay takes only a fraction of a second.
     let startup = poll("a recovery", Duration::from_millis(2), async || standby.process(": startup")).await?;
-    // Allow only 100 KiB/s, because the standby may replay most of its WAL before the throttle begins.
+    // The rate is only 100 KiB/s, because little WAL may be left to replay when the throttle begins.
     let throttle = Throttle::process(startup, 100 << 10);
     let early = tokio::time::timeout(SLOW_RECOVERY, read_buffers(cluster)).await;
     drop(throttle);

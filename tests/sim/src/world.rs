@@ -20,8 +20,7 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// The first `FIRST_FAULTS` entries of `FAULTS` draw their weights from the main random generator. Later
-/// entries use a separate generator (see `weights`).
+/// How many entries of `FAULTS` draw their weights from the main random generator (see `weights`).
 const FIRST_FAULTS: usize = 19;
 
 /// A trace line appears in a scenario's transcript if it contains one of these texts.
@@ -61,11 +60,10 @@ pub struct World {
     /// A deliberate error in the model of PostgreSQL, to test that `tests/differential` detects it.
     pub misreading: Option<Misreading>,
     pub oracle: Oracle,
-    /// Print the trace to stdout.
     pub trace: bool,
     /// The first violated invariant.
     pub violation: Option<String>,
-    /// The invariants that a scenario may violate without stopping. The value is true after a violation.
+    /// The invariants whose violation does not stop the scenario, each with whether it has been violated.
     pub(crate) past: BTreeMap<String, bool>,
     /// No more faults are injected.
     pub calm: bool,
@@ -82,12 +80,12 @@ pub struct World {
     pub skip: BTreeSet<u64>,
     /// Whether agents keep decision logs.
     pub logs: bool,
-    /// If set, `notes` collects the trace lines that match `TRANSCRIPT_KEYWORDS`, in addition to faults.
+    /// If true, `notes` collects the trace lines that match `TRANSCRIPT_KEYWORDS`. If false, only faults.
     pub transcript: bool,
-    /// The collected trace lines, if collecting is on.
+    /// The collected trace lines. `None` turns collecting off.
     pub notes: Option<RefCell<Vec<String>>>,
-    /// The cluster waits for a human. Either the newest copy was lost while its leader may still be running,
-    /// or a mix-up of volumes needs a manual repair.
+    /// The run may end without a leader, because it needs a manual repair that is not simulated. Either the
+    /// leader's pod has moved to another node and its volume lacks commits, or volumes were mixed up.
     pub lost_leader: bool,
     /// The relative frequency of each kind of fault in this world.
     pub weights: [u64; FAULTS.len()],
@@ -215,7 +213,6 @@ impl World {
         world
     }
 
-    /// Adds members. Each gets an empty volume, its own clock, and a pod that starts soon.
     fn add_members(&mut self, names: Vec<MemberName>) {
         for (m, name) in names.into_iter().enumerate() {
             let incarnation = Incarnation(self.dice.number());
@@ -264,8 +261,7 @@ impl World {
         self.members.get_mut(m)?.pod.as_mut()
     }
 
-    /// Member `m`'s agent, if the agent process with the id `life` still runs. Here `life` identifies one run
-    /// of the agent, not a life of the member.
+    /// Member `m`'s agent, if `life` is still the id of its agent process. This is not the member's life.
     pub(crate) fn agent_mut(&mut self, m: usize, life: u64) -> Option<&mut Agent> {
         self.members.get_mut(m)?.agent_mut(life)
     }
@@ -283,7 +279,6 @@ impl World {
         self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg))
     }
 
-    /// A new unique number.
     pub fn id(&mut self) -> u64 {
         self.ids += 1;
         self.ids
@@ -318,7 +313,6 @@ impl World {
         }
     }
 
-    /// Remembers the first violation.
     pub fn report_violation(&mut self, what: String) {
         let rule = what.split(':').next().unwrap_or_default();
         if let Some(noted) = self.past.get_mut(rule) {
@@ -366,7 +360,7 @@ impl World {
             | Event::NamesInForce { m, .. } => pg(*m),
             Event::Wal { conn, .. } => self.conns.get(conn).map_or(0, |conn| pg(conn.standby)),
             Event::Reply { conn, .. } => self.conns.get(conn).map_or(0, |conn| pg(conn.primary)),
-            // The supervisor can be frozen alone. It is also frozen while both agent and PostgreSQL are.
+            // The supervisor also counts as frozen while the agent and PostgreSQL are both frozen.
             Event::Supervise { m, .. } => agent(*m).min(pg(*m)).max(supervisor(*m)),
             Event::AgentStart { m, .. } => supervisor(*m),
             _ => 0,

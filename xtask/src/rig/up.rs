@@ -116,8 +116,8 @@ fn ensure_all(layout: &RigLayout, setup: &Setup) -> Result<()> {
     cgroup::create(&host_cgroup())?;
     net::create_control(setup.stack).context("making the control plane's network")?;
     undo_faults(layout, setup)?;
-    // A dead node stays `Ready` until its heartbeat times out, so `Ready` does not prove a restart. Remember
-    // the last heartbeat of each dead node, and later wait for a newer heartbeat.
+    // A dead node stays `Ready` until its heartbeat times out. So remember its last heartbeat: only a newer
+    // one proves that the node has restarted.
     let dead: Vec<_> = setup.nodes().filter(|node| !node::running(layout, *node)).collect();
     let last: BTreeMap<RigNode, String> =
         dead.into_iter().filter_map(|node| Some((node, heartbeat(layout, setup, node).ok()?))).collect();

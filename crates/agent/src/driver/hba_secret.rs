@@ -16,7 +16,7 @@ use postgres::settings::{HbaLine, HbaLineError, Reference};
 
 /// The path of the spec field, for the error message about a refused `pg_hba.conf` line.
 pub(super) const FIELD: &str = "spec.postgres.hba";
-/// PostgreSQL 15 limits a `pg_hba.conf` option to 10 kB, and would leak a longer option to its log.
+/// Well below 10 kB, because PostgreSQL 15 would leak a `pg_hba.conf` option of more than 10 kB to its log.
 const MAX_VALUE_BYTES: usize = 4096;
 
 /// The Secret as it was last read. `Debug` omits the values.
@@ -34,7 +34,6 @@ impl std::fmt::Debug for HbaSecretContents {
 }
 
 impl HbaSecretContents {
-    /// Returns the Secret's value for `key`, or an error that says how to fix the Secret.
     fn value(&self, key: &str, option: &Reference) -> Result<&str, String> {
         let name = &self.name;
         let Some(data) = &self.data else {
@@ -62,8 +61,8 @@ impl HbaSecretContents {
     }
 }
 
-/// Returns the path of the file that holds `option`. Each Secret has its own directory. So when the spec
-/// names another Secret, the `pg_hba.conf` lines that are still in effect keep their values.
+/// Each Secret has its own directory, so that the `pg_hba.conf` lines in effect keep their values when the
+/// spec names another Secret.
 fn option_path(directory: &Path, secret: &str, option: &Reference) -> PathBuf {
     directory.join(secret).join(option.to_string())
 }
@@ -92,7 +91,7 @@ pub(super) fn write_options(
 ) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
     for (index, line) in user_settings.hba.iter().enumerate() {
-        // A malformed line is not added to `problems`, because `parse_user_parameters` reports it.
+        // The caller has already checked that the lines are well-formed.
         for option in HbaLine::new(line)?.references()? {
             let values: Result<Vec<&str>, String> =
                 option.keys.iter().map(|key| secret.value(key, &option)).collect();

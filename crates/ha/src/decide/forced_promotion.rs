@@ -7,10 +7,9 @@
 //! The named member first waits, in case a normal, safe election succeeds. It refuses the request while
 //! another member has a longer log. When the named member wins, it notes the data loss in the record.
 //!
-//! After the promotion, only the new leader's copy is valid. Any WAL that other members hold beyond the end
-//! of that copy has diverged, as after every promotion. A second failover must not lose the new leader's
-//! commits as well. So every election needs the new leader's seal until enough standbys have flushed the
-//! first WAL of the new epoch.
+//! After the promotion, only the new leader's copy is valid: a member with WAL beyond the end of that copy
+//! has diverged. Until enough standbys have flushed the first WAL of the new epoch, every election needs the
+//! new leader's seal. This keeps a second failover from losing the new leader's commits.
 //!
 //! See the tests `forced_*` and the simulator's mutations `force-*`.
 
@@ -33,7 +32,7 @@ use super::new_term::new_electorate;
 use super::votes::Vote;
 
 /// The time allowed for a safe election. The member named in the request waits this long before it seals
-/// itself, and again before it wins.
+/// without its peers' support, and again before it forces its promotion.
 const SAFE_ELECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Whether a human has forced this member to lead in the current epoch, and the member accepts.
@@ -97,7 +96,7 @@ fn refusal(ctx: &DecisionContext<'_>, standby: &Standby) -> Option<Refusal> {
         .map(|(member, position)| Refusal::AnotherHoldsMore { member, position })
 }
 
-/// Whether `SAFE_ELECTION_TIME` has passed since this member accepted the request, and also since it sealed.
+/// Whether `SAFE_ELECTION_TIME` has passed since the later of accepting the request and sealing.
 pub(super) fn others_had_time(ctx: &mut DecisionContext<'_>) -> bool {
     let sealed = ctx.memory.sealed_since.map(|(_, at)| at);
     let Some(since) = ctx.memory.forced_since.map(|(_, at)| at).max(sealed) else { return false };
@@ -132,7 +131,7 @@ pub(super) fn swap_to_win(
     ctx.swap(next, Purpose::Force);
 }
 
-/// How many bytes the longest known log of this epoch extends beyond `kept`, the end of this member's log.
+/// The bytes between `kept`, the end of this member's log, and the furthest known position in this epoch.
 fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, kept: Lsn) -> Option<u64> {
     let leader = ctx.memory.leader_flushed.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     let recorded = ctx.record().written;
@@ -140,8 +139,8 @@ fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>,
     leader.into_iter().chain(recorded).chain(others).max().map(|furthest| furthest.0.saturating_sub(kept.0))
 }
 
-/// If a forced promotion is requested, voids the request by raising the epoch, because this leader is still
-/// serving. Otherwise the request could be granted later, when the promotion would lose more commits.
+/// Voids a request for a forced promotion by raising the epoch, since this leader still serves. A request
+/// that stayed valid could be granted later, when the promotion would lose more commits.
 pub(super) fn end_requested_epoch(ctx: &mut DecisionContext<'_>) {
     let epoch = ctx.epoch();
     if ctx.view.settings.forced.as_ref().is_none_or(|forced| forced.epoch != epoch) || !ctx.may_swap() {

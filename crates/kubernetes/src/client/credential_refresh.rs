@@ -50,7 +50,7 @@ struct CredentialState {
     /// Counts renewals. A late 401 for credentials of an older generation does not start a new renewal.
     generation: u64,
     renewing: bool,
-    /// When the credentials were last renewed. Cleared as soon as the API server accepts them.
+    /// When the credentials were last renewed. Any answer other than 401 clears it.
     renewed: Option<Instant>,
     /// Whether the observer was told that the credentials are refused.
     refused: bool,
@@ -153,7 +153,6 @@ impl RefreshingClients {
     }
 }
 
-/// Clears `renewing` when dropped.
 struct RenewalGuard<'a>(&'a RefreshingClients);
 
 impl Drop for RenewalGuard<'_> {

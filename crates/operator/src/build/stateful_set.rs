@@ -2,7 +2,7 @@
 //!
 //! Pods start in parallel, so that a broken member does not block others. The update strategy is `OnDelete`,
 //! because the order of a roll-out depends on which member is the leader. The StatefulSet always retains
-//! volume claims, because only the operator may delete them. It does so by UID (K13).
+//! volume claims, because only the operator may delete a claim, and only by its UID (K13).
 
 use api::names::{self, DEFAULT_POOL, labels};
 use k8s_openapi::{

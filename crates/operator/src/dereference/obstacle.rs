@@ -78,7 +78,7 @@ fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
 }
 
 /// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the
-/// spec. Other messages contain ports and back-off times, so the cluster's status would keep changing.
+/// spec. The ports and back-off times in other messages would keep changing the cluster's status.
 fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let (name, image) = (&container.name, &container.image);
@@ -107,7 +107,7 @@ fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
     })
 }
 
-/// The scheduler's message for a pod whose claim has no volume, although the binding mode is `Immediate`.
+/// What the scheduler says if a pod's claim should get a volume at once (mode `Immediate`) but has none.
 const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
 
 fn of_scheduling(pod: &Pod, observed: &ObservedObjects) -> Option<PodObstacle> {
@@ -120,7 +120,6 @@ fn of_scheduling(pod: &Pod, observed: &ObservedObjects) -> Option<PodObstacle> {
     Some(PodObstacle::Waiting(format!("waits for a node: {message}")))
 }
 
-/// Names the claim that has no volume, and the field to correct.
 fn missing_volume(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
     let name = names::data_claim(pod.metadata.name.as_deref()?);
     let claim = observed.claims.iter().find(|claim| claim.metadata.name.as_ref() == Some(&name))?;

@@ -79,7 +79,6 @@ impl InMemoryApiServer {
         DatabasesContext::new(calls, "registry.test/matriarch:1".to_owned())
     }
 
-    /// Stores an object as a user would.
     fn put(&self, key: &str, mut object: Value) {
         let (_, name) = key.split_once('/').unwrap();
         object["metadata"]["name"] = name.into();
@@ -90,7 +89,6 @@ impl InMemoryApiServer {
         self.0.lock().unwrap().0.insert(key.to_owned(), object);
     }
 
-    /// Sets `field` in the `section` of a stored object, such as its spec.
     fn set(&self, key: &str, section: &str, field: &str, value: impl Into<Value>) {
         let mut object = self.get(key).unwrap();
         object[section][field] = value.into();
@@ -132,8 +130,8 @@ impl InMemoryApiServer {
         (ready["reason"].as_str().unwrap().to_owned(), ready["message"].as_str().unwrap().to_owned())
     }
 
-    /// Simulates the leader: writes a report into the cluster's status for every role and database in
-    /// `wanted`. The fields of `more`, such as an error, are added to each report.
+    /// Simulates the leader: writes a report into the cluster's status for every role and database that the
+    /// operator has listed. The fields of `more`, such as an error, are added to each report.
     fn report(&self, more: &Value) {
         let wanted = self.wanted();
         let marks = wanted.roles.iter().map(|role| &role.mark);
@@ -147,7 +145,6 @@ impl InMemoryApiServer {
     }
 }
 
-/// A cluster with its application's Secret, a role and a database.
 fn shop() -> InMemoryApiServer {
     let server = InMemoryApiServer::default();
     server.put("postgresclusters/pg", serde_json::to_value(cluster(MINIMAL)).unwrap());
@@ -175,8 +172,7 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     assert!(data["databases.json"].is_string() && data["settings.json"] == "{}", "{data}");
     assert_eq!(server.ready("postgresroles/orders").0, "Waiting");
 
-    // The leader reports success. Then its report vanishes, as after a change of leader. The conditions must
-    // stay unchanged.
+    // The conditions must survive when the leader's report of success vanishes, as after a change of leader.
     server.report(&json!({}));
     server.reconcile().await;
     let (reason, message) = server.ready("postgresroles/orders");
@@ -270,7 +266,6 @@ async fn the_finalizer_stays_until_the_leader_has_dropped_the_role() {
     assert_eq!(server.finalizers(key), json!([]));
     assert_eq!(server.get("secrets/orders-login"), None);
 
-    // If the policy changes to `Retain`, the finalizer is removed and no drop is requested.
     role["spec"]["deletionPolicy"] = "Retain".into();
     server.put(key, role);
     server.reconcile().await;

@@ -85,7 +85,7 @@ impl AgentPair {
         self.members.iter().find(|it| it.name != primary).context("the primary is alone")
     }
 
-    /// Fails unless `leader` still leads with the standby in its quorum. Otherwise a measurement is invalid.
+    /// Fails if `leader` no longer leads with the standby in its quorum, which makes a measurement invalid.
     pub(super) async fn ensure_healthy(&self, leader: &LocalMember) -> Result<()> {
         let leads = self.leader().is_some_and(|it| it.name == leader.name);
         ensure!(
@@ -96,9 +96,9 @@ impl AgentPair {
         Ok(())
     }
 
-    /// Kills every process of both members, as a power cut would. The standby is killed first. If it saw the
-    /// primary die, it would clear its replication settings to hold an election. The benchmark copies the
-    /// standby's data directory next, and the copy needs those settings.
+    /// Kills every process of both members, as a power cut would. The standby dies first, because it would
+    /// clear its replication settings for an election if it saw the primary die. The benchmark needs those
+    /// settings when it copies the standby's data directory.
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());
         let standbys = self.members.iter().filter(|member| Some(&member.name) != leader.as_ref());
@@ -122,7 +122,7 @@ impl AgentPair {
     }
 }
 
-/// Whether this server is a primary with exactly one standby streaming in its quorum.
+/// Whether the server in `layout` is a primary with exactly one standby streaming in its quorum.
 pub(super) async fn has_quorum(layout: &Layout) -> Result<bool> {
     const QUORUM: &str = "SELECT NOT pg_is_in_recovery() AND (SELECT count(*) FROM pg_stat_replication \
         WHERE state = 'streaming' AND sync_state = 'quorum') = 1";

@@ -57,7 +57,6 @@ pub(crate) async fn from_resources(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-/// Creates the resource and waits until its role or database exists in PostgreSQL.
 async fn create_and_wait<K>(
     world: &E2eWorld,
     objects: &Api<K>,
@@ -80,7 +79,6 @@ where
     Ok(())
 }
 
-/// Deletes the resource together with its role or database.
 async fn drop_and_wait<K>(objects: &Api<K>, name: &str) -> Result<()>
 where
     K: Resource<Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,

@@ -1,4 +1,4 @@
-//! The parts of the plan for a cluster's next step: instructions for members, progress, and a pod to delete.
+//! The contents of a cluster's plan: instructions for members, progress, and a pod to delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
