@@ -79,7 +79,6 @@ fn versions(list: &str) -> Vec<Version> {
     list.split("<version>").skip(1).filter_map(version).collect()
 }
 
-/// Parses the version at the start of `text`.
 fn version(text: &str) -> Option<Version> {
     let (major, rest) = text.split_once('.')?;
     let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());

@@ -1,4 +1,5 @@
-//! Tests that this version reads past releases' Leases and EndpointSlices, and writes compatible Leases.
+//! Tests that this version can read the Leases and EndpointSlices of earlier releases, and that the Leases it
+//! writes are compatible with those releases.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

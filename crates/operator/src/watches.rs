@@ -1,8 +1,7 @@
 //! The watches that trigger reconciliations: on PostgresClusters, and on the metadata of their objects.
 //!
 //! The label `matriarch.dev/cluster` maps an object to its cluster. Owner references would not work, because
-//! objects that must outlive their cluster have none (K15). The Lease is renewed every few seconds, and
-//! renewals are ignored. The Lease triggers a reconciliation only when its record changes or it is deleted.
+//! objects that must outlive their cluster have none (K15).
 
 use std::{
     collections::HashMap,
@@ -60,8 +59,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
     let root = root.watches(
         scoped::<PartialObjectMeta<NetworkPolicy>>(client, namespace),
         watcher::Config::default(),
-        // Users' policies have no cluster label, so watch all policies. The operator deletes its own policy
-        // if a user's policy selects the cluster's pods.
+        // The operator deletes its own policy if a user's policy selects the cluster's pods. Users' policies
+        // have no cluster label, so any policy triggers a reconciliation of all clusters in its namespace.
         move |policy: PartialObjectMeta<NetworkPolicy>| {
             let clusters = clusters.state().into_iter();
             let near = clusters.filter(|cluster| cluster.namespace() == policy.namespace());
@@ -76,9 +75,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
             relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
             lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
             let now = hasher.finish();
-            // Skip renewals. A renewal changes `written` (the hash of `managedFields`) but not `now` (the
-            // hash of the record). A deletion or a relist changes neither hash, and must trigger a
-            // reconciliation.
+            // Skip renewals, which come every few seconds. A renewal changes `managedFields` but leaves the
+            // hash above unchanged. An event that changes neither may be a deletion, so it is not skipped.
             let mut hasher = DefaultHasher::new();
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
             let written = hasher.finish();
@@ -116,7 +114,6 @@ impl Watches<'_> {
     }
 }
 
-/// All objects of a kind in one namespace, or in all.
 pub(crate) fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,

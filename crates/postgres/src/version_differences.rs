@@ -7,6 +7,7 @@
 //! | fact | 15 | 17 | 18 | 19 |
 //! |---|---|---|---|---|
 //! | P15: `ALTER SYSTEM` can be prevented | no: the agent notices and undoes it | yes | yes | yes |
+//! | P19: the default of `max_locks_per_transaction` | 64 | 64 | 64 | 128 |
 //! | P22: `pg_rewind` recognizes a promotion before its first checkpoint | no | yes | yes | yes |
 //! | `pg_stat_activity` lists clients during authentication | no | no | yes, as `starting` | yes |
 //! | P23: a clean stop need not wait for standbys | no | no | no | yes |

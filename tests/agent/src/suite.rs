@@ -64,7 +64,6 @@ enum Only {
     HbaSecret,
 }
 
-/// The steps and the final state of a scenario in which no agent was killed.
 struct ReferenceRun {
     steps: Vec<AgentStep>,
     end: Value,
@@ -98,7 +97,6 @@ impl ReferenceRuns {
         self.0.iter().rposition(has)
     }
 
-    /// The number of steps of the longest scenario.
     fn most_steps(&self) -> usize {
         let known = self.0.iter().filter_map(|it| it.borrow().clone());
         known.map(|it| it.steps.len()).max().unwrap_or_default()
@@ -168,7 +166,7 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
         });
     };
     // Each cluster kills its agent at a different step number. The clusters for the numbers in `first` start
-    // together with the reference cluster, but run each scenario only after the reference has finished it.
+    // at once, without waiting for the reference runs. Before each scenario, they wait for its reference run.
     let first = match arguments.step {
         Some(step) => step..=step,
         None if arguments.all => {
@@ -193,7 +191,6 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
     }
     let (mut passed, mut failed, mut missed) = (0, 0, 0);
     while let Some(counts) = running.join_next().await {
-        // A panic in the test counts as a failure, too.
         let (more_passed, more_failed, more_missed) = counts.unwrap_or((0, 1, 0));
         passed += more_passed;
         failed += more_failed;
@@ -217,7 +214,7 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
     (passed + other_passed, failed)
 }
 
-/// Runs the reference cluster, in which no agent is killed. Returns whether it succeeded.
+/// Returns whether all scenarios succeeded.
 async fn run_reference(binaries: &Binaries, references: &ReferenceRuns, verbose: bool) -> bool {
     let cluster = TestCluster::new(1, binaries).await;
     for scenario in CrashScenario::ALL {

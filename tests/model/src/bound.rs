@@ -32,12 +32,11 @@ impl Default for EnvironmentRules {
     }
 }
 
-/// The limits of one search, and the rules that are switched on in it.
 #[derive(Debug, Clone)]
 pub struct Bound {
     /// The name for `--bound`.
     pub name: &'static str,
-    /// Two or three.
+    /// The model supports two or three members.
     pub members: usize,
     /// The highest epoch that the search may reach. Epochs start at 1.
     pub epochs: u8,

@@ -11,7 +11,6 @@ use crate::record::{ModelRecord, Quorum};
 use crate::state::{ModelServer, ModelState, Violation};
 
 impl ModelState {
-    /// Remembers the first violated invariant.
     pub(crate) fn report_violation(&mut self, rule: Violation) {
         self.broken.get_or_insert(rule);
     }
@@ -21,7 +20,7 @@ impl ModelState {
         MemberIndex::ALL.into_iter().filter(|who| self.members.of(*who).log.holds(log)).collect()
     }
 
-    /// The members whose seal is above `epoch`. With `at_most`, only those whose log ends at or before it.
+    /// The members whose seal is above `epoch`. If `at_most` is set, their log must not end beyond it.
     fn sealed_above(&self, epoch: u8, at_most: Option<ha::Position>) -> MemberSet {
         let sealed = |who: &MemberIndex| {
             let member = self.members.of(*who);
@@ -51,7 +50,6 @@ impl ModelState {
         }
     }
 
-    /// Checks the invariants after `who` replaced the record `old` with `new`.
     pub(crate) fn check_swap(
         &mut self,
         who: MemberIndex,

@@ -29,7 +29,6 @@ use crate::world::World;
 /// The time from the loss of a node until its pods are deleted and their replacements are pending.
 const NODE_LOST: u64 = 7 * SECOND;
 
-/// An operator's cached view of the record and the write route.
 #[derive(Debug, Clone)]
 struct CachedView {
     at: u64,
@@ -37,13 +36,12 @@ struct CachedView {
     route: Option<(Epoch, Boot)>,
 }
 
-/// A running process of the operator.
 #[derive(Debug)]
 pub(crate) struct OperatorProcess {
     pub(crate) life: u64,
     /// Whether the process runs the older version, which ignores pauses, forced promotions and priorities.
-    /// That version also empties the write route if it does not point at the recorded leader, and creates a
-    /// record whenever the record is missing.
+    /// That version also empties a write route that does not point at the leader, and creates an
+    /// uninitialised record if the record is missing.
     older: bool,
     /// How far the process's cache of settings, record and write route lags, in nanoseconds.
     lag: u64,
@@ -78,7 +76,6 @@ impl Operators {
 }
 
 impl World {
-    /// Starts one operator process of the current version.
     pub(crate) fn start_operator(&mut self) {
         let settings = Rc::new(self.settings.clone());
         self.operators = Some(Operators {
@@ -217,7 +214,6 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Runs one reconcile of one operator process.
     pub(crate) fn reconcile(&mut self, life: u64, again: bool) {
         let Some(mut all) = self.operators.take() else { return };
         if let Some(mut copy) =
@@ -316,7 +312,7 @@ impl World {
     }
 
     /// Deletes the volume of a member whose node is gone, if all of these hold (K14, S6):
-    /// - Another member leads.
+    /// - Another member leads and still has a pod.
     /// - No electorate names the lost member.
     /// - At least `acks` members of the current electorate still have a pod.
     fn check_lost_nodes(&mut self, all: &mut Operators, record: &Rc<Record>) {
@@ -386,9 +382,9 @@ impl World {
         }
     }
 
-    /// Replaces a missing record by an uninitialised one, as only the older version does (K15). This is
-    /// simulated only if every member has stored the newest record. Otherwise a member might be unable to
-    /// detect the replacement, and no protocol could stay safe.
+    /// Replaces a missing record by an uninitialised one, as only the older version does (K15). The simulator
+    /// waits until every member has stored the newest record. A member without that record might not detect
+    /// the replacement, and then no protocol could stay safe.
     fn create_record(&mut self, all: &mut Operators) {
         let all_know = self.members.iter().all(|member| {
             let kept = member.promise.last_record.as_ref();

@@ -1,6 +1,4 @@
-//! Facts about the running PostgreSQL that only the agent knows, because no query shows them.
-//!
-//! Queries leave these gaps:
+//! Facts about the running PostgreSQL that only the agent knows, because no query shows them. For example:
 //! - `SHOW` does not prove which `synchronous_standby_names` are in effect (§4 step 7a).
 //! - A reload reaches each process at a different time (P13).
 //! - No system view shows which life of the leader a standby was told to follow.
@@ -20,7 +18,7 @@ use postgres::settings::GateState;
 pub(crate) struct ServerFacts {
     /// Incremented at each start and stop of PostgreSQL, so that results from an earlier run are recognized.
     pub(crate) run: u64,
-    /// The member that this standby is configured to stream from. The act that configured it has checked it.
+    /// The member that this standby was told to stream from. Set before the stream can start.
     pub(crate) upstream: Option<Upstream>,
     /// The server cannot be streaming: it has had no upstream since it was started or sealed.
     pub(crate) detached: bool,
@@ -28,7 +26,7 @@ pub(crate) struct ServerFacts {
     pub(crate) end: Option<Position>,
     /// See [`ha::View::rewound_wal_end`].
     pub(crate) rewound_wal_end: Option<Lsn>,
-    /// Whether clients may connect. On a primary, it is set to `Open` just before the gate really opens.
+    /// Whether clients may connect. A primary's agent sets this to `Open` just before it opens the gate.
     pub(crate) gate: Gate,
     /// This agent process has closed the gate and kept it closed, so no client can be in the middle of a
     /// login. If an earlier agent process closed the gate, a login may still be in progress.
@@ -47,7 +45,7 @@ pub(crate) struct ServerFacts {
     pub(crate) prepared: BTreeSet<Incarnation>,
     /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
-    /// The members whose slots and roles were kept by the last complete cleanup in this run.
+    /// The members that remained when the slots and roles of all others were last dropped in this run.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
     /// The minimum values of parameters such as `max_connections`. A standby must not set these parameters
     /// lower than its primary does (P19).

@@ -24,7 +24,6 @@ use crate::{Elector, Settings, elector::ElectorHandle};
 /// If the options are invalid, or something cannot be started.
 pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
     let name = candidate_name(&options)?;
-    // Validate the options and bind the port before building the clients for the API server.
     let mut settings = Settings::new(&options.election, "", &name);
     (settings.ttl, settings.priority, settings.uid) =
         (options.ttl, options.priority, options.pod_uid.clone());
@@ -119,7 +118,6 @@ async fn serve_http(listener: Option<TcpListener>, reporter: StatusReporter) -> 
     }
 }
 
-/// The value of `--id`, or else the pod's name, or else the host name.
 fn candidate_name(options: &Options) -> anyhow::Result<String> {
     if let Some(name) = options.id.clone().or_else(|| options.pod_name.clone()) {
         return Ok(name);

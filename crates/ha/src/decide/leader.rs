@@ -1,7 +1,8 @@
 //! The duties of a running leader, in the order in which they become due (§4 steps 8 and 9, §6).
 //!
 //! The leader admits no client until all of the following hold (I13):
-//! - Enough standbys of the newest electorate have flushed the first WAL record of this start as primary.
+//! - Enough standbys of the newest electorate have flushed the first WAL record that the server wrote after
+//!   becoming primary.
 //! - `synchronous_standby_names` is in effect.
 //! - The agent has read the next transaction id.
 //!
@@ -57,7 +58,7 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
 
 /// Orders a replication slot and a database role for every peer that was heard recently, so that a peer with
 /// an empty volume can clone at once. A silent peer gets no slot, because its slot would only retain WAL.
-/// While the gate is closed, peers outside the electorate wait briefly, so that the gate opens sooner.
+/// While the gate is closed, peers outside the electorate are briefly skipped, so that the gate opens sooner.
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
@@ -79,9 +80,9 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Sets `synchronous_standby_names` from the record's newest electorate, so the record always changes before
 /// the setting does (I9).
 ///
-/// The record must come from the API server; only then does the snapshot have a `version`. The copy of the
-/// record in the promise may name an electorate that has since been removed. An election could miss the
-/// commits that a removed electorate acknowledges.
+/// Only a record that was read from the API server is used; the snapshot then has a `version`. The older copy
+/// in the promise may name an electorate that has since been removed, and an election could miss commits that
+/// such an electorate acknowledges.
 fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.snapshot.version.is_none() && ctx.holds(Rule::NamesOfReadRecord) {
         return;
@@ -97,8 +98,8 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// a `fence_xid` (I12).
 ///
 /// Under `whenShort: block`, committing the epoch may need a flush from a member that has to rewind first.
-/// The cluster would then be stuck forever, so rewinds are also allowed after `shrink_after`. An early rewind
-/// puts that member's copy at risk, but no acknowledged commit.
+/// To end this deadlock, rewinds are also allowed once `shrink_after` has passed. Such an early rewind puts
+/// that member's copy at risk, but no acknowledged commit.
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
@@ -150,8 +151,8 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.view.route == (Route::Here { epoch }) {
         ctx.memory.published = Some(epoch);
     } else if !(ctx.view.terminating && ctx.memory.published == Some(epoch)) {
-        // A terminating pod still leads for a moment. If its route was removed (K3), do not restore it.
-        // Every extra change of the EndpointSlice would delay the switch to the new leader (K4).
+        // A terminating pod does not publish again after its route was removed (K3). It leads only for a
+        // moment, and each extra change of the EndpointSlice would delay the switch to the new leader (K4).
         ctx.order(RouteAction::Publish { epoch });
     }
 }

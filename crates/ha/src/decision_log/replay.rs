@@ -1,7 +1,7 @@
 //! Reads an agent's decision log, and runs `decide` again on each logged view.
 //!
-//! A replay creates fence tokens although no compare-and-swap has succeeded. It therefore needs the cargo
-//! feature `switchable-rules`, which no released program enables.
+//! A replay creates fence tokens without a compare-and-swap, which a real agent must never do. So this module
+//! is behind the cargo feature `switchable-rules`, which no released program enables.
 
 use serde::Deserialize;
 

@@ -1,4 +1,4 @@
-//! Builds the *routes* of the Services `<cluster>-pgwrite` and `<cluster>-pgread`. A route consists of the
+//! Builds a `SliceRoute` for each of the Services `<cluster>-pgwrite` and `<cluster>-pgread`. It holds the
 //! EndpointSlice fields that the operator and the agents must agree on (K2).
 
 use api::{

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 /// All requests so far. A body that is not JSON is logged as `null`.
 pub(crate) type RequestLog = Arc<Mutex<Vec<Request<Value>>>>;
 
-/// Returns a client and its request log. `answer` returns the status code and the body for each request.
+/// `answer` returns the status code and the body for each request.
 pub(crate) fn fake_api(
     answer: impl Fn(&Request<Value>) -> (u16, Value) + Send + Sync + 'static,
 ) -> (Calls, RequestLog) {

@@ -1,4 +1,4 @@
-//! Tests that a seal stops the stream in any state of replay, and finds the end of WAL (P8, P9, P13).
+//! Tests that sealing stops the stream and finds the end of WAL, in any state of replay (P8, P9, P13).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -149,7 +149,7 @@ each_major!(p23_a_clean_stop_ends_where_the_standby_ends, async |lab| {
     one.stop(ShutdownMode::Fast).await;
     let control = one.control().await;
     // Imitate preallocated, empty segments. `pg_waldump` fails if it reads the segment size from one of them,
-    // so `shutdown_end` must tell it which file to read.
+    // so `shutdown_end` must name the file to read.
     for number in 0..64 {
         let ahead = one.layout.wal().join(format!("{:08X}{:016X}", 0xFF, number));
         std::fs::write(ahead, [0; 8192]).unwrap();
@@ -237,7 +237,7 @@ each_major!(p08_a_log_that_ends_with_its_segment_is_measured_at_once, async |lab
     one.kill().await;
     let start = Instant::now();
     let end = two.seal().await;
-    // Unless the seal tells `pg_waldump` where the files end, it waits five seconds for the next segment.
+    // `pg_waldump` waits five seconds for the next segment, unless it is told where the files end.
     assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
     assert!(end.lsn >= written, "{end} < {written}");
 });

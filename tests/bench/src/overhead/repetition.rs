@@ -33,7 +33,6 @@ pub(super) struct OverheadSettings {
     pub(super) idle_seconds: u64,
 }
 
-/// The result of one repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct OverheadResult {
@@ -67,7 +66,6 @@ impl OverheadResult {
     }
 }
 
-/// The two running pairs, which have the same tables.
 pub(super) struct OverheadBench {
     bare: BarePair,
     pair: AgentPair,
@@ -81,8 +79,7 @@ pub(super) struct OverheadBench {
 }
 
 impl OverheadBench {
-    /// Starts two pairs of servers with the same data. Loads the data into the pair with agents, kills that
-    /// pair, copies its directories for the bare pair, and then starts both pairs.
+    /// Starts two pairs with the same data. The bare pair gets a copy of the other pair's directories.
     pub(super) async fn prepare(
         binaries: &Binaries,
         settings: OverheadSettings,

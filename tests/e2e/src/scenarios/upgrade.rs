@@ -100,7 +100,6 @@ async fn set_work_mem(world: &E2eWorld, cluster: &Cluster, value: &str) -> Resul
     wait::until("the parameter is in effect", HEAL_TIMEOUT, is_set).await
 }
 
-/// Waits until the agents' images have this tag, and the cluster is healthy with all its members.
 async fn wait_for_agents(world: &E2eWorld, cluster: &Cluster, instances: usize, tag: &str) -> Result<()> {
     let members = ListParams::default().labels(&format!("{}={}", labels::CLUSTER, cluster.name));
     wait::until(&format!("all agents are {tag}"), FORM_TIMEOUT * 2, async || {

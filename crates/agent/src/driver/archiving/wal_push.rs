@@ -1,8 +1,8 @@
 //! Pushes the leader's finished WAL to one repository, in order.
 //!
-//! PostgreSQL asks the agent to archive one file at a time, and waits until every repository has that file.
-//! If the pushes followed these requests, one unreachable repository would hold up all repositories. So each
-//! repository's task lists the finished files itself.
+//! Each repository's task lists the finished files itself, instead of waiting for `archive_command`.
+//! PostgreSQL runs that command for one file at a time, and the command waits until every repository has the
+//! file. Pushing only that file would let one unreachable repository hold up all the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::driver::context::Context;
 
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// How often finished files are listed while PostgreSQL does not run `archive_command`.
+/// How often finished files are listed, unless a call of `archive_command` wakes the task sooner.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the status is updated with the last archived segment. Each update is a write to the API server.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
@@ -37,7 +37,7 @@ struct Pusher<'a> {
     reported: Option<Instant>,
 }
 
-/// Never returns. Rereads the repository's Secrets after each failure, so a correction needs no restart.
+/// Never returns. Rereads the repository's Secrets after each failure, so fixing a Secret needs no restart.
 pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destination>, timeline: Timeline) {
     let mut pusher = Pusher::new(&context, &destination, timeline);
     loop {
@@ -107,8 +107,8 @@ impl<'a> Pusher<'a> {
         let repository = repository::open_own(self.context, self.destination, "archive", None).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
-        // Push the timeline's history file on every connect, because PostgreSQL offers it only once.
-        // Otherwise a repository that is added later would lack the file, and no restore from it would work.
+        // No restore works without the timeline's history file. PostgreSQL archives that file only once, so a
+        // repository that is added later would never get it. Push it on every connect.
         let history = self.context.layout.wal().join(timeline_history::file_name(self.timeline));
         if tokio::fs::try_exists(&history).await? {
             repository.push(&history).await?;

@@ -51,9 +51,9 @@ impl Candidate {
                     LeaseState::Record { record, .. } => record.number(),
                     _ => None,
                 };
-                // The read may return an older version than `known`. If `known` arrived during the read, the
-                // result is stale, so ignore it. If `known` arrived before the read began, the Lease was
-                // restored to an older state, so accept the result.
+                // The read may return an older version than this candidate knows. If the candidate learned
+                // its version during the read, the result is stale and is ignored. If it learned its version
+                // before the read, the Lease was restored to an older state, and the result is accepted.
                 self.must_read = false;
                 if record.number() >= known || self.learned_at <= started {
                     self.learn_record(record, started, now, false);
@@ -100,8 +100,8 @@ impl Candidate {
         }
         self.must_read = true;
         if !ours && content.holder.is_some() {
-            // The failed write only added this candidate to the Lease's list. Back off, because other
-            // candidates may be adding themselves at the same time.
+            // The write was an attempt to join the Lease's list of candidates. Back off, because other
+            // candidates may be joining at the same time.
             self.next_at = now.after(self.times.retry);
         }
     }
@@ -118,8 +118,8 @@ impl Candidate {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
         let (since, created_here) = match &self.known {
-            // Keep `since` only if the Lease is unchanged. A Lease without a holder can be deleted and
-            // recreated with the same `stamp()`, so compare the version of such a Lease, too.
+            // Only an unchanged Lease keeps its timer (`since`). A Lease without a holder can be deleted and
+            // recreated with the same holder, epoch and renewal count, so its version must match, too.
             LeaseState::Record { record: known, since, created_here }
                 if known.stamp() == record.stamp()
                     && (record.content.holder.is_some() || known.version == record.version) =>

@@ -1,4 +1,4 @@
-//! Makes the StatefulSet controller retry when a pod is missing.
+//! Makes the StatefulSet controller try again to create a missing pod.
 //!
 //! That controller doubles its backoff after each failure to create a pod, up to 1000 s. Failures are common:
 //! a quota is exhausted, a webhook is unreachable, or pods of a deleted StatefulSet are still stopping. The

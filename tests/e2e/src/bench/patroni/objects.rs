@@ -17,7 +17,6 @@ use crate::world::E2eWorld;
 const OBJECTS: &str = include_str!("../../../peers/patroni/objects.yaml");
 /// Patroni's configuration without the timing settings.
 const CONFIGURATION: &str = include_str!("../../../peers/patroni/patroni.yml");
-/// The SQL that initializes a new database.
 const APP: &str = include_str!("../../../peers/patroni/app.sql");
 
 pub(super) async fn create(
@@ -41,7 +40,7 @@ fn manifests() -> Result<Vec<Value>> {
         .collect()
 }
 
-/// Builds the ConfigMap. It holds the configuration as JSON, which is valid YAML.
+/// Writes the configuration as JSON, which is valid YAML.
 fn configuration(cluster: &Cluster, times: &str, under: Option<BackgroundLoad>) -> Result<Value> {
     let mut configuration: Value = serde_yaml::from_str(CONFIGURATION).context("read patroni.yml")?;
     let times: Value = serde_yaml::from_str(times).context("read Patroni's times")?;
