@@ -2,7 +2,7 @@
 //! stored as JSON in an annotation of the cluster's Lease (§2, K20).
 //!
 //! The record changes only by compare-and-swap, on the `resourceVersion` that the writer's decision was based
-//! on. Agents never create the record. If it is missing, the leader is *unknown*, but one may still exist.
+//! on. Agents never create the record. A missing record does not prove that there is no leader.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,18 +30,17 @@ pub struct LeaderId {
     pub pod_uid: String,
     pub boot: Boot,
     pub incarnation: Incarnation,
-    /// The Kubernetes node of this life. A later life on the same node that gets the volume's lock knows that
-    /// this life has ended. On another node, the lock proves nothing.
+    /// The Kubernetes node of this life. Each life holds a lock on its volume, so a later life that gets the
+    /// lock on the same node knows that this life has ended. On another node, the lock proves nothing.
     pub node: String,
     /// Whether this life has stopped PostgreSQL cleanly and sealed itself. If so, a later life that holds the
-    /// volume's lock may lead on any node. A leader sets this field in its last write if its pod terminates
-    /// and it has no successor.
+    /// volume's lock may lead on any node. A leader sets this field when its pod terminates without a
+    /// successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
 }
 
 impl LeaderId {
-    /// The leader as a member of the electorate.
     pub fn member(&self) -> MemberId {
         MemberId { name: self.name.clone(), incarnation: self.incarnation }
     }
@@ -111,8 +110,8 @@ pub struct Record {
     /// Where `timeline` forked from its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_lsn: Option<Lsn>,
-    /// The electorates, oldest first. An election needs a quorum in every electorate. A commit needs a quorum
-    /// only in the electorate that `synchronous_standby_names` currently lists (§6).
+    /// The electorates, oldest first. An election needs q seals from every electorate. A commit needs w
+    /// acknowledgments, only from the electorate that `synchronous_standby_names` currently lists (§6).
     pub electorates: Vec<Electorate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
@@ -145,7 +144,6 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Record {
-    /// The record that the operator makes for a new cluster.
     pub fn uninitialised(cluster_uid: impl Into<String>) -> Self {
         Self {
             phase: Phase::Uninitialised,
@@ -173,7 +171,7 @@ impl Record {
         is_older((self.epoch, self.generation), (other.epoch, other.generation))
     }
 
-    /// Whether this record may replace `kept` as the newest record that a member has seen.
+    /// Whether this record may replace `kept`, the newest record that a member has seen so far.
     pub fn supersedes(&self, kept: &Self) -> bool {
         !self.is_older_than(kept) && !self.contradicts(kept)
     }

@@ -10,8 +10,9 @@ use crate::{
 };
 
 impl Calls {
-    /// Adds or removes a finalizer. Succeeds if the object no longer exists. The patch replaces the whole
-    /// list, so it requires an unchanged resourceVersion. Otherwise it could drop another writer's finalizer.
+    /// Adds or removes a finalizer. Succeeds if the object no longer exists. Fails if the object has changed
+    /// since it was read, because the patch replaces the whole list and could drop another writer's
+    /// finalizer.
     pub async fn set_finalizer<K: Object>(
         &self,
         object: &ObjectMeta,

@@ -26,9 +26,7 @@ const HOST_LABELS: [&str; 5] = [
 /// The one host that a volume can be used on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeHost {
-    /// The node label that the volume's affinity names.
     pub label: String,
-    /// The value of that label.
     pub name: String,
 }
 
@@ -42,7 +40,6 @@ pub enum NodeLookup {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFacts {
     pub zone: Option<String>,
-    /// Whether the node has the taint [`OUT_OF_SERVICE`].
     pub out_of_service: bool,
     /// The memory that is available to pods, as a Kubernetes quantity.
     pub allocatable_memory: Option<String>,
@@ -63,7 +60,7 @@ impl NodeFacts {
 /// The only host on which a volume can be used; `None` if the volume is not tied to one host.
 fn pinned_host(volume: &PersistentVolume) -> Option<VolumeHost> {
     let terms = &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
-    // A node has to match only one term, so the volume is pinned only if all terms name the same single host.
+    // The selector's terms are alternatives, so the volume is pinned only if all name the same single host.
     let mut hosts = terms.iter().map(|term| {
         let names_host =
             |one: &&NodeSelectorRequirement| HOST_LABELS.contains(&one.key.as_str()) && one.operator == "In";
@@ -163,7 +160,6 @@ mod tests {
         VolumeHost { label: label.to_owned(), name: name.to_owned() }
     }
 
-    /// Looks up the host `h`. The mock returns `list` when nodes are listed, and `by_name` for a single node.
     async fn lookup_by_host(list: MockResponse, by_name: MockResponse) -> NodeLookup {
         let (calls, log) = mock_calls(move |request| match request.path.as_str() {
             "/api/v1/nodes" => list.clone(),

@@ -20,7 +20,6 @@ impl Deadline {
         self.timeout
     }
 
-    /// The remaining time; zero when the deadline has passed.
     pub(crate) fn remaining(self) -> Duration {
         self.end.saturating_duration_since(Instant::now())
     }
@@ -29,7 +28,6 @@ impl Deadline {
         self.remaining().is_zero()
     }
 
-    /// Sleeps for `step`, but not beyond the deadline.
     pub(crate) async fn sleep(self, step: Duration) {
         tokio::time::sleep(step.min(self.remaining())).await;
     }

@@ -1,6 +1,5 @@
 //! Quotes names and literals for DDL, which cannot use bind parameters. See also `tests/servers/roles.rs`.
 
-/// Why a text cannot be a PostgreSQL name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentifierError {
     #[error("a name must not be empty")]

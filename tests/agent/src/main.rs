@@ -5,7 +5,7 @@
 //! and PostgreSQL. Each cluster runs every scenario, such as a failover, once.
 //!
 //! The first cluster is the reference, in which no agent is killed. It shows the steps and the final state of
-//! each scenario. In the other clusters, an agent is killed after one step of each scenario, and its
+//! each scenario. In every other cluster, an agent is killed once per scenario, after a chosen step, and its
 //! supervisor restarts it. These clusters must reach the reference's final state, including its files. They
 //! must also hold every acknowledged row exactly once.
 

@@ -26,16 +26,13 @@ use summary::{Gap, Summary, summarize};
 pub(crate) struct Judgement {
     #[serde(flatten)]
     pub(crate) summary: Summary,
-    /// The result of comparing the log with the database.
     #[serde(flatten)]
     pub(crate) verdict: Verdict,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct CheckReport {
-    /// Whether every guarantee held.
     pub(crate) clean: bool,
-    /// A description of each violation.
     pub(crate) violations: Vec<String>,
     /// A description of everything that could not be checked.
     pub(crate) unjudged: Vec<String>,
@@ -64,8 +61,8 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Converts times to the clock of the first log. A log from another machine or boot cannot be converted
-    /// and keeps its times. If all logs come from one boot of one machine, `skew` is replaced by 0.
+    /// Converts times to the clock of the first log. A log from another machine or boot keeps its wall-clock
+    /// times. If all logs come from one boot of one machine, `skew` is replaced by 0.
     pub(crate) fn new(
         mut journals: Vec<(WriterLog, u64)>,
         mut observed: Vec<ObservedHost>,
@@ -101,7 +98,6 @@ impl Logs {
         Self { journals, observed, skew: if same_clock { 0 } else { skew } }
     }
 
-    /// Reads the database and compares it with the logs.
     pub(crate) async fn judge(self, connector: &Connector) -> anyhow::Result<CheckReport> {
         let verdicts = self.verdicts(connector).await?;
         Ok(self.report(verdicts))
@@ -222,7 +218,6 @@ impl CheckReport {
         self.clean = self.violations.is_empty();
     }
 
-    /// Sums one counter over the summaries of all writers, leaving out readers.
     pub(crate) fn total(&self, counter: fn(&Summary) -> u64) -> u64 {
         let summaries = self.writers.iter().map(|judged| &judged.summary);
         summaries.filter(|summary| summary.identity.mode != ConnectionMode::Read).map(counter).sum()

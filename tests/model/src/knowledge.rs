@@ -1,9 +1,8 @@
 //! A compact form of what one member knows, and its conversion into the inputs of `ha::decide`.
 //!
 //! The agent's `Memory` is rebuilt for each decision, so that it need not be part of the model's state. To
-//! rebuild it, the model calls `ha::decide` a few times with earlier timestamps and ignores the actions.
-//! These calls leave old observations in the memory. The real decision follows an hour later in model time,
-//! when every timeout has expired.
+//! fill it with observations, the model calls `ha::decide` a few times with earlier timestamps and ignores
+//! the actions. The real decision follows an hour later in model time, when every timeout has expired.
 //!
 //! Some parts of the memory cannot be rebuilt this way, so the model's state holds them:
 //!
@@ -34,7 +33,6 @@ pub enum ServerView {
         control: u8,
         /// Whether the server was in recovery when it last ran.
         was_standby: bool,
-        /// Whether the server shut down cleanly.
         clean: bool,
     },
     /// Starting or being promoted.
@@ -52,7 +50,6 @@ pub enum ServerView {
         names: Option<Quorum>,
         /// The end of the log when `names` took effect.
         since: u8,
-        /// Whether the gate is open.
         open: bool,
         /// The flush position that each connected standby has reported.
         senders: PerMember<Option<u8>>,
@@ -83,7 +80,7 @@ pub struct OwnState {
     pub to_rewind: Option<u8>,
 }
 
-/// The parts of a peer's announcement (the state that it sends to the other members) that affect decisions.
+/// The parts of a peer's announcement that affect decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PeerState {
     boot: u8,
@@ -99,7 +96,6 @@ pub struct PeerState {
     rewind_source: bool,
 }
 
-/// What a member knows of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Heard {
     /// The peer's announcements were lost or have expired.
@@ -136,7 +132,6 @@ fn version() -> Version {
 }
 
 impl Knowledge {
-    /// Runs `ha::decide` with a rebuilt memory.
     pub fn decide(&self, rules: Rules, settings: &Settings) -> Decision {
         let mut memory = self.memory(rules, settings);
         self.inject_token(&mut memory);
@@ -163,8 +158,8 @@ impl Knowledge {
     }
 
     /// Computes the member's announcement. A primary announces at hour 3 (see `at`), right after its last
-    /// observation. Any other member announces at hour 4, after an hour without a message from its peers. So
-    /// it suspects that the leader has failed, whenever the protocol allows that suspicion.
+    /// observation. Any other member announces at hour 4. After that hour of silence, it suspects the leader
+    /// whenever the protocol allows it to.
     pub fn announce(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
         let leads = matches!(own.seen, ServerView::Primary { .. });
         let local = Self { own, heard: PerMember::default() };
@@ -204,8 +199,8 @@ impl Knowledge {
         memory.won(swap.won(version()));
     }
 
-    /// Applies only to a member that is stopped for a rewind. Rebuilds the earlier `View` in which the agent
-    /// found that its log had diverged from the leader's.
+    /// The earlier `View` in which the agent found that its log had diverged from the leader's. `None` unless
+    /// the member is stopped for a rewind.
     fn view_before_rewind(&self, settings: &Settings) -> Option<(View, Instant)> {
         let known = self.own.known.as_ref()?;
         if self.own.to_rewind != Some(known.epoch) {
@@ -226,8 +221,9 @@ impl Knowledge {
         Some((local.view(settings, at(2), local.peers(at(2), false)), at(2)))
     }
 
-    /// The peers' announcements, as if they had arrived at `heard_at`. Outdated seal reports are included
-    /// only if `past` is set. The real decision passes `false`, so it finds those reports only in the memory.
+    /// The peers' announcements, as if they had arrived at `heard_at`. `past` adds outdated seal reports. It
+    /// is set only to rebuild the memory, so that the real decision remembers those reports but does not hear
+    /// them.
     fn peers(&self, heard_at: Instant, past: bool) -> BTreeMap<ha::MemberName, Peer> {
         let mut peers = BTreeMap::new();
         for who in MemberIndex::ALL {

@@ -4,8 +4,7 @@
 //! - PostgreSQL runs.
 //! - The Service `pgwrite` points to the pod.
 //! - The record names this life as leader and does not mark it as stopped. This gives the peers time to
-//!   receive this member's WAL position. If this member holds the only copy of the data, they need that
-//!   position to elect a leader.
+//!   receive this member's WAL position, which they may need to elect a leader.
 //!
 //! Once PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`].
 
@@ -13,9 +12,9 @@ use std::time::Duration;
 
 use ha::{Instant, Postgres, RecordView, View};
 
-/// How long a former leader's pod stays after `pgwrite` has moved to another pod. kube-proxy may send clients
-/// to the old pod for up to a second longer. While that pod exists, they are refused and retry at once. If
-/// the pod were gone, their connection attempts would hang for a second or more (K4).
+/// How long a former leader's pod stays after `pgwrite` has moved to another pod. kube-proxy takes up to a
+/// second to apply the move. Until then, the old pod refuses clients, and they retry at once. If the pod were
+/// gone, their connection attempts would hang for a second or more (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(2);
 const MAX_LINGER: Duration = Duration::from_secs(15);
 

@@ -1,17 +1,16 @@
-//! This member's answer when the operator asks about a lost record, that is, a deleted Lease (§2).
+//! This member's answer when the operator asks what it knows of a lost record (a deleted Lease, §2).
 //!
-//! The driver (the agent's main loop) replaces the answer in every iteration. The answer also expires after a
-//! short time, because the last answer of a hanging driver may be out of date.
+//! The driver replaces the answer in every iteration. The answer expires soon, because the last answer of a
+//! hanging driver may be out of date.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ha::{Instant, Kept};
 
-/// An answer expires after this time. A working driver replaces it many times before then.
+/// A working driver replaces the answer many times within this time.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-/// The answer, and when it was computed.
 #[derive(Debug, Default)]
 pub(super) struct LostRecordAnswer(Mutex<Option<(Kept, Instant)>>);
 

@@ -1,8 +1,8 @@
 //! Lists the processes in this container and finds those that belong to PostgreSQL.
 //!
-//! Each backend calls `setsid`, so no process group or session contains all PostgreSQL processes. They are
-//! identified by their ancestors instead. A process can also be started from outside, with `kubectl exec`. It
-//! then belongs to PostgreSQL if it runs PostgreSQL's binary in PostgreSQL's working directory.
+//! Each backend calls `setsid`, so no process group or session contains all PostgreSQL processes. This module
+//! identifies them by their ancestors instead. A process that was started from outside (`kubectl exec`)
+//! belongs to PostgreSQL if it runs PostgreSQL's binary in PostgreSQL's working directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,6 @@ use std::path::Path;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
-/// One process, as `/proc/PID/stat` shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ProcessStat {
     parent: i32,
@@ -41,7 +40,6 @@ pub(super) enum ProcessOrigin {
     Unclear,
 }
 
-/// The processes whose descendants [`ProcessOrigin`] tells apart.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RootPids {
     pub(super) supervisor: i32,
@@ -134,7 +132,7 @@ impl ProcessTable {
     }
 }
 
-/// Sends SIGKILL, unless the process has already ended or its PID was reused.
+/// Sends SIGKILL, unless the process has already ended. Where pidfds are available, also spares a reused PID.
 pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(()) };
     let killed = match pidfd_open(number, PidfdFlags::empty()) {

@@ -129,7 +129,6 @@ impl ServicePointer {
     }
 }
 
-/// Derives the EndpointSlices' port and owner from `service`, which must have one port and no selector.
 fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<SliceRoute> {
     let spec = service.spec.clone().unwrap_or_default();
     anyhow::ensure!(

@@ -30,8 +30,7 @@ struct RunningCandidate {
     cut_off: Arc<AtomicBool>,
 }
 
-/// Answers from the store, including list and watch requests. A watch sends the Lease only if the Lease is
-/// newer than the requested resourceVersion. Then the watch ends.
+/// A watch sends the Lease if it is newer than the requested resourceVersion, and ends at once.
 fn answer(store: &MockStore, request: &MockRequest) -> MockResponse {
     if request.method != "GET" || request.path != LEASES {
         return store.answer(request);

@@ -1,4 +1,4 @@
-//! Postpones reconciliations while members elect a leader.
+//! Pauses the reconciliation of a cluster while its members elect a leader.
 //!
 //! A change of leader triggers several reconciliations. Their API requests would slow down the members' own
 //! requests, so clients would wait longer. Members need nothing from the operator for an election. Each
@@ -15,13 +15,12 @@ use ha::{Epoch, Phase, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
-/// Longer than most elections, and as long as the kubelet needs to stop a force-deleted pod.
+/// The pause is longer than most elections, and as long as the kubelet needs to stop a force-deleted pod.
 ///
-/// If the leader's pod was force-deleted, the EndpointSlice keeps pointing to it during the pause. This helps
-/// clients: until the pod has stopped, its address refuses connections at once, so clients can retry
-/// immediately. An empty slice would make them wait longer. Linux then rejects connections with ICMP errors,
-/// and soon limits these errors to one per client per second. After the pause, the operator empties the slice
-/// unless the new leader has already rewritten it (K3).
+/// If the leader's pod was force-deleted, the EndpointSlice keeps pointing to it during the pause. Until the
+/// pod has stopped, it refuses connections, so clients retry at once. With an empty slice, clients would wait
+/// longer: Linux would reject them with ICMP errors, which it limits to one per client per second. After the
+/// pause, the operator empties the slice unless the new leader has rewritten it (K3).
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers when the operator first saw each running election, by the cluster's UID.

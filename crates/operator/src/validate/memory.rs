@@ -1,9 +1,9 @@
 //! Estimates how much memory PostgreSQL needs with its parameters, and checks the container's memory limit.
 //!
-//! Shared buffers, WAL buffers and the agent always use memory. A limit below their sum is refused, because
-//! every member would be OOM-killed under load. `work_mem` and `maintenance_work_mem` apply to operations
-//! that may never run, so the limit check leaves them out. [`needed`] includes each of them once. Its result
-//! is used for the default memory request, and to warn about a node with too little memory.
+//! Shared buffers, WAL buffers and the processes themselves always take memory. A limit below their sum is
+//! refused, because every member would be OOM-killed under load. The limit check leaves out `work_mem` and
+//! `maintenance_work_mem`, because the operations that use them may never run. The default memory request and
+//! the warning about a small node use [`needed`], which counts both parameters once.
 //!
 //! The limit is not checked if the pod uses huge pages or the user's pod template sets its own limits. If a
 //! parameter's value cannot be parsed, the estimate uses the default. PostgreSQL validates the value later.
@@ -44,7 +44,6 @@ pub fn needed(parameters: &BTreeMap<String, String>) -> (u64, String) {
     sum(&parts(parameters))
 }
 
-/// The name and size of each consumer of memory. The first [`SURELY_USED`] are always in use.
 fn parts(parameters: &BTreeMap<String, String>) -> [(&'static str, u64); 5] {
     let of = |name: &str, unit: u64, default: u64| {
         let value = parameters.iter().find(|(there, _)| there.eq_ignore_ascii_case(name));
@@ -68,7 +67,6 @@ fn sum(parts: &[(&str, u64)]) -> (u64, String) {
     (sum, listed.join(" + "))
 }
 
-/// Formats bytes as mebibytes, rounded up.
 pub fn mebibytes(bytes: u64) -> String {
     format!("{}Mi", bytes.div_ceil(MIB))
 }
@@ -91,7 +89,6 @@ pub fn find_refusal(spec: &PostgresClusterSpec, parameters: &BTreeMap<String, St
     })
 }
 
-/// Whether the pod template has limits of its own for PostgreSQL's container.
 fn template_limits(spec: &PostgresClusterSpec) -> bool {
     let containers =
         spec.pod_template.as_ref().and_then(|template| template.pointer("/spec/containers")?.as_array());

@@ -1,9 +1,8 @@
 //! Records which role or database belongs to which resource (PostgresRole or PostgresDatabase). This registry
 //! is stored as JSON in the SQL comment (`COMMENT ON ROLE`) of a `NOLOGIN` role.
 //!
-//! Such a comment is replicated, and can change in the same transaction as the objects that it lists. The
-//! comments on those objects cannot be used, because they belong to users. A table would show up in users'
-//! dumps.
+//! That comment is replicated, and can change in the same transaction as the objects that it lists. A table
+//! would show up in users' dumps, and a comment on each object would overwrite the user's own.
 //!
 //! `pg_dumpall` copies the comment to other clusters. To recognize such a copy, the registry stores its own
 //! cluster's system identifier. Every role can read the comment, so it must contain nothing that helps to
@@ -18,7 +17,6 @@ use crate::quoting::{quote_identifier, quote_literal};
 use crate::scram::Verifier;
 use crate::session::{Session, SqlError, column};
 
-/// The role whose comment holds the registry.
 pub(crate) const REGISTRY_ROLE: &str = "matriarch_resources";
 
 /// Maps each resource's UID to the role or database that belongs to it.
@@ -47,12 +45,12 @@ pub(super) struct RegistryEntry {
     /// The roles that were granted to this role because the resource asked for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The role that owned the database when `grants` were applied. The grants include default privileges for
-    /// this role's future tables, and revoking them requires the role's name. While `grants` is empty, this
-    /// field holds the owner that the resource asks for.
+    /// The database's owner when `grants` were applied. Revoking them needs this name, because they include
+    /// default privileges on tables that the owner creates later. If `grants` is empty, this is the owner
+    /// that the resource asks for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
-    /// The rights that were granted on the tables of the database.
+    /// The rights that each role was granted on the tables of the database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) grants: BTreeMap<String, Access>,
     /// For each extension, the number of consecutive `CREATE EXTENSION` attempts that never finished. An
@@ -92,7 +90,6 @@ impl Registry {
         Ok(Self { system, objects: objects.unwrap_or_default(), role_exists })
     }
 
-    /// Returns the entry of the resource `uid`, if the entry has the given `kind` and `name`.
     pub(super) fn of(&self, uid: &str, kind: ObjectKind, name: &str) -> Option<&RegistryEntry> {
         self.objects.get(uid).filter(|entry| entry.kind == kind && entry.name == name)
     }

@@ -25,14 +25,13 @@ pub enum ProbeResult {
     /// No process listens, or the connection was closed without an answer. The server is starting or
     /// stopping.
     Refused,
-    /// No answer within the timeout, although the socket exists. The postmaster may hang, or too many
-    /// connections may be waiting.
+    /// No answer within the timeout, although the socket exists. Possible causes are a hung postmaster and
+    /// too many waiting connections.
     Silent,
     /// The probe itself failed.
     Unknown { why: String },
 }
 
-/// Connects to the Unix socket and waits for the answer to an `SSLRequest`, for at most `timeout`.
 pub async fn probe_connection(layout: &Layout, timeout: Duration) -> ProbeResult {
     let probe = async { send_ssl_request(layout).await?.read_u8().await };
     match tokio::time::timeout(timeout, probe).await {
@@ -58,10 +57,9 @@ pub async fn has_processed_signals(layout: &Layout, timeout: Duration) -> bool {
     probe_connection(layout, timeout).await == ProbeResult::Answered
 }
 
-/// Like [`has_processed_signals`], but also waits for requested processes to start. A child of the postmaster
-/// can request a process; for example, the startup process requests a walreceiver. The postmaster may accept
-/// one more connection before it starts the requested process, so two probes are needed. Returns false unless
-/// both probes are answered within `timeout`.
+/// Like [`has_processed_signals`], but also waits until the postmaster has started any process that one of
+/// its children has requested, such as a walreceiver. The postmaster may accept one more connection before it
+/// starts that process, so two probes are needed. Returns false unless both are answered within `timeout`.
 ///
 /// Both connections can be opened at once, because the postmaster accepts them one at a time anyway. When
 /// this function returns true, the two backends that answered have exited.

@@ -37,7 +37,6 @@ struct FrozenCluster {
     frozen: i32,
 }
 
-/// Starts the three members, freezes one walreceiver, and then runs `statements` on the primary.
 async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     let (mut one, two) = PgMember::pair(lab).await;
     let three = PgMember::standby_of(&mut one, 3).await;
@@ -52,8 +51,8 @@ async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     FrozenCluster { one, two, three, good, frozen }
 }
 
-// The agent relies on this behavior when it stops a primary. It watches the walsenders and the control file,
-// and then kills the remaining processes (`crates/agent/src/driver/act/stop.rs`).
+// The agent relies on what this test shows. To stop a primary, it watches the walsenders and the control
+// file, and then kills the remaining processes (`crates/agent/src/driver/act/stop.rs`).
 each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended, async |lab| {
     let FrozenCluster { mut one, mut two, good, frozen, three: _three } =
         frozen(&lab, "CREATE TABLE public.t (x int)").await;
@@ -83,7 +82,7 @@ each_major!(p17_a_walsender_in_the_middle_of_a_write_holds_up_the_shutdown_check
     assert_ne!(one.control().await.state, ClusterState::ShutDown, "the checkpoint did not wait");
     assert!(is_alive(good), "its standby would lack the last record");
     // Terminate the frozen standby's walsender, which would otherwise wait for `wal_sender_timeout`. Repeat
-    // the signal, because one is not enough while the walsender is blocked in a write.
+    // the signal, because a single SIGTERM does not end a walsender that is blocked in a write.
     let start = Instant::now();
     while is_alive(frozen) {
         assert!(start.elapsed() < SOON, "it does not end\n{}", one.log());

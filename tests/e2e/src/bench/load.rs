@@ -34,7 +34,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// The load's pod prints this text once the load has started. `pgbench` prints it every second.
 const READY_MARKER: &str = "progress:";
 
-/// Fills the tables once, then runs `pgbench` in a loop: it exits when all its clients are disconnected.
+/// Fills the tables once. Runs `pgbench` in a loop, because it exits when all its clients are disconnected.
 const PGBENCH: &str = "pgbench --initialize --quiet --scale=16 \"$URI\" && for run in $(seq 1000); do \
      pgbench --no-vacuum --client=16 --jobs=2 --time=3600 --progress=1 \"$URI\"; sleep 0.1; done";
 /// Inserts rows of 1 kB, whose pages stay dirty because no checkpoint is due.
@@ -63,7 +63,6 @@ impl BackgroundLoad {
         }
     }
 
-    /// The fields that the spec of a PostgresCluster needs for this load.
     pub(crate) fn spec(self) -> Value {
         let postgres = json!({"parameters": self.parameters()});
         if self != Self::DirtyPages {
@@ -105,7 +104,6 @@ impl BackgroundLoad {
         ensure!(!ended, "the load ended before the fault: {log}");
         if running.behind {
             faults::stop_replay(world, victim).await?;
-            // Let the backlog build up.
             tokio::time::sleep(BACKLOG_DURATION).await;
         }
         Ok(running)

@@ -1,4 +1,4 @@
-//! Describes the member that a fault hits, usually the primary. Matriarch or Patroni may run its cluster.
+//! Describes the member that a fault hits, usually the primary, in a Matriarch or a Patroni cluster.
 
 use anyhow::{Context, Result};
 use api::names::{self, paths};
@@ -49,7 +49,6 @@ pub(crate) struct OperatorDeployment {
 }
 
 impl OperatorDeployment {
-    /// Finds Matriarch's operator in whichever namespace its chart is installed.
     pub(crate) async fn find(world: &E2eWorld) -> Result<Self> {
         let operator = find_operator(world).await?;
         let container = operator.spec.template.spec.as_ref().and_then(|pod| pod.containers.first());
@@ -88,7 +87,7 @@ impl Victim {
     /// Returns any other member. The result is a standby as long as `self` is the primary.
     pub(crate) async fn standby(&self, world: &E2eWorld) -> Result<Self> {
         let pods = world.api::<Pod>(&self.namespace).list(&ListParams::default()).await;
-        // This also skips the pods of test clients: they have no PostgreSQL container, so no `container`.
+        // `container` is the ID of the PostgreSQL container, so the `?` skips the pods of test clients.
         let other = pods.context("list the members")?.iter().map(MemberPod::from).find_map(|member| {
             (member.name != self.pod).then_some((member.name, member.node?, member.container?))
         });
@@ -96,7 +95,6 @@ impl Victim {
         Ok(Self { pod, node, container_id, ..self.clone() })
     }
 
-    /// Fails unless the victim belongs to a Matriarch cluster.
     pub(super) fn objects(&self) -> Result<&ObjectNames> {
         self.objects.as_ref().context("the system has no PostgresCluster")
     }

@@ -1,4 +1,4 @@
-//! Erases a member's volume, or replaces the volume with a small disk. Both happen on the member's node.
+//! Erases a member's volume, or replaces it with a small disk, by running commands on the member's node.
 
 use std::path::Path;
 
@@ -63,7 +63,6 @@ impl SmallDisk {
         world.shell(&self.node, &script).await.context("fill the disk").map(|seen| world.say(seen.trim()))
     }
 
-    /// Removes the file that `fill` wrote.
     pub(crate) async fn free(&self, world: &E2eWorld) -> Result<()> {
         world.shell(&self.node, &format!("rm -f {}/filler", self.directory)).await.map(drop)
     }
@@ -76,7 +75,6 @@ impl SmallDisk {
     }
 }
 
-/// Returns the directory of the victim's volume on its node.
 async fn directory(world: &E2eWorld, victim: &Victim) -> Result<String> {
     let claim = names::data_claim(&victim.pod);
     let claims: Api<PersistentVolumeClaim> = world.api(&victim.namespace);

@@ -21,7 +21,6 @@ use crate::world::{E2eWorld, now};
 
 const RELEASE: &str = "matriarch";
 
-/// Uninstalls the chart, installs it for one namespace, and then for all namespaces again.
 pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

@@ -1,8 +1,8 @@
 //! Remembers each gap (missing segments) in a WAL archive until it is closed. A gap is closed by a completed
 //! backup that began after the gap (B5).
 //!
-//! A repository reports only its first and last segment, so it hides a gap once a later segment is archived.
-//! The leader therefore stores the gap on its volume before it archives more. It also tells its peers.
+//! A repository reports only its first and last segment, so a gap becomes invisible once a later segment is
+//! archived. The leader therefore stores the gap on its volume before it archives more, and tells its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,8 +91,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because the
-/// agent must be able to drop unarchived WAL even on a full volume. Dropping WAL records a gap.
+/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged: dropping
+/// unarchived WAL records a gap, and must work even on a full volume.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {

@@ -2,7 +2,6 @@
 
 use super::*;
 
-/// The record after `pg-1` has won epoch 2 on timeline 2.
 fn won() -> Record {
     let mut won = Record {
         epoch: Epoch(2),

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The view of a member that has just won epoch 2, and its memory with the fence token.
+/// The view of a member that has just won epoch 2, and its agent's `Memory`, which holds the fence token.
 fn winner() -> (View, Memory) {
     let before = candidate(record(), at(1, 50), Some((Epoch(2), at(1, 40))));
     let won = swap(&decide_late(&before)).expect("wins").clone();
