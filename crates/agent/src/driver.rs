@@ -192,7 +192,7 @@ impl Driver {
         self.log.decided(now, &view, &decision);
         // To rebuild a lost record, the operator asks each member for the newest record that it knows. A swap
         // would make the answer stale, so this member answers only while the record is missing and no swap
-        // runs. Once a record exists again, this call withdraws the answer, before `start_swap` below.
+        // runs. This call also withdraws an earlier answer, so it must come before `start_swap`.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -207,8 +207,8 @@ impl Driver {
         if announcement.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view)
         {
             // Announce a standby with a closed gate as `Starting`, to keep it out of the read Service. The
-            // successor in a switchover is exempt. kube-proxy applies changes at most once a second, so
-            // updating the read Service now would delay pointing the write Service at the successor (K4).
+            // successor in a switchover stays in that Service, because removing it would delay its route in
+            // the write Service: kube-proxy applies changes at most once a second (K4).
             announcement.condition = Condition::Starting;
         }
         self.context.channel.announce(announcement.clone());
@@ -281,7 +281,7 @@ impl Driver {
             Some(SlotAct::Protocol(ServerActionKind::Stop) | SlotAct::Upkeep(Upkeep::Restart))
         );
         match self.probe.get().postgres {
-            // Report `Stopped` only after the act that stops PostgreSQL ends. Until then no act can start.
+            // Hide `Stopped` while the stopping act still runs, because the next act could not start yet.
             Postgres::Stopped(_) if stopping => Postgres::Unknown { why: "it is being stopped".to_owned() },
             Postgres::Standby(_) | Postgres::Primary(_) | Postgres::Starting if gone => {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
@@ -336,7 +336,7 @@ impl Driver {
         let context = Arc::clone(&self.context);
         let run = move |actions| async move { act::run_actions(&context, actions).await };
         if !actions.is_empty() && !self.act_slot.offer_actions(actions, now, run) {
-            // The act did not start, so keep its fence token (the proof of a won swap) for the next try.
+            // The act did not start, so keep its fence token for the next try.
             for fence in tokens {
                 self.keep_token(fence);
             }

@@ -21,7 +21,7 @@ pub struct Install {
     /// The passwd file to write. A `group` file is written beside it.
     #[arg(long, default_value = api::names::paths::PASSWD)]
     pub passwd: PathBuf,
-    /// The directory for pgBackRest, which the cluster's backups need.
+    /// The directory to copy pgBackRest into. Only a cluster with backups needs pgBackRest.
     #[arg(long)]
     pub pgbackrest: Option<PathBuf>,
     /// The `nsswitch.conf` to write for pgBackRest.
@@ -72,7 +72,7 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the passwd file's text. `postgres` comes first, because lookups use the first entry for a UID.
+/// `postgres` comes first, because lookups use the first entry for a UID.
 fn passwd(uid: u32, gid: u32) -> String {
     let mut text = format!("postgres:x:{uid}:{gid}:PostgreSQL:/tmp:/sbin/nologin\n");
     if uid != 0 {

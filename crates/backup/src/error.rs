@@ -52,7 +52,6 @@ pub enum Error {
         /// A summary of pgBackRest's error output.
         said: String,
     },
-    /// pgBackRest's output does not have the expected format.
     #[error("cannot read what pgbackrest {command} says")]
     Answer {
         command: &'static str,
@@ -65,8 +64,6 @@ fn with_colon(said: &str) -> String {
     if said.is_empty() { String::new() } else { format!(": {said}") }
 }
 
-/// Returns advice for the user, based on pgBackRest's exit code and error output.
-///
 /// The exit codes come from pgBackRest's `src/build/error/error.yaml`: 44 is `archive-mismatch`, 49 is
 /// `host-connect`, 51 is `backup-mismatch`, 72 is `host-invalid` and 95 is `crypto`.
 fn advice(code: Option<i32>, said: &str) -> &'static str {

@@ -18,9 +18,7 @@ use tokio::time::timeout;
 
 use crate::test_cluster::TestCluster;
 
-/// The number of idle connections to each port of each member.
 const IDLE_CONNECTIONS: usize = 100;
-/// How many times the test probes each member before it restarts the standby.
 const PROBE_ROUNDS: usize = 60;
 /// Both the period and the timeout of the kubelet's probes (K7).
 const SECOND: Duration = Duration::from_secs(1);

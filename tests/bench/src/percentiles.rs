@@ -1,6 +1,6 @@
 //! Nearest-rank percentiles, so that every figure is a measured value and none is interpolated.
 
-/// `values` need not be sorted. Returns `None` if `values` is empty.
+/// Returns `None` if `values` is empty.
 pub(crate) fn percentile(values: impl IntoIterator<Item = f64>, percent: usize) -> Option<f64> {
     let mut sorted: Vec<f64> = values.into_iter().collect();
     sorted.sort_by(f64::total_cmp);

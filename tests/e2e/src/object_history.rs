@@ -47,7 +47,6 @@ struct PodState {
     ended: bool,
 }
 
-/// A change with its `resourceVersion`.
 #[derive(Debug, Clone)]
 struct VersionedChange {
     version: u64,
@@ -125,7 +124,6 @@ impl ObjectHistory {
         Ok(slices.into_values().flatten().collect())
     }
 
-    /// Returns every endpoint that was ever stale, meaning that no running pod had its address and UID.
     pub(crate) fn stale_endpoints(&self) -> Result<Vec<StaleEndpoint>> {
         Ok(find_stale(&self.in_order()?, Instant::now()))
     }

@@ -39,7 +39,6 @@ use crate::faults::Fault;
 use crate::world::E2eWorld;
 
 pub(crate) struct Scenario {
-    /// The name on the command line.
     pub(crate) name: &'static str,
     /// The description that `--list` prints.
     pub(crate) about: &'static str,

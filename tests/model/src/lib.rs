@@ -9,15 +9,15 @@
 //!   So a member may suspect at any moment that the leader has failed, and safety cannot depend on a timeout
 //!   ([`knowledge`]).
 //! - The agent's memory is rebuilt for each decision. The model's state holds only the parts that cannot be
-//!   rebuilt: fence tokens, earlier seal reports, and the log position at which `synchronous_standby_names`
-//!   took effect. A seal report announces a member's seal and the end of its log.
+//!   rebuilt: fence tokens, the log position at which `synchronous_standby_names` took effect, and earlier
+//!   seal reports (a member's announcement of its seal and of the end of its log).
 //! - Outdated announcements are not modeled, except for their seal reports. After a member's report has
 //!   changed, any peer may still remember the previous report (`outlived` in [`state`]).
 //! - A compare-and-swap of the record takes effect at once or never. Its answer arrives at any later time or
 //!   never. An agent's copy of the record may stay outdated for any time.
-//! - Each action of a decision is a separate step. Sealing and reporting the seal are one step, and so is a
-//!   rewind. A promotion, a change of `synchronous_standby_names` and streaming each take several steps
-//!   ([`step`]).
+//! - Each action of a decision is a separate step. A member seals and reports the seal in a single step. A
+//!   rewind also takes one step. A promotion, a change of `synchronous_standby_names` and streaming each take
+//!   several steps ([`step`]).
 //! - Equivalent states are merged: versions of the record that no member knows are dropped, and WAL records
 //!   are renumbered.
 //!

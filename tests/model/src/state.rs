@@ -81,7 +81,7 @@ pub struct ModelSealReport {
     pub end: u8,
     /// The life of the member that made the report.
     pub boot: u8,
-    /// The epoch that the member led, if it also announced that its PostgreSQL was down.
+    /// If the member reported as a leader whose PostgreSQL was down, the epoch that it led.
     pub released: Option<u8>,
 }
 
@@ -121,7 +121,7 @@ pub struct ModelMember {
     pub unanswered: Option<u8>,
     /// Set from the answer to a successful swap until a promotion or a start as primary uses the token.
     pub token: Option<Token>,
-    /// Set while the server is stopped for a rewind. Holds the epoch of the leader to rewind to.
+    /// Set while the server is stopped for a rewind. Holds the epoch whose leader is the rewind's source.
     pub to_rewind: Option<u8>,
     /// An outdated seal report of this member that a peer may still rely on.
     pub outlived: Option<ModelSealReport>,
@@ -142,7 +142,6 @@ impl ModelMember {
         }
     }
 
-    /// The leader that the server is configured to stream from, if it is a standby.
     pub const fn upstream(&self) -> Option<ModelUpstream> {
         match self.server {
             ModelServer::Standby { upstream } => upstream,
@@ -284,7 +283,6 @@ impl ModelState {
         u8::try_from(self.records.len()).ok()?.checked_sub(1)
     }
 
-    /// The record at this index of `records`.
     pub fn record_at(&self, number: Option<u8>) -> Option<&Arc<ModelRecord>> {
         self.records.get(usize::from(number?))
     }

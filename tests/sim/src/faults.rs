@@ -166,7 +166,6 @@ impl World {
                 self.settings.priorities.extend(name.map(|name| (name, priority)));
             }
             2 if n > 2 => {
-                // This member may not lead for a while.
                 self.settings.electable.retain(|known| Some(known) != name.as_ref());
                 let until = self.dice.millis(2_000, 15_000);
                 self.later(until, Event::Heal(Heal::Electable(m)));
@@ -339,7 +338,7 @@ impl World {
     }
 
     /// Destroys the volume of `m`, but only if all other members are healthy and have the data. No protocol
-    /// could survive the loss otherwise (§3).
+    /// can survive the loss of a commit's last copy (§3).
     fn lose_volume(&mut self, m: usize) {
         if self.can_spare(m) {
             self.replace_volume(m);

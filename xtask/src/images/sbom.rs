@@ -27,15 +27,14 @@ pub(super) struct ShippedProgram<'a> {
 /// A crate's name and version.
 type Crate = (String, String);
 
-/// The license and the direct dependencies of each crate.
 #[derive(Default)]
 struct DependencyTree {
     licenses: BTreeMap<Crate, String>,
     dependencies: BTreeMap<Crate, BTreeSet<Crate>>,
 }
 
-/// Returns the bill of materials of an image that contains `programs`. `all` names every package of the cargo
-/// command that built `programs`. Those packages together determine the features of shared dependencies.
+/// Returns the bill of materials of an image that contains `programs`. `all` names every package that cargo
+/// built in the same run, because those packages together determine the features of shared dependencies.
 pub(super) fn document(image: &str, programs: &[ShippedProgram<'_>], all: &[&str]) -> Result<String> {
     let mut cargo = checkout::cargo(["tree", "--locked", "--target", TARGET, "--edges=normal,no-proc-macro"]);
     cargo
@@ -91,7 +90,6 @@ pub(super) fn document(image: &str, programs: &[ShippedProgram<'_>], all: &[&str
     Ok(document.to_string())
 }
 
-/// Adds the image's Debian packages to the document.
 pub(super) fn with_packages(document: &str, packages: &[Package]) -> Result<String> {
     let mut document: Value = serde_json::from_str(document).context("reading a bill of materials")?;
     for package in packages {

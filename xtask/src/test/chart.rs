@@ -2,8 +2,7 @@
 //!
 //! A running cluster would not reveal that the following parts are missing, so they are checked here: the
 //! admission policy that restricts members (K18), and the operator's disruption budget and security context.
-//! Another check ensures that a namespaced installation asks for no cluster-wide rights. Each check returns a
-//! list of problems.
+//! Another check ensures that a namespaced installation asks for no cluster-wide rights.
 
 /// Values that the chart's schema must refuse, each with the reason.
 pub(super) const REFUSED: [(&str, &str); 7] = [
@@ -49,7 +48,6 @@ const DEFAULTS: [(&str, &str, &[&str]); 8] = [
 /// What a `ValidatingAdmissionPolicyBinding` must contain for its policy to have an effect.
 const BINDING_PIECES: &[&str] = &["policyName: ", "validationActions:", "Deny"];
 
-/// Lists the parts of [`DEFAULTS`] that the default rendering lacks.
 pub(super) fn missing_parts(rendered: &str) -> Vec<String> {
     let mut lacking = Vec::new();
     for (kind, name, pieces) in DEFAULTS {
@@ -61,7 +59,7 @@ pub(super) fn missing_parts(rendered: &str) -> Vec<String> {
             lacking.push(format!("no {kind} …{name}"));
             continue;
         };
-        // `replicas: 2` must match a whole line, or `replicas: 20` would pass too.
+        // `replicas: 2` must match a whole line, because it is also a substring of `replicas: 20`.
         let has = |piece: &str| {
             text.lines().any(|line| line.trim() == piece)
                 || (!piece.starts_with("replicas") && text.contains(piece))

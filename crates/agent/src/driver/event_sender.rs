@@ -22,7 +22,6 @@ const REPORTING_CONTROLLER: &str = "matriarch-agent";
 /// Events are delayed so that they do not compete with clients that reconnect after a failover.
 const SEND_DELAY: Duration = Duration::from_millis(500);
 
-/// Sends each Event from its own task.
 #[derive(Clone)]
 pub(crate) struct EventSender {
     events: Arc<EventRecorder>,
@@ -35,7 +34,6 @@ impl EventSender {
         Self { events, config: config.clone() }
     }
 
-    /// Reports an act that has succeeded, if users should know of it.
     pub(crate) fn send_act_succeeded(&self, act: SlotAct, cluster_uid: &str) {
         let (reason, note) = match act {
             SlotAct::Protocol(kind) => match kind {
@@ -66,7 +64,7 @@ impl EventSender {
         self.send(cluster_uid, Severity::Normal, reason, act.name(), note);
     }
 
-    /// Warns that parameters were refused. `has_good` means that PostgreSQL keeps its last good parameters.
+    /// `has_good` means that PostgreSQL keeps its last good parameters.
     pub(crate) fn send_parameters_refused(&self, cluster_uid: &str, why: &str, has_good: bool) {
         let what =
             if has_good { "keeps its last good parameters" } else { "cannot start with its parameters" };

@@ -28,9 +28,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
 const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// If a running server does not answer in time, the last result stays valid for this long. The server is
-/// assumed to be merely busy. The value is below the default of `failover.fence` (3 s), which is the time
-/// after which an isolated leader stops itself.
+/// A running server that does not answer a probe may be merely busy, so its last result stays valid for this
+/// long. This is shorter than the default `failover.fence` (3 s), after which an isolated leader is fenced.
 const MAX_RESULT_AGE: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone, PartialEq)]
@@ -79,8 +78,8 @@ async fn probe_repeatedly(context: Arc<Context>, results: watch::Sender<ProbedSt
         let probed_at = clock::now();
         let state = *processes.borrow_and_update();
         let postgres = match state {
-            // Do not query a server that is shutting down, because it would still answer on an open session.
-            // `Postgres::Starting` means starting or stopping.
+            // A server that is shutting down still answers on an open session, so a query would not show the
+            // shutdown. `Postgres::Starting` also stands for a server that is stopping.
             PostmasterState::Running { .. } if context.server_facts.get().stopping => Postgres::Starting,
             PostmasterState::Running { .. } => {
                 let mut seen =

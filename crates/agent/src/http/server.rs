@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use super::readiness::Readiness;
 use super::status::StatusHandle;
 
-/// Limits idle connections and busy connections separately. It is enough for kubelet, monitoring and users.
+/// Applies separately to idle and to busy connections. Enough for the kubelet, monitoring and users.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.

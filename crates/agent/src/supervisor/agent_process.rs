@@ -38,8 +38,8 @@ struct RunningAgent {
     pid: i32,
     socket: OwnedFd,
     since: Instant,
-    /// The agent has closed its end of the socket. `poll` would now always return at once, so the socket is
-    /// no longer polled.
+    /// Whether the agent has closed its end of the socket. A closed socket is not polled, because `poll`
+    /// would always return at once.
     closed: bool,
 }
 
@@ -120,7 +120,6 @@ impl AgentProcess {
             };
             let packet = self.buffer.get(..length).unwrap_or_default();
             match serde_json::from_slice(packet) {
-                // A heartbeat with a send time in the future counts as sent now.
                 Ok(ToSupervisor::Heartbeat { at, .. }) => {
                     self.last_heartbeat = self.last_heartbeat.max(at.min(clock::now()));
                 }

@@ -20,7 +20,6 @@ pub(super) enum TerminationStep {
     End,
 }
 
-/// The state of a pod that is ending.
 #[derive(Debug)]
 pub(super) struct Termination {
     fast_at: Instant,
@@ -52,12 +51,10 @@ impl Termination {
         self.finished.map_or(deadline, |at| at.after(AGENT_EXIT_TIMEOUT).min(deadline))
     }
 
-    /// Returns what the supervisor has to do now.
     pub(super) fn step(&mut self, postgres_gone: bool, agent_runs: bool) -> TerminationStep {
         let now = clock::now();
         let exit_overdue = self.finished.is_some_and(|at| now >= at.after(AGENT_EXIT_TIMEOUT));
-        // Once PostgreSQL is gone, a restarted agent would have nothing to do. So if the agent has exited
-        // too, end the pod.
+        // Once PostgreSQL is gone, an agent that has exited is not restarted: it would have nothing to do.
         if postgres_gone && (!agent_runs || exit_overdue || self.fast) {
             return TerminationStep::End;
         }

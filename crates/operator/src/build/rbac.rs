@@ -1,9 +1,9 @@
 //! Builds the members' RBAC objects. The Role names each object of the cluster that members may access (K17).
 //!
 //! A rule with `resourceNames` allows `list` and `watch` if the request has the field selector
-//! `metadata.name=…`. Kubernetes cannot restrict `create` by name, so members may create only EndpointSlices
-//! and Events. The operator itself needs every right in this file, because Kubernetes does not let it grant
-//! rights that it lacks.
+//! `metadata.name=…`. Kubernetes cannot restrict `create` by name, so members get that verb only for
+//! EndpointSlices and Events. The operator itself needs every right in this file, because Kubernetes does not
+//! let it grant rights that it lacks.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use kubernetes::endpoint_slices::{IpFamily, slice_name};
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// The members' ServiceAccount. Automounting is off, because only PostgreSQL's container gets the token (K9).
+/// Automounting is off, because only PostgreSQL's container gets the token (K9).
 /// Image pull secrets are set here instead of in the pod template, so that changing them replaces no pod.
 /// Kubernetes copies them to every new pod that lists no pull secrets itself.
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
@@ -32,8 +32,7 @@ pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
     }
 }
 
-/// The members' Role. `pods` are all pods that exist or will exist soon, so that new members have their
-/// rights from the start.
+/// `pods` are all pods that exist or will exist soon, so that new members have their rights from the start.
 pub fn role(cluster: &ValidatedCluster, pods: &BTreeSet<String>) -> Role {
     const READ: [&str; 3] = ["get", "list", "watch"];
     let name = cluster.name.as_str();

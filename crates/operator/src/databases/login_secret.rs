@@ -110,7 +110,7 @@ pub(super) fn user_password(
     }
 }
 
-/// Whether the existing Secret has every entry and label already, so that nothing has to be written.
+/// Whether the existing Secret has every wanted entry, label and annotation. It may have others too.
 pub(super) fn is_current(there: Option<&Secret>, wanted: &Secret) -> bool {
     let Some(there) = there else { return false };
     let all = |there: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>| {

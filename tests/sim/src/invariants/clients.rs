@@ -1,10 +1,10 @@
 //! Checks the final log against the clients' own list of acknowledged commits (S1, S3).
 //!
-//! Other checks use the simulator's list of commits, `Oracle::relied_on`. This check keeps its own list, so a
-//! bug in `relied_on` cannot fool it. Clients note which commits were acknowledged, and when. In the end, the
-//! leader's WAL must contain all these commits. If commit A was acknowledged before commit B was written, A
-//! must precede B in the WAL. No stronger order is promised: a former primary that was frozen may acknowledge
-//! a commit after the new primary has acknowledged later commits.
+//! Other checks use the simulator's list of commits, `Oracle::relied_on`. This check uses a separate list, so
+//! a bug in `relied_on` cannot fool it. In the end, the leader's WAL must contain every acknowledged commit.
+//! If commit A was acknowledged before commit B was written, A must precede B in the WAL. No stronger order
+//! is promised: a former primary that was frozen may acknowledge a commit after the new primary has
+//! acknowledged later commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 

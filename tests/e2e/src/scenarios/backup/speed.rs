@@ -47,7 +47,7 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
     let namespace = world.namespace("backup-speed").await?;
     store::start(world, &namespace).await?;
     let form = async |name: &str, backup| {
-        // Avoid autovacuum and timed checkpoints: in either cluster, they would slow both clusters at random.
+        // Autovacuum or a timed checkpoint in one cluster would disturb both pgbench runs at random times.
         let postgres = json!({"parameters": {"autovacuum": "off", "checkpoint_timeout": "1h"}});
         let spec =
             json!({"instances": 1, "storage": {"size": "50Gi"}, "postgres": postgres, "backup": backup});
