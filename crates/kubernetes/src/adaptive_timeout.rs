@@ -1,8 +1,8 @@
 //! A timeout that adapts to the API server: twice the duration of the last call, within limits.
 //!
-//! A call without an answer must time out eventually, because its connection may be dead. But with a fixed
-//! timeout, every call would fail if the API server were slightly too slow. No member could then learn that
-//! it has won an election. So each call that times out doubles the next timeout, up to a limit.
+//! A call without an answer must time out eventually, because its connection may be dead. But a fixed timeout
+//! would fail every call to a slightly slower API server, including the swap that ends an election. So each
+//! call that times out doubles the next timeout, up to a limit.
 //!
 //! `bench failover --faults api-slow --then postmaster` tests this: it kills a postmaster while the API
 //! server answers two seconds late.
@@ -20,7 +20,6 @@ pub(crate) struct AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
-    /// Starts at `min`.
     pub(crate) fn between(min: Duration, max: Duration) -> Self {
         let timeout = Self { min, max: max.max(min), millis: Arc::default() };
         timeout.set(min);

@@ -4,7 +4,7 @@ use ha::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The current time of `CLOCK_BOOTTIME`, which keeps running while the machine is suspended. If a deadline
-/// counts from a request, such as a Lease renewal, read the clock *before* sending the request.
+/// counts from a request, read the clock *before* sending: a slow answer must not extend the deadline.
 pub fn boottime() -> Instant {
     let now = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);

@@ -1,11 +1,11 @@
 //! Makes `CREATE TABLESPACE` fail on a primary that has no tablespaces.
 //!
-//! A tablespace is a directory outside the data directory. A standby that lacks the tablespace's directory
-//! crashes when it replays the statement, and again at every later start. So the statement must fail before
-//! it reaches the WAL. The statement has to create a link in `pg_tblspc`, so this module makes `pg_tblspc`
-//! read-only on a primary. As an exception, a cluster that already has tablespaces may create more. Standbys
-//! must be able to replay the statement, so their `pg_tblspc` stays writable. Tested by
-//! `tests/servers/tablespaces.rs`.
+//! A tablespace is a directory outside the data directory. A standby without this directory crashes when it
+//! replays `CREATE TABLESPACE`, and again at every later start. So the statement must fail before it reaches
+//! the WAL. It fails if it cannot create its link in `pg_tblspc`, so this module makes that read-only.
+//!
+//! `pg_tblspc` stays writable on a primary that already has tablespaces. It also stays writable on standbys,
+//! which must replay whatever their primary allowed. Tested by `tests/servers/tablespaces.rs`.
 
 use std::fs::{self, Permissions};
 use std::io;

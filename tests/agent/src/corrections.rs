@@ -23,7 +23,6 @@ const FIRST_NETWORK: u8 = 200;
 /// How many clusters run at once. Each has two servers that restart repeatedly.
 const MAX_PARALLEL_CLUSTERS: usize = 4;
 
-/// The ConfigMap with the init SQL, for the cases that use it.
 const FILES: &str = "files";
 
 struct Case {

@@ -24,7 +24,6 @@ struct WriteLog {
     acknowledged: BTreeSet<i64>,
 }
 
-/// The client stops when this value is dropped.
 pub(crate) struct RowWriter {
     log: Arc<Mutex<WriteLog>>,
     task: JoinHandle<()>,
@@ -65,7 +64,6 @@ impl RowWriter {
         Self { log, task }
     }
 
-    /// The number of writes acknowledged so far.
     pub(crate) fn acknowledged(&self) -> usize {
         self.log.lock().unwrap().acknowledged.len()
     }

@@ -22,20 +22,17 @@ pub(crate) struct MemberPod {
     pub(crate) uid: String,
     pub(crate) ip: Option<String>,
     pub(crate) node: Option<String>,
-    /// The value of the label `role`.
     pub(crate) role: Option<String>,
     pub(crate) ready: bool,
     pub(crate) terminating: bool,
     pub(crate) restarts: i32,
     /// The container runtime's ID of the PostgreSQL container.
     pub(crate) container: Option<String>,
-    /// The PostgreSQL image in the pod's spec.
     pub(crate) image: Option<String>,
-    /// The reason why the container is not running.
+    /// Why the PostgreSQL container is not running.
     pub(crate) waiting: Option<String>,
 }
 
-/// The endpoints of one Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ServiceRoute {
     /// The address and the pod UID of each endpoint.
@@ -122,7 +119,7 @@ impl ClusterSnapshot {
     }
 
     /// Returns `None` if the record, the label `role`, the Service `pgwrite` and the status all name the same
-    /// running primary. Otherwise describes the first mismatch.
+    /// leader, and its epoch is committed. Otherwise describes the first mismatch.
     pub(crate) fn disagreement(&self) -> Option<String> {
         let Some(record) = &self.record else { return Some("there is no record".to_owned()) };
         let Some(leader) = &record.leader else { return Some("the record names no leader".to_owned()) };
@@ -161,8 +158,8 @@ impl ClusterSnapshot {
     /// Describes why the cluster is not whole, or returns `None` if it is. A cluster is whole if:
     /// - `disagreement` finds nothing;
     /// - it has `instances` members, all ready and with the correct label `role`;
-    /// - the record has exactly one electorate;
-    /// - every standby is in that electorate and in the Service `pgread`.
+    /// - the record has one electorate, with as many members as there are standbys (0 in asynchronous mode);
+    /// - the Service `pgread` routes to exactly the standbys.
     pub(crate) fn deficiency(&self, instances: usize) -> Option<String> {
         if let Some(text) = self.disagreement() {
             return Some(text);

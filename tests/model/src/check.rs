@@ -16,7 +16,6 @@ use crate::step::{ModelStep, ProtocolModel};
 
 #[derive(Debug)]
 pub struct SearchResult {
-    /// The number of distinct states.
     pub states: usize,
     /// The number of steps taken, including those that led to a known state.
     pub steps: usize,
@@ -24,7 +23,7 @@ pub struct SearchResult {
     pub depth: usize,
     /// The number of distinct inputs to the protocol's function `decide`.
     pub decisions: usize,
-    /// Whether the search was stopped early. Such a search proves nothing.
+    /// Whether the search reached its limit of steps. Such a search proves nothing.
     pub cut: bool,
     pub took: Duration,
     /// The first broken invariant, and the steps that led there.
@@ -74,7 +73,6 @@ fn describe(rule: Violation) -> &'static str {
     Violation::ALL.into_iter().find(|(known, _)| *known == rule).map_or("", |(_, text)| text)
 }
 
-/// Returns all properties: the invariants, and the goal states that a correct protocol must be able to reach.
 pub fn properties() -> Vec<Property<ProtocolModel>> {
     let mut all = never![I1, I4, I5, I6, I8, I11, S1S8, S4, Capacity];
     all.extend([

@@ -1,8 +1,8 @@
 //! Models how members learn of the record through watches and reads, and store it in their promise.
 //!
 //! A watch may lag or skip events. Once a read has shown that the record is gone, a watch event only triggers
-//! another read. A slow disk delays the write to the promise. An agent that restarts during this delay knows
-//! only an older record. This matters because a deleted record is restored from what the members know.
+//! another read. Storing the record can be slow too, and an agent that restarts meanwhile knows only an older
+//! record. This matters because a deleted record is restored from what the members know.
 
 use std::rc::Rc;
 
@@ -12,7 +12,6 @@ use crate::member::{Member, SeenRecord};
 use crate::world::World;
 
 impl World {
-    /// Sends the new record to every agent's watch, sometimes with a long delay.
     pub(crate) fn send_watch_events(&mut self) {
         let record = Rc::new(self.api.record.clone());
         let version = self.api.version;
@@ -53,7 +52,7 @@ impl World {
         }
     }
 
-    /// Writes `record` to the member's promise. It is the newest record that the member has seen (§2).
+    /// Writes `record` to the member's promise, which keeps the newest record that the member has seen (§2).
     fn keep_record(&mut self, m: usize, record: &ha::Record) {
         let now = self.now;
         // Sometimes a slow disk delays the write. If the agent still runs after the delay, `finish_keeping`
@@ -77,7 +76,6 @@ impl World {
         }
     }
 
-    /// Finishes the write that a slow disk delayed.
     pub(crate) fn finish_keeping(&mut self, m: usize, life: u64) {
         let Some(agent) = self.agent_mut(m, life) else { return };
         agent.keeping = false;

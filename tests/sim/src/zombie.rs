@@ -2,7 +2,7 @@
 //!
 //! There are two causes:
 //! - Backends outlive their postmaster by seconds (P7).
-//! - A pod that was force-deleted on an unreachable node keeps running there. Its volume is attached twice.
+//! - A force-deleted pod keeps running on an unreachable node, while a new pod attaches the same volume.
 //!
 //! A zombie is an extra entry in `World::members`. It keeps its streams and sessions, and gets its own copy
 //! of the volume. It ends when its PostgreSQL ends.
@@ -21,9 +21,9 @@ impl World {
         self.members.iter().take_while(|member| !member.zombie).count()
     }
 
-    /// Turns this member's primary into a zombie. If `whole_pod` is set, the pod was force-deleted, and the
-    /// agent moves to the zombie too. Otherwise only the postmaster died, and the member keeps the agent.
-    /// Returns the zombie's index, or `None` if the member is not a primary.
+    /// Turns this member's primary into a zombie. With `whole_pod`, the agent becomes part of the zombie too.
+    /// Without it, only the postmaster died, and the member keeps its agent. Returns the zombie's index, or
+    /// `None` if the member has no primary or the primary is stopping.
     fn leave_zombie(&mut self, m: usize, whole_pod: bool) -> Option<usize> {
         let (z, life) = (self.members.len(), self.id());
         let member = self.members.get_mut(m)?;
@@ -112,7 +112,8 @@ impl World {
         self.later(lives, Event::Heal(Heal::Zombie(z)));
     }
 
-    /// Force-deletes the pod. The member starts on another node, while the old pod keeps running.
+    /// Force-deletes a primary's pod, which keeps running while the member starts on another node. Returns
+    /// false if the member has no primary or the primary is stopping.
     pub fn force_delete(&mut self, m: usize) -> bool {
         let delay = self.dice.millis(300, 8_000);
         let lives = self.dice.millis(3_000, 25_000);
@@ -135,8 +136,8 @@ impl World {
         self.kill_postgres(z);
     }
 
-    /// Gives a member the WAL written by its zombie `z`, because in reality member and zombie share one data
-    /// directory. Does nothing if the member has started a new server in the meantime.
+    /// Copies the WAL of zombie `z` to its member, because in reality both share one data directory. Applies
+    /// only to backends that outlived their postmaster, and only until the member starts a new server.
     pub(crate) fn merge_zombie_log(&mut self, z: usize) {
         let Some(zombie) = self.members.get(z).filter(|zombie| zombie.pod.is_some()) else { return };
         let boot: Option<Boot> = zombie.pod.as_ref().filter(|pod| pod.beat == u64::MAX).map(|pod| pod.boot);

@@ -84,15 +84,14 @@ pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     keep_logs(layout);
     remove(&layout.kubeconfig())?;
     remove(&layout.state())?;
-    // Each node mounts its own directory on /var/lib/kubelet. Remove this mount point if it is empty and no
-    // other rig runs. Removing it would also detach the mounts on it inside the nodes of the other rig.
+    // Each node mounts its own directory on /var/lib/kubelet. Removing this mount point detaches all those
+    // mounts, so it must stay while another rig runs.
     if !cgroup::of_any_rig() {
         let _ = fs::remove_dir("/var/lib/kubelet");
     }
     Ok(())
 }
 
-/// Moves the logs to `last-log`, where they replace the logs of the previous rig.
 fn keep_logs(layout: &RigLayout) {
     let (now, last) = (layout.path("log"), layout.home().join("last-log"));
     if now.exists() && remove(&last).is_ok() {
@@ -114,7 +113,6 @@ fn rig_processes(layout: &RigLayout) -> BTreeSet<ProcessIdentity> {
     found
 }
 
-/// Unmounts everything below a directory in the host's mount namespace, innermost first.
 fn unmount(below: &Path) -> Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo").context("reading the table of mounts")?;
     let mut points: Vec<PathBuf> = table

@@ -26,7 +26,6 @@ pub(super) fn tidy() -> Result<Counts> {
     let mut counts = Counts::default();
     let tree = checkout::root();
     for (rule, outcome) in tidy::house_rules(&tree).into_iter().chain(tidy::deny::rules(&tree)) {
-        // A check that fails to run counts as a violation, and the other checks still run.
         let offenders = outcome.unwrap_or_else(|error| vec![format!("{error:#}")]);
         for offender in &offenders {
             println!("{rule}: {offender}");
@@ -58,9 +57,9 @@ pub(super) fn unit() -> Result<Counts> {
     Ok(counts)
 }
 
-/// Runs the protocol's simulator, its model checker, and the simulator of the elector (the generic leader
-/// election). Each must find no violation in the unchanged algorithm. `--mutations` switches off one rule of
-/// the algorithm at a time, and then each must find a violation.
+/// Runs three checkers: the protocol's simulator, its model checker, and the simulator of the elector. None
+/// may find a violation in the unchanged algorithm. `--mutations` switches off one rule at a time, and then
+/// each checker must find a violation.
 pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     if let Some(repetitions) = repetitions {
         return repeat_sim(repetitions);
@@ -118,10 +117,9 @@ fn repeat_sim(repetitions: Range<u64>) -> Result<Counts> {
     Ok(counts)
 }
 
-/// Tests with real servers mostly wait, so this number may exceed the number of cores.
+/// Tests with real servers mostly wait, so there may be more threads than cores.
 const SERVER_TEST_THREADS: &str = "4";
 
-/// Names of tests whose result depends on the major version.
 const VERSION_DEPENDENT: [&str; 6] = [
     "a_member_is_set_up_as_a_stock_server",
     "nobody_makes_a_logical_slot_unless_a_plugin_is_allowed",
@@ -166,7 +164,7 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
     Ok(counts)
 }
 
-/// The test client is tested only on this major version. So is the agent, unless `--all` or `--major` is set.
+/// The major version for the tests of the test client, and the default for the tests of the agent.
 const AGENT_MAJOR: u8 = 17;
 
 /// Runs real supervisors, agents and PostgreSQL servers against a fake API server. The test program runs
@@ -290,8 +288,8 @@ pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result
 const RARE_IMAGES: [(&str, &[&str]); 2] =
     [("drivers", &["drivers", "drivers-pools"]), ("clouds", &["backup-stores"])];
 
-/// Whether the command-line arguments `names` and `all` select one of `scenarios`. Without either argument,
-/// the result is false. So `scenarios` must not contain a scenario that runs by default.
+/// Whether the command-line arguments `names` and `all` select one of `scenarios`. Use it only for scenarios
+/// that do not run by default: it returns false if neither argument is given.
 fn is_any_chosen(scenarios: &[&str], names: &[String], all: bool) -> bool {
     let is_named = |scenario: &&str| names.iter().any(|name| scenario.contains(name.as_str()));
     if names.is_empty() { all } else { scenarios.iter().any(is_named) }

@@ -29,7 +29,6 @@ pub(super) enum PostgresProcesses {
     Ending(PendingKill),
 }
 
-/// The state while all processes are being killed.
 #[derive(Debug)]
 pub(super) struct PendingKill {
     /// The postmaster's PID, until it is reaped.
@@ -42,7 +41,6 @@ pub(super) struct PendingKill {
     killed: usize,
 }
 
-/// The result of one scan for processes to kill.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum KillStatus {
     NotDue,
@@ -73,12 +71,11 @@ impl PostgresProcesses {
         }
     }
 
-    /// Whether a kill is in progress that includes the agent. It would also kill a newly started agent.
+    /// Whether a kill that includes the agent is in progress. An agent started now would be killed too.
     pub(super) fn ends_agent(&self) -> bool {
         matches!(self, Self::Ending(ending) if ending.with_agent)
     }
 
-    /// When the next scan for processes to kill is due.
     pub(super) fn due(&self) -> Option<Instant> {
         match self {
             Self::Ending(ending) => Some(ending.scan_at),

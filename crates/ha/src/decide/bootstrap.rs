@@ -44,8 +44,8 @@ pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
         return;
     }
     let since = *ctx.memory.uninitialised_since.get_or_insert(ctx.now);
-    // The agent stores the system identifier in the promise when PostgreSQL first starts on the new data
-    // directory. If the identifier is missing, initdb may not have finished and must run again.
+    // After initdb, the agent starts PostgreSQL once as a trial, and then stores the system identifier in the
+    // promise. Without the identifier, the directory may be incomplete, so initdb must run again.
     let unfinished =
         view.promise.bootstrap == Bootstrap::Unrecorded && view.promise.system_identifier.is_none();
     match &view.postgres {

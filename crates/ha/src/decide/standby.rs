@@ -18,7 +18,7 @@ use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 use super::{campaign, repair};
 
 pub(super) const RESTART_INTERVAL: Duration = Duration::from_secs(1);
-/// How long members outside the electorate postpone their work, so that a new leader opens its gate sooner.
+/// How long a new leader gets to open its gate before members outside the electorate start or are set up.
 const GATE_HEAD_START: Duration = Duration::from_secs(1);
 /// How long a terminating standby waits at most for the leader to remove it from the electorate.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,7 +40,7 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
         Postgres::Busy { with } => ctx.because(Reason::PostgresBusy { with: with.clone() }),
         Postgres::Starting => {
             if ctx.memory.acting.take().is_some() {
-                // PostgreSQL was started as a primary for a term that has since ended.
+                // PostgreSQL was started as a primary for an epoch that has since ended.
                 ctx.because(Reason::Superseded { epoch: ctx.epoch() });
                 ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
             }
@@ -134,8 +134,8 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
 /// Whether this member delays starting PostgreSQL, to leave shared disks and CPUs to a new leader. Only
 /// members outside the electorate wait, and only briefly.
 ///
-/// If the electorate requires fewer `acks` than configured, the leader is short of standbys. The wait then
-/// ends early, as soon as the leader has written `fence_xid` into the record (§4 step 8).
+/// If the electorate requires fewer `acks` than configured, the leader needs this member as a standby. The
+/// wait then ends as soon as the epoch is committed (§4 step 9).
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -221,7 +221,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     match relation(record, end) {
         Relation::InLine => follow_upstream(ctx, upstream),
         Relation::Ahead => ctx.wait_for(Awaited::RecordOfTimeline),
-        // A rewind stops the server. Let the replay finish first, or it must be redone before the rewind.
+        // A rewind needs all WAL to be replayed, so let the running server finish its replay first.
         Relation::Diverged if standby.has_backlog() => ctx.wait_for(Awaited::Recovery),
         Relation::Diverged => repair::repair_diverged(ctx, end),
     }

@@ -1,5 +1,5 @@
-//! Tests of `decide`, one per rule of the protocol. The cluster has three members: `pg-0` leads epoch 1, and
-//! `pg-1` and `pg-2` are its electorate.
+//! Tests of `decide`. The cluster has three members: `pg-0` leads epoch 1, and `pg-1` and `pg-2` are its
+//! electorate.
 
 mod attach;
 mod fence_token;

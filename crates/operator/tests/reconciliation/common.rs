@@ -90,7 +90,6 @@ pub(crate) fn rolled_out(cluster: &ValidatedCluster) -> ObservedObjects {
     }
 }
 
-/// A cluster with these objects, as `dereference` (step 1 of a reconciliation) would return it.
 pub(crate) fn observed_at(
     now: Timestamp,
     cluster: &PostgresCluster,
@@ -99,7 +98,6 @@ pub(crate) fn observed_at(
     ObservedCluster::new(cluster.clone(), objects.clone(), now)
 }
 
-/// What the operator observes for a new cluster: no object exists yet.
 pub(crate) fn nothing() -> ObservedObjects {
     ObservedObjects {
         record: RecordRead::Missing,

@@ -2,7 +2,7 @@
 //!
 //! A half-rewound directory must never be started: it would serve diverged rows or never become consistent
 //! (P22). So a durable marker file is written before `pg_rewind` starts, and removed only after the rewound
-//! files are flushed. The caller decides whether a rewind is allowed (I12). Also tested by
+//! files are flushed. The caller decides whether a rewind is allowed (I12). Tested with real servers in
 //! `tests/servers/lifecycle.rs` and `tests/servers/facts/rewind.rs`.
 
 use std::time::Duration;
@@ -42,13 +42,12 @@ pub enum Rewound {
     NotRequired,
 }
 
-/// Why a rewind failed. After every error except [`RewindError::Untouched`], the marker file remains, so the
-/// directory cannot be started.
+/// After `Prepare` and `Run`, the marker file remains, so the directory cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum RewindError {
     #[error("cannot write or remove the marker of a rewind")]
     Marker(#[from] DurableFileError),
-    /// `standby.signal` could not be removed. While this file exists, `pg_rewind` cannot run crash recovery.
+    /// Removing `standby.signal` or making `pg_tblspc` writable failed. Crash recovery needs both steps.
     #[error("cannot prepare the directory for a rewind")]
     Prepare(#[from] DurableError),
     /// `pg_rewind` failed, and may have changed the directory.
@@ -59,7 +58,6 @@ pub enum RewindError {
     Untouched(#[source] ProgramError),
 }
 
-/// Why a directory could not be recovered before its rewind.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error("cannot find out how far the directory is recovered")]

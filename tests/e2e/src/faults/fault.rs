@@ -2,7 +2,7 @@
 
 use clap::ValueEnum as _;
 
-/// A fault of the primary or of its environment.
+/// A fault of a member or of the cluster's environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Fault {
     /// A planned switchover, which is not a real fault.
@@ -163,7 +163,6 @@ impl FaultSequence {
         }
     }
 
-    /// Applies `effect` to each fault of the sequence, and returns the largest result.
     pub(crate) fn expected_by(self, effect: impl Fn(Fault) -> Expected) -> Expected {
         let first = effect(self.first);
         self.then.map_or(first, |then| effect(then).max(first))
@@ -171,7 +170,6 @@ impl FaultSequence {
 }
 
 impl Fault {
-    /// Returns all faults in declaration order.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied()
     }
@@ -257,8 +255,8 @@ impl Fault {
 
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // A new epoch is not guaranteed. The standbys restart first, and meanwhile a second fault may
-            // stop the primary before it switches over.
+            // Not `NewEpoch`: the standbys restart first, and meanwhile a second fault may stop the primary
+            // before it switches over.
             Self::RollingRestart => Expected::Pause,
             // This relies on the order of the variants: faults without a failover start at `AgentKilled`.
             _ if self < Self::AgentKilled => Expected::NewEpoch,
@@ -266,7 +264,7 @@ impl Fault {
         }
     }
 
-    /// Whether the fault needs Matriarch's own Kubernetes objects or its operator.
+    /// Whether the fault is injected by changing one of Matriarch's own Kubernetes objects.
     pub(crate) fn concerns_objects(self) -> bool {
         matches!(
             self,

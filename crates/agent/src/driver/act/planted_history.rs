@@ -1,6 +1,6 @@
 //! Writes ("plants") timeline history files, so that a promotion can choose only the timeline in the record.
 //!
-//! PostgreSQL promotes to the first higher timeline that has no history file (I11, P11).
+//! A promotion takes the first higher timeline without a history file, so it skips planted ones (I11, P11).
 
 use ha::{Position, Timeline};
 use postgres::timeline_history::planted_files;
@@ -21,11 +21,9 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// Clears the promise's list of planted timelines but keeps their files. `chosen` is the timeline that
-/// PostgreSQL was promoted to. Does nothing unless all planted timelines are below `chosen`. If the list
-/// stays, the files are removed before PostgreSQL next starts.
-///
-/// Called after a promotion, or by a restarted agent that finds a completed promotion (P11).
+/// Makes the planted files permanent after a promotion to `chosen`, because standbys fetch each of them. It
+/// clears their list in the promise, so that [`remove_planted_history`] no longer finds them. Does nothing
+/// unless all planted timelines are below `chosen` (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

@@ -9,11 +9,10 @@ use postgres::replication::standbys::end_walsenders;
 
 use crate::driver::context::Context;
 
-/// The total timeout for up to three steps: set a placeholder name that no standby has, verify that commits
-/// wait, and set the real names. After a timeout, the act is repeated.
+/// Covers all steps of [`apply_standby_names`] together. After a timeout, the act is repeated.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sets `synchronous_standby_names`. `server_facts` reports `Names::Unknown` until the change is verified.
+/// Until the change is verified, the agent reports the standby names as `Names::Unknown`.
 pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let from = context.server_facts.get().names;
     if from == *names {
@@ -23,8 +22,8 @@ pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyho
     apply_names(context, &from, names).await
 }
 
-/// Copies the record into the promise before commits depend on `names`. If the record is lost, it is rebuilt
-/// from the versions in the members' promises, and the peers may not have this version yet (§2, simulator
+/// Copies the record into the promise before commits depend on `names`. A lost record is rebuilt from the
+/// members' promises, and this member may be the only one that has seen the newest record (§2, simulator
 /// scenario `names-before-keeping`).
 async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let (me, boot) = (context.member(), context.postmaster.boot());

@@ -31,7 +31,7 @@ fn p12_an_orphan_is_stopped_when_it_had_its_time_and_never_follows() {
     assert_eq!(decision.actions, []);
     let due = decision.wake_at.expect("looks again");
     assert_eq!(decide(&mut memory, &view, due).actions, [STOP_IMMEDIATE]);
-    // If the server was started in the current term, it has unlimited time to become consistent.
+    // If the server was started in the current epoch, it has unlimited time to become consistent.
     let mut same = view.clone();
     same.promise.last_epoch = Epoch(2);
     let mut memory = Memory::default();
@@ -43,7 +43,7 @@ fn p12_an_orphan_is_stopped_when_it_had_its_time_and_never_follows() {
 fn p12_an_orphan_is_rebuilt_and_not_started() {
     let decision = first_decision(&rewound(2, stopped()));
     assert!(matches!(decision.actions[..], [Action::Server(ServerAction::Reclone { .. })]), "{decision:?}");
-    // If the new term kept the timeline, the leader's log has not forked, so the copy can be started.
+    // If the new leader is still on timeline 1, its log has not forked, so the copy can be started.
     let decision = first_decision(&rewound(1, stopped()));
     assert_eq!(decision.actions, [START_STANDBY]);
 }
