@@ -90,7 +90,6 @@ fn rules_of(rendered: &str) -> Result<Vec<RbacRule>> {
     Ok(rules)
 }
 
-/// Formats a Markdown table with one row per rule.
 fn table(rules: &[RbacRule], reasons: &[Justification]) -> Result<String> {
     let mut out =
         String::from("| resources | verbs | names | why | what else limits it |\n|---|---|---|---|---|\n");
@@ -116,7 +115,6 @@ fn table(rules: &[RbacRule], reasons: &[Justification]) -> Result<String> {
     Ok(out)
 }
 
-/// Replaces the text between the two HTML comments that mark the start and the end of a table in `page`.
 fn replace_table(page: &str, whose: &str, table: &str) -> Result<String> {
     let begin = format!("<!-- Rights of {whose}, written by `cargo xtask rights` -->\n");
     let end = format!("<!-- End of the rights of {whose} -->");

@@ -46,7 +46,6 @@ pub(crate) fn quantities(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Recursively removes descriptions and adds missing size limits.
 fn trim(schema: &mut Value) {
     let Value::Object(object) = schema else { return };
     object.remove("description");

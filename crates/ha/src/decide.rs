@@ -2,7 +2,6 @@
 //!
 //! There is no state machine: each call evaluates the whole view again. A long-running action appears in the
 //! view as [`Postgres::Busy`]. The rules depend mainly on whether the record names this member as the leader.
-//! Each group of rules has its own file.
 //!
 //! A member acts as the leader only if the record names its current life. A member never discards data that
 //! may be the last copy. The simulator `matriarch-sim` checks these two properties under thousands of faults.
@@ -111,7 +110,7 @@ fn tampered(memory: &Memory, record: &Record, newest_known: Option<&Record>) -> 
 }
 
 /// Returns a message if a peer has seen a newer version than `record`. Decisions that need the newest record
-/// must then wait. The next read of the Lease normally ends the wait, unless an old record was restored.
+/// must then wait. The next read normally ends the wait, unless the Lease was restored from a backup.
 fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<String> {
     if !memory.rules.hold(Rule::HeardGeneration) {
         return None;
@@ -127,7 +126,7 @@ fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<Strin
 }
 
 /// Decides what to do while the record cannot be read or trusted. No member becomes the leader. An existing
-/// leader continues as long as its peers confirm its heartbeats. A standby keeps following (§2).
+/// leader continues as long as its peers confirm its announcements. A standby keeps following (§2).
 fn without_record(
     memory: &mut Memory,
     view: &View,

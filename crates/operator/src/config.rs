@@ -42,9 +42,9 @@ pub struct RunArgs {
     /// Name of this replica in the leader election and in Events.
     #[arg(long, env = "POD_NAME", default_value = "matriarch-operator")]
     pub identity: String,
-    /// A label of the operator's own pods, as `key=value`; repeat for several. The members' NetworkPolicy
-    /// admits pods in the operator's namespace that have these labels. Without this flag, it admits every pod
-    /// in that namespace. The operator needs to reach the members to restore a lost record.
+    /// A label of the operator's own pods, as `key=value`; repeat for several. The operator must reach the
+    /// members to restore a lost record. So their NetworkPolicy admits the pods in the operator's namespace
+    /// that have these labels. Without this flag, it admits every pod in that namespace.
     #[arg(long = "pod-label", env = "MATRIARCH_POD_LABELS", value_delimiter = ',')]
     #[arg(value_parser = parse_label)]
     pub pod_labels: Vec<(String, String)>,
@@ -101,12 +101,10 @@ fn parse_default_image(text: &str) -> Result<(i32, String), String> {
 /// The flags that affect clusters: default images (K24), and what pods are allowed to do.
 #[derive(Clone, Debug)]
 pub struct Defaults {
-    /// Image of PostgreSQL by major version.
     pub images: BTreeMap<i32, String>,
     /// The major version for clusters that specify none.
     pub major: i32,
     pub agent_image: String,
-    /// Whether pod templates may access the node.
     pub allow_host_access: bool,
     pub platform: Platform,
 }

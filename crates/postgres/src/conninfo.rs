@@ -1,14 +1,12 @@
 //! Builds the libpq connection strings with which a member streams, clones and rewinds.
 //!
-//! The strings never contain a password, since members authenticate by certificate. Every integration test
-//! that clones or streams also tests them against libpq.
+//! The strings never contain a password, since members authenticate by certificate.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ha::Incarnation;
 
-/// The files that a client needs for mutual TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
     /// The client certificate (PEM).

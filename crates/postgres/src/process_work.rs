@@ -2,7 +2,7 @@
 //!
 //! A server answers no queries during recovery or its shutdown checkpoint, so CPU time serves as the measure
 //! of progress. CPU time grows even if the server mostly waits for flushes, and stops growing if the server
-//! hangs. The I/O byte count is only for display, because it also stands still during a long flush. See also
+//! hangs. The I/O byte count is only for display, because a long flush stops it just as a hang does. See also
 //! `tests/servers/slow.rs`.
 
 use std::path::Path;
@@ -69,7 +69,6 @@ fn ticks(stat: &str) -> Option<u64> {
     Some((times.next()?.ok()? + times.next()?.ok()?) * 10_000_000)
 }
 
-/// The bytes that the process has read and written, in `/proc/PID/io`.
 fn bytes(io: &str) -> u64 {
     let counted = io.lines().filter_map(|line| line.split_once(": "));
     let moved = counted.filter(|(name, _)| matches!(*name, "rchar" | "wchar"));

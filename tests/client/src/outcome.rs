@@ -25,7 +25,6 @@ pub(crate) enum AttemptOutcome {
 pub(crate) enum Failure {
     /// The statement was never sent, because there was no session.
     NotSent(anyhow::Error),
-    /// The client's timeout expired.
     TimedOut,
     /// The server returned an error, or the connection was lost.
     Answered(tokio_postgres::Error),
@@ -41,7 +40,6 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The outcome that this failure proves.
     pub(crate) fn outcome(&self) -> AttemptOutcome {
         match self {
             Self::NotSent(_) | Self::NotCommitted(_) => AttemptOutcome::Error,

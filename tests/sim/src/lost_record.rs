@@ -35,7 +35,6 @@ const MAX_REBUILD_TIME: u64 = 5 * SECOND;
 /// The operator must restore the record within this time after the last fault, unless that needs a human.
 pub(crate) const REBUILD_DEADLINE: u64 = 25 * SECOND;
 
-/// A step in restoring a lost record.
 #[derive(Debug, Clone)]
 pub enum Rebuild {
     /// The operator's request for a copy of the record arrives at member `m`.
@@ -52,7 +51,7 @@ pub enum Rebuild {
     Reserve,
 }
 
-/// An attempt to restore the record, with the answers so far. `copy` identifies the operator process.
+/// An attempt to restore the record. The field `copy` identifies an operator process, not a record's copy.
 #[derive(Debug)]
 pub(crate) struct RebuildAttempt {
     copy: u64,
@@ -163,9 +162,9 @@ impl World {
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // `all.not_rebuilt` may hold a reason that needs a human. Once the faults have ended
-                // (`calm`), do not overwrite that reason with `Silent` just because an answer was late:
-                // `check_record_restored` reports `Silent` as a violation.
+                // `check_record_restored` reports `Silent` as a violation, but accepts the reasons that need
+                // a human. So after the last fault (`calm`), a late answer must not replace such a reason
+                // with `Silent`.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {
@@ -198,7 +197,6 @@ impl World {
         self.later(delay, Event::Rebuild(request));
     }
 
-    /// Creates the empty Lease unless one exists.
     fn reserve(&mut self, all: &mut Operators) {
         if !self.api.down && self.api.hidden == Some(Hidden::Missing) && self.api.place.is_none() {
             self.api.version += 1;

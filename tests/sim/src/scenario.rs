@@ -3,9 +3,9 @@
 //! A scenario file has comments (`#`), commands (`>`), and after each command its output. The runner
 //! regenerates the whole file from its comments and commands. The simulated cluster has no random faults.
 //!
-//! The simulation stops at the first violated invariant. To show the resulting loss, a command such as
-//! `past I13` lets it continue past violations of that invariant. `until` waits for a condition, `expect`
-//! checks a condition once, and `always` checks a condition throughout a period (`scenario/claims.rs`).
+//! The simulation stops at the first violated invariant. A command such as `past I13` lets it continue, to
+//! show what loss the violation causes. `until` waits for a condition, `expect` checks a condition once, and
+//! `always` checks a condition throughout a period (`scenario/claims.rs`).
 
 mod claims;
 
@@ -29,7 +29,7 @@ struct ScenarioRunner {
     seed: u64,
 }
 
-/// Runs a scenario and returns the expected content of its file.
+/// Runs the scenario in `text`. Returns its comments and commands, each command followed by its output.
 pub fn transcript(text: &str) -> anyhow::Result<String> {
     let (rules, world_rules) = (Rules::default(), WorldRules::default());
     let mut script = ScenarioRunner { world: None, rules, world_rules, seed: 1 };
@@ -109,7 +109,6 @@ impl ScenarioRunner {
     }
 }
 
-/// The transcript since the last command.
 fn take_transcript(world: &mut World) -> String {
     let notes = world.notes.replace(RefCell::default()).map(RefCell::into_inner).unwrap_or_default();
     let mut said = String::new();
@@ -186,7 +185,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             }
         }
         ["keeps-late", name] => {
-            // From now on, this agent no longer copies the record into its promise.
+            // Simulate a write that never ends, so that this agent stores no more records in its promise.
             let m = member(world, name)?;
             let agent = world.pod_mut(m).and_then(|pod| pod.agent.as_mut());
             agent.context("no agent")?.keeping = true;
@@ -269,7 +268,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             let m = member(world, name)?;
             anyhow::ensure!(world.force_delete(m), "{name} is no primary");
         }
-        // The leader's pod has moved to another node, and a human confirms that the old life has ended.
+        // A human confirms that the leader's old life has ended. Works only after its pod has changed nodes.
         ["attest"] => world.attest(),
         ["end-ghosts"] => {
             for z in world.member_count()..world.members.len() {

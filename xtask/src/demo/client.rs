@@ -10,7 +10,6 @@ use super::{CLUSTER, NAMESPACE, kubectl, until};
 use crate::command;
 use crate::deploy::DeployTarget;
 
-/// The name of the client's image on the rig.
 pub(super) const IMAGE: &str = "rig.test/matriarch-client:dev";
 
 const POD: &str = "client";

@@ -4,8 +4,7 @@
 //! - `GRANT` runs no user code.
 //! - An extension that PostgreSQL marks as `trusted` is created with the owner's rights.
 //! - The script of any other extension runs as the superuser and may use any object in the extension's
-//!   schema. So the superuser must own that schema. This check is skipped if the resource (the
-//!   PostgresDatabase) names the schema.
+//!   schema. So the superuser must own that schema, unless the resource (the PostgresDatabase) names it.
 //!
 //! Tested by `tests/servers/databases.rs`.
 
@@ -52,7 +51,6 @@ pub struct Extension {
     pub schema: Option<String>,
 }
 
-/// A role's rights on tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Access {

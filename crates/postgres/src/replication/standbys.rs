@@ -70,9 +70,9 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
     Ok(found)
 }
 
-/// Terminates the walsenders of all members, and returns their number. Use this to make a new
-/// `synchronous_standby_names` take effect. A running walsender reloads the setting at an unknown time, but a
-/// new walsender starts with the current value (§6).
+/// Terminates every walsender with a member's application name, and returns their number. Use this to make a
+/// new `synchronous_standby_names` take effect. A running walsender reloads the setting at an unknown time,
+/// but a new walsender starts with the current value (§6).
 pub async fn end_walsenders(session: &Session) -> Result<usize, SqlError> {
     let mut ended = 0;
     for walsender in walsenders(session).await? {

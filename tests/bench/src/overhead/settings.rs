@@ -27,14 +27,12 @@ pub(super) async fn read(layout: &Layout) -> Result<BTreeMap<String, String>> {
     Ok(rows.iter().map(|row| (row.get(0), normalize(row.get(1)))).collect())
 }
 
-/// The standby's `primary_conninfo`.
 pub(super) async fn upstream(standby: &Layout) -> Result<String> {
     let session = Session::open(standby, QUERY_TIMEOUT).await?;
     let sql = "SELECT current_setting('primary_conninfo')";
     Ok(session.row("look whom the standby follows", sql, &[]).await?.get(0))
 }
 
-/// Fails with a list of the settings that differ.
 pub(super) fn ensure_equal(one: &BTreeMap<String, String>, other: &BTreeMap<String, String>) -> Result<()> {
     let differ: Vec<String> = one
         .iter()

@@ -1,9 +1,8 @@
 //! Checks whether two members were primaries at once. Reads the logs of observers, which poll the members.
 //!
 //! Two primaries on the same timeline are a violation, because a promotion always starts a new timeline. Two
-//! primaries on different timelines are reported, but are not a violation. An isolated member stays out of
-//! recovery until it is fenced, and is harmless as long as it acknowledges nothing. [`super::members`] checks
-//! the acknowledgments.
+//! primaries on different timelines are reported, but are not a violation: an isolated old primary runs until
+//! it is fenced, and is harmless as long as it acknowledges nothing. [`super::members`] checks that.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -28,7 +28,6 @@ async fn hold_pod(world: &OperatorWorld, pod: &str, slow: bool) {
     world.merge(&world::POD, pod, &json!({"metadata": {"finalizers": finalizers}})).await;
 }
 
-/// Returns the passwords and the key of the certificate authority.
 async fn credentials(world: &OperatorWorld) -> Vec<Option<Value>> {
     let mut values = Vec::new();
     for (name, key) in [("pg-app", "password"), ("pg-superuser", "password"), ("pg-ca", "ca.key")] {
@@ -37,7 +36,6 @@ async fn credentials(world: &OperatorWorld) -> Vec<Option<Value>> {
     values
 }
 
-/// Whether the object exists and is not being deleted.
 async fn is_alive(world: &OperatorWorld, kind: &world::ResourceKind, name: &str) -> bool {
     world.get(kind, name).await.is_some_and(|there| there["metadata"]["deletionTimestamp"].is_null())
 }
@@ -75,7 +73,7 @@ async fn k15_pods_stop_before_anything_that_they_need_goes() {
             if stopping && names == ["pg-1"] { Ok(()) } else { Err((names, stopping)) }
         })
         .await;
-        // The cluster must remain for longer than the operator's requeue interval of 5 s.
+        // Watch for 6 s, so that the operator reconciles again meanwhile. Its requeue interval is 5 s.
         wait::always(Duration::from_secs(6), "a cluster that waits", async || {
             world.get(&world::CLUSTER, "pg").await.map(drop).ok_or("gone")
         })

@@ -80,7 +80,7 @@ async fn ensure_replaceable(context: &Context, from: &Upstream) -> anyhow::Resul
 }
 
 /// Removes the data directory before a new copy exists. Refuses if the directory is usable and this member is
-/// in an electorate. Without the directory, an election during the clone could lack a quorum (S6).
+/// in an electorate, because an election during the clone could then lack a quorum (S6).
 async fn remove_before_clone(context: &Context, record: &Record, diverged: bool) -> anyhow::Result<()> {
     let (me, promise) = (context.member(), context.promise.get());
     let is_copy = !promise.rewinding && promise.catching_up.is_none();
@@ -117,12 +117,13 @@ async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::
     Ok(())
 }
 
-/// Copies a backup or the leader's data into a temporary directory. If one source fails, tries the other.
+/// Copies a backup or the leader's data into a temporary directory. If one source fails, tries the other,
+/// unless the volume has no room for the leader's data.
 async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
     let Some(source) = Box::pin(find_source(context, record, from)).await else {
         return copy_leader(context, from).await;
     };
-    // Prefer the backup only once. If a second clone is needed, the backup was probably too far behind.
+    // Prefer the backup only once. A second clone probably means that the backup was too old to catch up.
     if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())
@@ -145,14 +146,13 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     });
     copied.await?;
     if context.archiving.is_installed() {
-        // `pg_basebackup` marks every received segment as archived, even before it is in the archive.
+        // `pg_basebackup` marks every received segment as archived, but the archive may still lack some.
         let data = context.layout.unfinished_data();
         tokio::task::spawn_blocking(move || archiver::remove_archived_marks(&data)).await??;
     }
     Ok(())
 }
 
-/// Returns the system identifier of the new copy. Fails if the record has a different one.
 async fn check_system_identifier(context: &Context, record: &Record) -> anyhow::Result<u64> {
     let binaries = context.binaries()?;
     let control =
@@ -165,7 +165,6 @@ async fn check_system_identifier(context: &Context, record: &Record) -> anyhow::
     Ok(identifier)
 }
 
-/// Renames the new copy to the data directory and notes in the promise that the copy is complete.
 async fn install_copy(context: &Context, record: &Record, identifier: u64) -> anyhow::Result<()> {
     install_clone(&context.layout).await?;
     let (me, boot, record) = (context.member(), context.postmaster.boot(), record.clone());

@@ -96,7 +96,7 @@ pub(super) async fn wait_until_outdated(context: &Context, attempt: &InitAttempt
     }
 }
 
-/// Resolves when the condition holds. Never resolves if the sender is gone.
+/// Never resolves if the sender is gone.
 async fn wait_until<T>(seen: &mut watch::Receiver<T>, condition: impl Fn(&T) -> bool) {
     if seen.wait_for(|value| condition(value)).await.is_err() {
         std::future::pending::<()>().await;
@@ -129,7 +129,6 @@ impl SqlSource<'_> {
     }
 }
 
-/// Why the SQL text cannot be read from an existing ConfigMap or Secret.
 #[derive(Debug, PartialEq, Eq)]
 enum Unreadable {
     NoKey { keys: Vec<String> },

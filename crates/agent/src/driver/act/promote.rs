@@ -6,7 +6,8 @@
 //! - The gate is closed, and `synchronous_standby_names` is in effect.
 //! - PostgreSQL can choose only the timeline in the record (I11).
 //!
-//! An interrupted promotion is never repeated under the same record (P24).
+//! An interrupted promotion is never repeated under the same record. A server that restarts in the middle of
+//! one can come up writable on the old timeline (P24).
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -48,7 +49,7 @@ pub(super) async fn promote(
     if context.rejects_connections().await {
         return rejecting_standby::promote(context, fence, end, names).await;
     }
-    // The preparation uses the cached record. `ensure_still_won` below reads the record from the API server.
+    // The cached record is enough to prepare, because `ensure_still_won` below asks the API server.
     let record = known_won_record(context, fence)?;
     let began = clock::now();
     let session = context.session().await?;
@@ -141,9 +142,8 @@ async fn close_gate(context: &Context, session: &Session, settings: &ServerSetti
 /// Starts the first checkpoint of a new timeline. No member can rewind to this primary before a checkpoint,
 /// and the next regular checkpoint is minutes away (P22).
 ///
-/// Call this after the gate has opened. The gate waits for WAL flushes, and the checkpoint's fsyncs would
-/// slow them down. Normally no member rewinds earlier anyway. The exception: if a quorum needs a member that
-/// must rewind first, call this while the gate is still closed (I12).
+/// Call this after the gate has opened, because the checkpoint's fsyncs would slow the WAL flushes that the
+/// gate waits for. Call it earlier only if the quorum needs a member that must rewind first (I12).
 pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     let mut begun = context.first_checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
     if begun.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {

@@ -5,7 +5,6 @@ use ha::election::Content;
 use super::{LeaseEvent, LeaseWorld, WorldKind};
 
 impl LeaseWorld {
-    /// Injects one random fault. Does nothing unless the world's kind is `Chaos`.
     pub(super) fn inject_fault(&mut self) {
         let index = self.dice.index(self.nodes.len());
         let leader = self.leaders().first().copied().unwrap_or(index);

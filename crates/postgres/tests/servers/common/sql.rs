@@ -110,16 +110,15 @@ impl PgMember {
         checkpoint(&self.layout, || Sample::fixed(TIMEOUT)).await.unwrap();
     }
 
-    /// Dirties many pages. The checkpoint after a standby's promotion then takes a minute, unless a fast
-    /// checkpoint is requested. Freezing the checkpointer would delay that checkpoint too, but could block
-    /// the promotion itself: on PostgreSQL 19, a promotion can wait for every process.
+    /// Delays the checkpoint after a standby's promotion: with many dirty pages it takes a minute, unless a
+    /// fast checkpoint is requested. Do not freeze the checkpointer instead, because on PostgreSQL 19 a
+    /// promotion can wait for every process.
     pub(crate) async fn write_many_pages(&self) {
         let pages =
             "CREATE TABLE public.pages AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)";
         self.sql(pages).await;
     }
 
-    /// Creates the table that [`INSERT`] writes to.
     pub(crate) async fn make_table(&self) {
         self.sql("CREATE TABLE public.t (x int)").await;
     }
@@ -129,7 +128,6 @@ impl PgMember {
         self.session().await.get(query).await
     }
 
-    /// Creates the application's role and database, both with this name.
     pub(crate) async fn create_application(&self, name: &str, password: &str) {
         let application = Application { owner: name.to_owned(), database: name.to_owned() };
         ensure_application(&self.session().await, &application, password).await.unwrap();

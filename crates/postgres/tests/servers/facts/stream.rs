@@ -44,7 +44,7 @@ async fn commit_waiting_for_absent_standby(lab: &Arc<PgLab>) -> (PgMember, PgMem
 
 each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| {
     let (one, two, waiting) = commit_waiting_for_absent_standby(&lab).await;
-    // Clone with the `application_name` of the synchronous standby `two`. The agent's clones never use it.
+    // Clone with the `application_name` of the synchronous standby `two`. The agent clones under another one.
     let info = one.upstream().conninfo(two.incarnation, ConnectionPurpose::Stream, None);
     PgProgram::new(lab.binaries.program("pg_basebackup"))
         .option("--dbname", info)

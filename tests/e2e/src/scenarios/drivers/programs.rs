@@ -23,7 +23,6 @@ pub(super) struct DriverPod {
 }
 
 impl DriverPod {
-    /// Starts a pod with these containers in the cluster's namespace.
     pub(super) async fn start(
         world: &E2eWorld,
         cluster: &Cluster,
@@ -73,7 +72,7 @@ pub(super) fn container(name: &str, arguments: &[&str], environment: &Value) -> 
         "args": arguments,
         "env": [
             {"name": "SECRET", "value": "/app"},
-            // The manual tells users of node-postgres to set this variable.
+            // `docs/connect.md` tells users of node-postgres to set this variable.
             {"name": "NODE_EXTRA_CA_CERTS", "value": "/app/ca.crt"},
         ],
         "envFrom": environment,

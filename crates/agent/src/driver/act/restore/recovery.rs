@@ -113,9 +113,9 @@ async fn replay(
         // `always` would archive the replayed WAL again. `off` would not keep the new timeline's history
         // file, which the new cluster's archive needs.
         "archive_mode=on".to_owned(),
-        // Accept no connections during replay. `start_errors()` reports why a server exited only if the
-        // server never accepted a connection. `off` also lets limits such as `max_connections` be lower than
-        // in the original cluster.
+        // Accept no connections during replay, because `start_errors()` loses the reason for an exit once the
+        // server has accepted one. `off` also lets limits such as `max_connections` be lower than in the
+        // original cluster.
         "hot_standby=off".to_owned(),
         // Disable workers, so that subscriptions do not consume changes that are meant for the original
         // cluster, and extensions do not run jobs.
