@@ -71,8 +71,8 @@ impl ServerRoot {
 fn provide_backup_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     let mut tools = Vec::new();
     if let Some(directory) = std::env::var_os(PGBACKREST) {
-        // This pgBackRest looks for its libraries in `home`, so it runs only there. The mount ends with the
-        // test, and leaves only an empty directory in `root`.
+        // pgBackRest must be mounted at `home`, because this build looks for its libraries there. The mount
+        // ends with the test, and leaves only an empty directory in `root`.
         let home = images::pgbackrest::PgbackrestBundle::home();
         let place = root.join(home.strip_prefix("/").unwrap_or(home));
         fs::create_dir_all(&place).with_context(|| format!("creating {}", place.display()))?;
@@ -115,7 +115,6 @@ pub(crate) struct Arguments {
     rest: Vec<String>,
 }
 
-/// Sets up the mounts, runs the program in the root file system, and reaps orphans until the program exits.
 pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     ensure!(std::process::id() == 1, "only the first process of new namespaces may mount anything");
     command::output(&mut command::command("ip", ["link", "set", "lo", "up"]))?;

@@ -43,8 +43,8 @@ pub struct ChannelOptions {
     pub namespace: String,
     /// The port on which the peers listen.
     pub port: u16,
-    /// The port of the peers' supervisors. A live supervisor restarts a crashed agent immediately. So a peer
-    /// counts as dead only if both `live_port` and `port` refuse connections.
+    /// The port on which the peers' supervisors listen. A peer counts as dead only if both this port and
+    /// `port` refuse connections, because a live supervisor restarts a crashed agent immediately.
     pub live_port: Option<u16>,
 }
 
@@ -60,7 +60,6 @@ struct Shared {
     table: Mutex<PeerTable>,
     /// The next announcement to send. `sent_at` and `echoes` are filled in when it is sent.
     own_announcement: watch::Sender<Option<Arc<Announcement>>>,
-    /// Information for users that is sent with each announcement.
     notes: Mutex<MemberNotes>,
     lost_record: LostRecordAnswer,
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
@@ -136,9 +135,9 @@ impl Channel {
         });
     }
 
-    /// Sets this member's answer to [`wire::Question::LostRecord`]. The operator asks that question when the
-    /// Lease has been deleted, to get the record that this member has stored. `None` means that this member
-    /// cannot confirm that the Lease is gone.
+    /// Sets this member's answer to [`wire::Question::LostRecord`]. If the Lease has been deleted, the
+    /// operator asks each member for the record that it has stored. `None` means that this member cannot
+    /// confirm the deletion.
     ///
     /// `at` is the start of the driver iteration that computed the answer. The answer expires 2 s after `at`.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {

@@ -15,8 +15,7 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
 
-/// Timeout from applying a manifest until the cluster is whole. Whole means that all members are ready, are
-/// replicating, and agree on the primary. Only a hang takes this long.
+/// Timeout from applying a manifest until the cluster is whole. Only a hang takes this long.
 pub(crate) const FORM_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout from the end of a fault until the cluster is whole.
 pub(crate) const HEAL_TIMEOUT: Duration = Duration::from_secs(180);
@@ -52,7 +51,6 @@ impl Cluster {
         Self::apply(world, namespace, manifest).await
     }
 
-    /// Applies `examples/minimal.yaml`, modified by the merge patch `change`.
     pub(crate) async fn minimal(world: &E2eWorld, namespace: &str, change: &Value) -> Result<Self> {
         Self::from_example(world, namespace, "minimal.yaml", change).await
     }
@@ -118,7 +116,6 @@ impl Cluster {
         self.wait_until(world, "the cluster and its pods are gone", HEAL_TIMEOUT, is_gone).await.map(drop)
     }
 
-    /// Reads the pods, the record, the routes and the status of the cluster.
     pub(crate) async fn snapshot(&self, world: &E2eWorld) -> Result<ClusterSnapshot> {
         Box::pin(ClusterSnapshot::read(world, &self.namespace, &self.name)).await
     }
@@ -143,7 +140,6 @@ impl Cluster {
         self.wait_while(world, &what, HEAL_TIMEOUT, ClusterSnapshot::disagreement).await
     }
 
-    /// Waits until `is_reached` accepts a snapshot, and returns that snapshot.
     pub(crate) async fn wait_until(
         &self,
         world: &E2eWorld,
@@ -154,7 +150,6 @@ impl Cluster {
         self.wait_while(world, what, timeout, |seen| (!is_reached(seen)).then(|| "not yet".to_owned())).await
     }
 
-    /// Waits until `problem` finds nothing wrong with a snapshot, and returns that snapshot.
     async fn wait_while(
         &self,
         world: &E2eWorld,
@@ -172,7 +167,6 @@ impl Cluster {
         .await
     }
 
-    /// Waits until `is_expected` accepts the condition of this type, and returns the condition.
     pub(crate) async fn wait_for_condition(
         &self,
         world: &E2eWorld,

@@ -1,7 +1,7 @@
 //! Causes faults and ends them. If you add a fault, also add the code that ends it to [`end_all`].
 //!
-//! A fault is noted in [`ActiveFaults`] before it is caused. So `end_all` can clean up even if causing the
-//! fault fails halfway. Processes are identified by container and command line, because PIDs may be reused.
+//! Most faults are noted in [`ActiveFaults`] before they are caused, so that `end_all` can clean up after one
+//! that fails halfway. Processes are identified by container and command line, because PIDs may be reused.
 
 mod clock;
 mod fault;
@@ -59,7 +59,6 @@ pub(crate) struct ActiveFaults {
 }
 
 impl Fault {
-    /// Causes the fault in a Matriarch cluster. Scales the operator down first if the fault requires that.
     pub(crate) async fn inject(self, world: &E2eWorld, cluster: &Cluster, primary: &MemberPod) -> Result<()> {
         let mut victim = Victim::of(cluster, primary)?;
         if self.concerns_operator() {
@@ -257,7 +256,6 @@ pub(crate) async fn boot(world: &E2eWorld, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Cordons all nodes. Running pods are not affected.
 pub(crate) async fn cordon_all(world: &E2eWorld) -> Result<()> {
     for node in world.nodes().await? {
         cordon(world, &node).await?;

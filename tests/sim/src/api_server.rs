@@ -11,7 +11,6 @@ use crate::labels::Role;
 pub enum AgentRequest {
     /// Read the record and the write route.
     Get,
-    /// A compare-and-swap on the record.
     Swap(Swap),
     Publish {
         epoch: Epoch,
@@ -34,7 +33,6 @@ pub enum Response {
         version: u64,
         route: Option<(Epoch, Boot)>,
     },
-    /// There is no readable record.
     Hidden(Hidden),
     /// HTTP status 429 or 500: the request had no effect.
     Refused {
@@ -69,10 +67,9 @@ pub enum Hidden {
 pub struct ApiServer {
     /// Set while the record is unreadable. `record` keeps the old content, which a human can restore.
     pub hidden: Option<Hidden>,
-    /// While the operator rebuilds a deleted record, it creates an empty Lease as a placeholder. This is the
-    /// version of that Lease.
+    /// The version of the empty Lease that the operator creates before it rebuilds a deleted record.
     pub place: Option<u64>,
-    /// The newest record, saved here while `record` holds other content, such as a restored backup.
+    /// Keeps the newest record while `record` is overwritten, for example by a restored backup.
     pub newest: Option<Record>,
     /// Backups of the record, with their versions.
     pub backups: Vec<(Record, u64)>,
@@ -87,10 +84,10 @@ pub struct ApiServer {
     pub record: Record,
     /// The record's version, which counts all writes and restores.
     pub version: u64,
-    /// A restore increments `version`, but clients see the backup's old version. This maps each such
-    /// `version` to the version that clients see.
+    /// After a restore, clients see the backup's old `resourceVersion`, although `version` has grown. This
+    /// map leads from the `version` after each restore to that old number.
     pub restored: BTreeMap<u64, u64>,
-    /// When the last backup was restored.
+    /// The time of the last restore. Requests that were sent before it are lost.
     pub restored_at: u64,
     /// The write route: its epoch, and the boot of the member that it points at.
     pub route: Option<(Epoch, Boot)>,

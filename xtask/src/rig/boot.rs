@@ -24,7 +24,6 @@ const SOCKET: &str = "/run/containerd/containerd.sock";
 const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(60);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs the node. Returns only on an error.
 pub(crate) fn run(
     layout: &RigLayout,
     node: RigNode,

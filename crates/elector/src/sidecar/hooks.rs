@@ -34,7 +34,6 @@ impl Hooks {
         mut context: CommandContext,
         times: CommandTimes,
     ) {
-        // At the start, wait until the leader is known.
         let mut now = reporter.status();
         while now.stale || (now.name.is_empty() && !now.is_leader) {
             now = reporter.wait_for_change(&now).await;

@@ -26,8 +26,8 @@ enum LeaseState {
         record: ElectionRecord,
         /// When this candidate first saw the Lease's last renewal or its release.
         since: Instant,
-        /// This candidate created the Lease and may take it at once. Set only when a simulator switches
-        /// `Rule::MissingIsUnknown` off.
+        /// Whether this candidate may take the Lease at once, because it created the Lease. Always false
+        /// unless a simulator switches `Rule::MissingIsUnknown` off.
         created_here: bool,
     },
 }
@@ -45,7 +45,7 @@ pub enum NotInOffice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen<'a> {
     pub record: &'a ElectionRecord,
-    /// When the holder counts as gone unless it renews. `None` if the Lease has no holder.
+    /// The time at which the holder counts as gone, unless it renews first. `None` if there is no holder.
     pub expires: Option<Instant>,
 }
 
@@ -75,7 +75,7 @@ pub struct Candidate {
     highest: u64,
     /// The TTL of the last holder that was seen.
     last_ttl: Duration,
-    /// The highest renewal count so far. It keeps [`ElectionRecord::stamp`] unique if the Lease is recreated.
+    /// The highest renewal count so far. Counting goes on from here even if the Lease is recreated.
     last_renewal: u64,
     abstains_until: Option<Instant>,
     successor: Option<String>,
@@ -122,7 +122,7 @@ impl Candidate {
     }
 
     /// Makes the candidate take a never-held Lease without waiting. This is safe only if the Lease is created
-    /// once, together with its candidates, and if the leader's actions do no harm when done twice.
+    /// once, before the candidates start, and if the leader's actions do no harm when done twice.
     #[must_use]
     pub fn taking_fresh(mut self) -> Self {
         self.fresh_is_free = true;

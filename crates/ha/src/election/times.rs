@@ -17,7 +17,6 @@ pub struct Times {
     pub(super) call: Duration,
 }
 
-/// Why a `Times` value is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTimes {
     /// The API server would not have enough time to answer.
@@ -81,7 +80,7 @@ impl Times {
         self.ttl
     }
 
-    /// How long the holder may act as leader, counted from when it sent its last confirmed write.
+    /// How long the holder may act as leader, counted from when it sent its last successful write.
     pub fn deadline(&self) -> Duration {
         self.deadline
     }

@@ -53,7 +53,6 @@ async fn logs_in(member: &PgMember, password: &str) -> bool {
     member.login("shop", "shop", Some(password)).await.is_ok()
 }
 
-/// Creates the role `shop` for the resource with UID `r`, and the database `shop` for the one with UID `d`.
 async fn create_shop(session: &Session) {
     ensure_role(session, &role("r", false, "first")).await.unwrap();
     ensure_database(session, &database("d", false)).await.unwrap();
@@ -71,7 +70,7 @@ async fn alone(lab: &Arc<PgLab>) -> PgMember {
     one
 }
 
-/// Reads the registry: a JSON comment on a role that records what was created or adopted for each resource.
+/// Reads the registry, which records what each resource has created or adopted. It is a comment on a role.
 async fn registry(session: &Session) -> String {
     const QUERY: &str =
         "SELECT shobj_description(oid, 'pg_authid') FROM pg_authid WHERE rolname = 'matriarch_resources'";
@@ -136,7 +135,7 @@ each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {
     assert!(matches!(refused, Err(DatabasesError::Exists { .. })), "{refused:?}");
     assert!(logs_in(&one, "by SQL").await, "nothing has changed");
 
-    // An adopted role keeps its password if the resource's was generated. A later new password is applied.
+    // Adoption does not replace the role's password with a generated one. A later change is applied.
     assert!(ensure_role(&session, &role("r", true, "first")).await.unwrap());
     assert!(logs_in(&one, "by SQL").await);
     assert!(!ensure_role(&session, &role("r", true, "chosen")).await.unwrap());
@@ -214,7 +213,6 @@ async fn apply_contents(member: &PgMember, contents: &DatabaseContents) -> Resul
     ensure_contents(&member.session_in("shop").await, "d", "shop", contents).await
 }
 
-/// Creates the role `reader` without rights, and the database `shop` with one table. Connects to `shop`.
 async fn with_reader(member: &PgMember) -> Session {
     let session = member.session().await;
     create_shop(&session).await;

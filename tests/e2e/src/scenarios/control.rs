@@ -40,7 +40,7 @@ pub(crate) async fn api_stopped(world: &E2eWorld) -> Result<()> {
     without_api(world, &cluster, API_OUTAGE).await
 }
 
-/// Stops the API server for the duration `away`: writes must go on, and no role may change.
+/// Stops the API server for a while. Fails if writes stop or a failover happens.
 pub(super) async fn without_api(world: &E2eWorld, cluster: &Cluster, away: Duration) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = failover::start_bystander(world, cluster, &before).await?;
@@ -109,7 +109,6 @@ pub(crate) async fn operator_upgraded(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Returns the postmaster start time of each member.
 pub(crate) async fn start_times(
     world: &E2eWorld,
     cluster: &Cluster,

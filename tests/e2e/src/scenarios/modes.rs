@@ -79,7 +79,7 @@ pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
 /// - a failover happens before the lease expires;
 /// - lost commits are not reported;
 /// - a switchover loses data;
-/// - a switchover waits for members of the electorate, which is empty in this mode.
+/// - a switchover waits for the electorate, although the electorate is empty in this mode.
 pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("async").await?;
     let cluster = Cluster::from_example(world, &namespace, "asynchronous.yaml", &json!({})).await?;
@@ -101,7 +101,7 @@ pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let (text, longest) = gaps(&client.between(world, since, now()).await?);
     world.say(format!("gap: {text}"));
     faults::end_all(world).await?;
-    // Allow 25 s, because no failover begins until the old primary's lease (at least 15 s) expires.
+    // The target is 25 s, because no failover begins until the old primary's lease (at least 15 s) expires.
     report_duration(world, "longest gap", longest, Duration::from_secs(25), HANG_LIMIT)?;
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));

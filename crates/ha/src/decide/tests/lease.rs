@@ -109,8 +109,8 @@ fn a_renewal_counts_from_its_first_try() {
     assert!(decide(&mut memory, &view, last).actions.iter().any(stops));
 }
 
-/// How many seconds after `NOW` the leader `pg-0` stops itself, if it does. It renews its lease only at
-/// `NOW`. Both peers then confirm its leadership every second, unless `change` alters the view.
+/// The second after `NOW` at which the leader `pg-0` stops itself, or `None` if it lasts for `seconds`. It
+/// renews its lease only at `NOW`. Every second, both peers confirm it, and then `change` edits the view.
 fn stops_after(seconds: u64, change: impl Fn(u64, &mut View)) -> Option<u64> {
     let (mut memory, mut view) = renewed_leader();
     (1..seconds).find(|second| {

@@ -20,11 +20,10 @@ const SELECT_ROWS: &str = "SELECT writer, n FROM t ORDER BY writer, n";
 /// How long clients write before and after the restore target.
 const WRITE_DURATION: Duration = Duration::from_secs(3);
 
-/// Causes three failovers, and picks a restore target while clients write. Then cuts off the primary's node.
 pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup-history", 3).await?;
     let namespace = original.namespace.clone();
-    // A later step cuts off the leader's node. The backup store must stay reachable, so spare its node.
+    // A later step cuts off the leader's node. It must spare the node of the backup store.
     let spared = store::node(world, &namespace).await?;
     let options = ClientOptions { node: Some(spared.clone()), ..ClientOptions::default() };
     let client = ClientPod::start(world, &original, &options).await?;
@@ -69,8 +68,8 @@ pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Starts a second client on the leader's node, and cuts off that node. Returns the second client once the
-/// cluster is healthy again.
+/// Starts a second client on the leader's node, and cuts that node off from the network. Returns the second
+/// client once the node is reconnected and the cluster is whole.
 async fn cut_off_the_leader(world: &E2eWorld, cluster: &Cluster, client: &ClientPod) -> Result<ClientPod> {
     let seen = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     let leader = seen.leader_pod()?.clone();

@@ -10,7 +10,6 @@ use postgres::wal::SegmentSize;
 /// The choices that are made before anything is copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RestorePlan {
-    /// The name of the backup.
     pub(super) backup: String,
     /// The value of `recovery_target_timeline`, never `latest`. PostgreSQL's search for the latest timeline
     /// stops at the first missing history file, and the archived timeline numbers can have gaps (B2).
@@ -41,7 +40,7 @@ impl RestorePlan {
         let mut add = |parameter: &str, value: Option<String>| {
             parameters.extend(value.map(|value| format!("{parameter}={value}")));
         };
-        // Use `+00` instead of `Z`, because PostgreSQL parses its arguments before it knows time zone names.
+        // Use `+00` instead of `Z`: PostgreSQL parses this parameter before it knows time zone names.
         let time = time.as_ref().map(|time| time.0.strftime("%Y-%m-%d %H:%M:%S%.6f+00").to_string());
         add("recovery_target_time", time);
         add("recovery_target_lsn", lsn.clone());
@@ -54,8 +53,8 @@ impl RestorePlan {
         parameters
     }
 
-    /// Whether the restore can succeed even if the archive ends before PostgreSQL finds the target. An idle
-    /// cluster archives nothing, so PostgreSQL never finds a target that lies after the last commit (B6).
+    /// Whether the restore can succeed even if the archive ends before PostgreSQL finds the target. That
+    /// happens if the cluster was idle and the target lies after its last commit (B6).
     pub(super) fn may_end_with_the_archive(&self) -> bool {
         self.target.time.is_some() || self.target.lsn.is_some()
     }
@@ -96,7 +95,8 @@ impl RestorePlan {
     }
 }
 
-/// Returns the backup that the spec names, or else the last backup before the target.
+/// Returns the backup that the spec names, or else the newest suitable one. Only a target time or LSN is
+/// compared with the backups' ends.
 fn choose_backup<'a>(
     info: &'a Info,
     wanted: &Restore,
@@ -113,13 +113,13 @@ fn choose_backup<'a>(
     }
     // A backup with damaged pages would fail the checksum verification, so it is the last choice.
     let (damaged, intact): (Vec<_>, Vec<_>) = info.backup.iter().rev().partition(|it| it.error == Some(true));
-    // Skip backups of later timelines. A segment's name begins with its timeline, so compare the names.
+    // Skip backups of later timelines. The name of a backup's first segment begins with its timeline.
     let next_timeline = format!("{:08X}", timeline.saturating_add(1));
     let is_reachable =
         |backup: &&BackupInfo| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
     let mut latest_first = intact.into_iter().chain(damaged).filter(is_reachable);
     if let Some(time) = &target.time {
-        // The target must come after the backup's end. `stop` is rounded down to the second, hence the `<`.
+        // The backup must end before the target. `<=` would be wrong: `stop` is rounded down to the second.
         let chosen = latest_first.find(|backup| backup.timestamp.stop < time.0.as_second());
         let earliest = Timestamp::from_second(first.timestamp.stop.saturating_add(1))?;
         return chosen
