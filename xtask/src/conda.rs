@@ -12,8 +12,8 @@ use crate::command;
 
 const PACKAGED: [&str; 2] = ["1.33.4", "1.34.3"];
 
-/// The module `golang` compiles all Kubernetes programs into one binary, `kube`. This script imitates that
-/// binary. Called through a symlink, the script runs the program with the link's name. Called as `kube`, it
+/// This script imitates `kube`, the single binary into which `crate::golang` compiles all Kubernetes
+/// programs. Called through a symlink, the script runs the program with the link's name. Called as `kube`, it
 /// takes the program's name from the first argument.
 const KUBE: &str = r#"#!/bin/sh
 name=${0##*/}

@@ -9,7 +9,8 @@ use anyhow::Result;
 
 use crate::{command, workspace};
 
-/// Arguments are passed on to the simulator, or to the model checker if the first is `--exhaustive`.
+/// Arguments are passed on to the simulator. If the first is `--exhaustive` or `--elector`, it selects the
+/// model checker or the elector's simulator instead.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

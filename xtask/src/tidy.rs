@@ -17,7 +17,7 @@ const MAX_LINES: usize = 600;
 const MAX_LINES_MAIN: usize = 40;
 
 const SOURCES: [&str; 3] = ["crates", "tests", "xtask/src"];
-/// A pure crate uses no clock, randomness or I/O. Each is listed with the dependencies allowed outside tests.
+/// Crates that use no clock, randomness or I/O, with the dependencies that they may have outside tests.
 const PURE: [(&str, &[&str]); 1] = [("crates/ha", &["serde", "serde_json", "thiserror"])];
 /// Names that a pure crate may use only in tests: clocks, randomness and I/O.
 const IMPURE: [&str; 9] = [
@@ -31,7 +31,7 @@ const IMPURE: [&str; 9] = [
     "std::env",
     "HashMap",
 ];
-/// Each entry is a crate and its forbidden dependencies. `api` is allowed `kube`, for the CRD derive macro.
+/// Each entry is a crate and its forbidden dependencies. `api` may use `kube` for the CRD derive macro.
 const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),

@@ -75,7 +75,6 @@ fn usage(pod: &Pod, resource: &str) -> f64 {
     before.into_iter().map(of_container).fold(together, f64::max)
 }
 
-/// Parses a quantity such as `1500m` or `1.5Gi`.
 fn parse_quantity(text: &str) -> Option<f64> {
     const UNITS: [(&str, f64); 15] = [
         ("Ki", 1024.0),

@@ -4,9 +4,9 @@
 //! unchanged but the role has a different password, a user has set that password by SQL.
 //!
 //! A SCRAM verifier of the last applied password is stored in the database, so that it survives a failover.
-//! It is stored as the password of a *marker role*, an extra role that cannot log in. That place is safe,
-//! because only superusers can read passwords. One transaction updates both the real role and its marker
-//! role. Statements must never contain a cleartext password. Tested by `tests/servers/passwords.rs`.
+//! It is stored as the password of a *marker role*, an extra role that cannot log in. Only superusers can
+//! read it there. One transaction updates both the real role and its marker role. Statements must never
+//! contain a cleartext password. Tested by `tests/servers/passwords.rs`.
 
 use std::fmt;
 
@@ -145,8 +145,8 @@ impl StoredPassword {
         tokio::task::spawn_blocking(move || stored.accepts(&password)).await.ok().flatten()
     }
 
-    /// Whether the role's password has to be replaced. If no Secret was applied in this cluster yet, an
-    /// existing password may have been set by SQL, so it is kept.
+    /// Whether the role's password has to be replaced. The first time that a Secret is applied in this
+    /// cluster, an existing password is kept, because a user may have set it by SQL.
     async fn must_be_replaced(&self, password: &str) -> bool {
         let may_be_changed_by_sql = self.applied.is_none() && self.password.is_some();
         self.role_exists && !may_be_changed_by_sql && self.accepts(password).await != Some(true)
@@ -154,6 +154,7 @@ impl StoredPassword {
 }
 
 /// Applies the Secret's `password`, unless it is the last applied password. True if anything was written.
+/// If the role already has a password, the first call in a cluster writes only the marker role.
 pub async fn apply(session: &Session, account: Account<'_>, password: &str) -> Result<bool, RolesError> {
     let stored = StoredPassword::read(session, account).await?;
     if !stored.differs_from_applied(password) {

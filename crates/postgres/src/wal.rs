@@ -27,17 +27,16 @@ impl SegmentSize {
         self.0
     }
 
-    /// The number of the segment that has this position.
+    /// The number of the segment that contains `lsn`.
     pub fn segment(self, lsn: Lsn) -> u64 {
         lsn.0 / self.0
     }
 
-    /// The first position of the segment that has this position.
+    /// The first position of the segment that contains `lsn`.
     pub fn start(self, lsn: Lsn) -> Lsn {
         Lsn(lsn.0 - lsn.0 % self.0)
     }
 
-    /// The file name of the segment that has this position, on this timeline.
     pub fn file_name(self, timeline: Timeline, lsn: Lsn) -> String {
         let segment = self.segment(lsn);
         let per_id = (1 << 32) / self.0;

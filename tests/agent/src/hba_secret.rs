@@ -94,7 +94,6 @@ async fn query(cluster: &TestCluster, member: &str, sql: &'static str) -> anyhow
     Ok(session.value("look", sql, &[]).await?)
 }
 
-/// Waits until `pg_hba_file_rules` shows this password.
 async fn wait_for_password(cluster: &TestCluster, member: &str, password: &str) -> anyhow::Result<()> {
     const OPTION: &str = "SELECT coalesce(max(option), '') FROM pg_hba_file_rules, unnest(options) AS option
                            WHERE option LIKE 'ldapbindpasswd=%'";

@@ -54,7 +54,6 @@ pub(crate) struct JsonLinesFile {
 }
 
 impl JsonLinesFile {
-    /// Creates the file, with `head` as its first line.
     pub(crate) fn create<H: Serialize>(path: PathBuf, durability: SyncPolicy, head: &H) -> Result<Self> {
         let file = OpenOptions::new()
             .create_new(true)
@@ -66,7 +65,6 @@ impl JsonLinesFile {
         Ok(lines)
     }
 
-    /// Appends a line without buffering it in this process.
     pub(crate) fn add<L: Serialize>(&mut self, line: &L) -> Result<()> {
         let mut line = serde_json::to_vec(line)?;
         line.push(b'\n');
@@ -79,7 +77,6 @@ impl JsonLinesFile {
         if due { self.sync() } else { Ok(()) }
     }
 
-    /// Flushes the file to stable storage, unless the policy is [`SyncPolicy::Kernel`].
     pub(crate) fn sync(&mut self) -> Result<()> {
         if self.durability != SyncPolicy::Kernel {
             self.file.sync_data().with_context(|| format!("flush {}", self.path.display()))?;
@@ -88,7 +85,6 @@ impl JsonLinesFile {
         Ok(())
     }
 
-    /// Reads all complete lines of a file.
     pub(crate) fn read(path: &Path) -> Result<Vec<String>> {
         let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
         let mut reader = BufReader::new(file);
@@ -155,7 +151,6 @@ impl Journal {
         Ok(logs)
     }
 
-    /// Appends an attempt, without buffering its line in this process.
     pub(crate) fn add(&self, attempt: LoggedAttempt) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         state.lines.add(&attempt)?;

@@ -21,7 +21,6 @@ use super::hba_secret::{self, HbaSecretContents};
 /// Timeout of `postgres -C`, which only reads files.
 const VALIDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Tracks which of the user's settings PostgreSQL has accepted, run with, or refused.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ParameterState {
     /// The last values that PostgreSQL accepted.
@@ -34,7 +33,6 @@ pub(crate) struct ParameterState {
     checked_with: Option<HbaSecretContents>,
     /// The server's own version, such as `17.6`.
     pub(crate) version: Option<String>,
-    /// The parameters that wait for a restart.
     pub(crate) pending_restart: BTreeSet<String>,
     /// The configuration that the running server last loaded.
     pub(crate) given: Option<LoadedConfiguration>,
@@ -43,7 +41,7 @@ pub(crate) struct ParameterState {
 /// The inputs of a loaded configuration. If any of them changes, the server needs a reload.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct LoadedConfiguration {
-    /// Identifies the run of PostgreSQL; see [`super::server_facts::ServerFacts::run`].
+    /// A counter that changes at each start and stop of PostgreSQL.
     pub(crate) run: u64,
     pub(crate) user_settings: PostgresSettings,
     pub(crate) tls_generation: u64,
@@ -53,7 +51,6 @@ pub(crate) struct LoadedConfiguration {
 }
 
 impl ParameterState {
-    /// Returns the last accepted values if they exist and `wanted` was refused. Otherwise returns `wanted`.
     pub(crate) fn newest(&self, wanted: &PostgresSettings) -> PostgresSettings {
         let refused = self.refused.as_ref().is_some_and(|(refused, _)| refused == wanted);
         self.accepted.clone().filter(|_| refused).unwrap_or_else(|| wanted.clone())
@@ -83,8 +80,6 @@ impl Parameters {
         change(&mut self.lock());
     }
 
-    /// Adds the server version and the state of parameters and certificates to `announcement`, the message
-    /// that this member sends to its peers.
     pub(crate) fn fill_announcement(
         &self,
         settings: &MemberSettings,
@@ -105,7 +100,6 @@ impl Parameters {
             state.refused.filter(|(refused, _)| refused == wanted).map(|(_, problems)| problems.join("; "));
     }
 
-    /// Returns the accepted values, or `wanted` if none were ever accepted.
     pub(crate) fn accepted_or(&self, wanted: &PostgresSettings) -> PostgresSettings {
         self.lock().accepted.clone().unwrap_or_else(|| wanted.clone())
     }
@@ -219,7 +213,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// Records that PostgreSQL refuses `wanted`. If PostgreSQL has never run, also clears `accepted`.
+    /// Records that PostgreSQL refuses `wanted`. If no values were ever fully in effect, clears `accepted`.
     pub(crate) fn refuse(&self, wanted: &PostgresSettings, problems: Vec<String>) {
         tracing::warn!(problems = problems.join("; "), "PostgreSQL refuses the new parameters");
         self.update(|state| {

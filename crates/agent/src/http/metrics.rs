@@ -1,7 +1,7 @@
 //! The agent's metrics, `matriarch_agent_…`.
 //!
-//! Each label, such as the verb or the outcome, has only a few possible values. Users choose the values of
-//! only one label: the names of the backup repositories, of which there are few.
+//! Each label has only a few possible values. The only values that users choose are the names of their
+//! backup repositories.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,7 +16,6 @@ use telemetry::metrics::MetricsRegistry;
 
 use super::findings::Findings;
 
-/// The verb of a request to the API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum Verb {
     Get,
@@ -28,7 +27,6 @@ pub enum Verb {
     Delete,
 }
 
-/// The result of a request to the API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum RequestOutcome {
     Ok,
@@ -212,7 +210,6 @@ impl AgentMetrics {
         self.elections.inc();
     }
 
-    /// The text of `/metrics`.
     pub fn text(&self) -> Result<String, std::fmt::Error> {
         self.registry.text()
     }

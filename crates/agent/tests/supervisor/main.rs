@@ -28,7 +28,7 @@ fn zombies_of(parent: u32) -> usize {
     all_pids().filter(is_zombie).filter(|number| stat_field(*number, 1) == Some(parent.to_string())).count()
 }
 
-/// Orphans and backends that called `setsid` are killed too. The supervisor keeps running (§5, P7, K8).
+/// The kill includes orphans and backends that called `setsid`. The supervisor keeps running (§5, P7, K8).
 #[test]
 fn a_frozen_agent_gets_every_postgres_process_killed() {
     let pod = SupervisedPod::with_scene("freeze");
@@ -192,7 +192,6 @@ fn a_dead_agent_without_postgres_does_not_hold_up_the_end() {
     assert_eq!(pod.wait_for_exit(SECOND), Some(0));
 }
 
-/// Two pods share one volume. The second starts PostgreSQL only after the first has released the lock.
 #[test]
 fn only_the_holder_of_the_volume_starts_postgres() {
     let volume = tempfile::tempdir().unwrap();

@@ -11,7 +11,7 @@ use super::options::Options;
 /// Builds the clients. `bound` is the read timeout for all requests except watches.
 ///
 /// # Errors
-/// If there are no credentials. The error says what was missing.
+/// If the credentials are missing or unusable.
 pub async fn build_clients(
     options: &Options,
     bound: Duration,

@@ -7,9 +7,9 @@ use kubernetes::{Calls, delete::Deletion};
 use super::{applier::Applier, error::ApplyError};
 use crate::{ownership::is_owned_by, validate::cluster::ValidatedCluster, writes::merge_patch};
 
-/// Applies the StatefulSet and returns true. Kubernetes does not allow changing a claim template (K13). So if
-/// that template has changed, this deletes the StatefulSet instead and returns false. The pods keep running,
-/// and the next reconciliation recreates the StatefulSet.
+/// Returns whether the StatefulSet was applied. Kubernetes does not allow changing a claim template, so a
+/// StatefulSet with an outdated one is deleted instead. The pods keep running, and the next reconciliation
+/// recreates the StatefulSet (K13).
 pub(super) async fn apply_stateful_set(
     applier: &Applier,
     cluster: &ValidatedCluster,

@@ -113,7 +113,7 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     if !maintenance_windows::is_open(&windows, observed.now) {
         return postpone_to_next_window(&windows, observed.now);
     }
-    // With a member missing, the roll-out would stall and might resume after the window has closed.
+    // If a member is absent or unready, the roll-out would stall and might resume after the window closes.
     let missing = observed.facts.missing_members();
     if missing.is_empty() {
         return ImageUpdate::DefaultImage;

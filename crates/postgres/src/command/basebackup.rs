@@ -4,7 +4,7 @@
 //! incomplete (I3).
 //!
 //! `pg_basebackup` reports flush positions like a standby. It must not use the member's `application_name`,
-//! or it would count as a synchronous standby (P14). `tests/servers/lifecycle.rs` has further tests.
+//! or it would count as a synchronous standby (P14). Tested on real servers by `tests/servers/lifecycle.rs`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

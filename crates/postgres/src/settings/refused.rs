@@ -1,6 +1,6 @@
 //! Refuses parameters that users must not set, and values that are too low.
 //!
-//! These parameters are listed in the crate `parameters`, because the API's admission rules need them too.
+//! The names and limits are in the crate `parameters`, because the API's admission rules need them too.
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParameterRefusal {

@@ -52,11 +52,11 @@ fn crash_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
 /// `cargo xtask test postgres --all` sets it.
 const EVERY_STEP: &str = "MATRIARCH_EVERY_STEP";
 
-/// The most steps that one operation may take. A promotion on a busy disk needs many: it polls every 2 ms.
+/// The most steps that one operation may take. On a busy disk, waiting for a promotion takes many polls.
 const MAX_STEPS: usize = 5000;
 
-/// Yields, for each attempt, the number of steps to run before the crash. The numbers grow ever further
-/// apart, because an operation's late steps only repeat one loop. With [`EVERY_STEP`], no number is skipped.
+/// Yields, for each attempt, the number of steps to run before the crash. It skips more and more numbers,
+/// because an operation's late steps only repeat one loop. With [`EVERY_STEP`], it skips none.
 struct CrashPoints {
     next: usize,
     every: bool,
@@ -93,7 +93,7 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
         let stopped = crash_after(work, steps).is_some();
         drop(session);
         if rounds % 2 == 0 {
-            // Crash the server, too. A member that may have sealed restarts without an upstream.
+            // Crash the server, too. The seal may already be in effect, so restart without an upstream.
             two.kill().await;
             two.start_standby(None).await;
         }
@@ -149,8 +149,8 @@ fn planted_list(member: &PgMember) -> DurableFile<Vec<Timeline>> {
     DurableFile::new(member.layout.state_directory().join("planted.json"))
 }
 
-/// Restarts a crashed member as a standby, and returns the end of its WAL. As the protocol requires, it first
-/// removes the planted history files, unless the promotion to `target` has completed.
+/// Restarts a crashed member as a standby, and returns the end of its WAL. If the promotion to `target` did
+/// not complete, the planted history files are removed first, as the protocol requires.
 async fn start_again(member: &mut PgMember, target: Timeline) -> Position {
     if member.control().await.reached() != target {
         let planted = planted_list(member).load().unwrap().unwrap_or_default();

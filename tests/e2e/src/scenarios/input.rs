@@ -82,7 +82,6 @@ fn bad_specs() -> Vec<Case> {
     ]
 }
 
-/// Returns the cases of [`bad_specs`] plus invalid cluster names, as patches for a whole manifest.
 fn at_creation() -> Vec<Case> {
     let mut cases: Vec<Case> = bad_specs().into_iter().map(within_spec).collect();
     cases.push((json!({"metadata": {"name": "has.a.dot"}}), &["metadata.name", "such as orders-db"]));

@@ -47,8 +47,8 @@ impl World {
             return;
         }
         self.mixed_up = None;
-        // If the record names both an old and a new pair, an election needs both. The manual repair for this
-        // case is not modeled, so the run is allowed to end without a leader.
+        // If the record names both an old and a new pair, an election needs seals from both pairs. The manual
+        // repair for this case is not modeled, so the run is allowed to end without a leader.
         self.lost_leader |= before && anew;
         if before {
             self.swap_volumes(one, other);

@@ -13,8 +13,8 @@ use crate::driver::context::Context;
 const SHORT_CHECKPOINT: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Repeats checkpoints until one is short. Gives up if a checkpoint takes more than half as long as the last.
-/// Clients are then dirtying pages about as fast as the disk writes them, so more checkpoints would not help.
+/// Repeats checkpoints until one is short, or takes more than half as long as the previous one. In the second
+/// case, clients dirty pages about as fast as the disk writes them, so more checkpoints would not help.
 pub(crate) async fn write_until_short(context: &Context) -> Result<(), CheckpointError> {
     let mut last = Duration::MAX;
     loop {

@@ -13,7 +13,7 @@ pub(crate) const MAX_PROBLEM_CHARS: usize = 1000;
 /// Two tasks share this state: one pushes WAL to the repository, and the other makes backups.
 pub(crate) struct Destination {
     pub(crate) repository: Repository,
-    /// Whether the repository accepts WAL. No backup can succeed otherwise. `None` until the first attempt.
+    /// Whether the repository accepts WAL, which every backup needs. `None` until the first attempt.
     pub(crate) connected: watch::Sender<Option<bool>>,
     /// Notified when PostgreSQL has finished a WAL file.
     pub(crate) wal_ready: Notify,
@@ -32,7 +32,7 @@ pub(crate) struct DestinationState {
     pub(crate) settled: BTreeSet<String>,
     /// File name of the last archived segment.
     pub(crate) last_segment: Option<String>,
-    /// The modification time of `last_segment`. Does not advance while the archive has a gap.
+    /// When the last archived segment was written. Does not advance while the archive has a gap.
     pub(crate) archived_until: Option<Timestamp>,
     pub(crate) archive_problem: Option<String>,
     pub(crate) backup_problem: Option<String>,

@@ -1,8 +1,8 @@
 //! Decides which pod template the StatefulSet uses.
 //!
-//! Every new pod gets the StatefulSet's current template, even a bad one. So pausing a failed roll-out is not
-//! enough. The operator rolls back to the *last good template*: the last one with which all members were
-//! ready (K12). It retries the new template when the spec or a referenced ConfigMap or Secret changes.
+//! Every new pod gets the StatefulSet's current template, even while a failed roll-out is paused. So the
+//! operator rolls back to the *last good template*: the last one with which all members were ready (K12).
+//! It retries the new template when the spec or a referenced ConfigMap or Secret changes.
 //!
 //! Templates are compared by a hash of their inputs, such as fields of the spec. A newer operator may build a
 //! different template from the same inputs, and that must not replace any pod.
