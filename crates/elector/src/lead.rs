@@ -10,8 +10,8 @@ use kubernetes::{
 };
 use tokio::sync::watch;
 
-/// Represents one task that works as the leader, and is counted until it is dropped. The Lease is released
-/// only when the count is 0 or the term's deadline has passed.
+/// Adds 1 to the count of tasks that work as the leader, until it is dropped. The Lease is released only
+/// when the count is 0 or the term's deadline has passed.
 #[derive(Debug)]
 struct ActiveWork(Arc<watch::Sender<usize>>);
 

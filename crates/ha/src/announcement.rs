@@ -22,7 +22,6 @@ pub struct SealReport {
     pub position: Position,
 }
 
-/// The state of a member's PostgreSQL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Condition {
@@ -33,10 +32,9 @@ pub enum Condition {
     Cloning,
     /// PostgreSQL has data but is not running.
     Stopped,
-    /// PostgreSQL is recovering and accepts no connections yet. If the announcement has a `timeline`, the
-    /// agent knows the state of the local WAL anyway. The member can then report a seal and be elected.
+    /// PostgreSQL is recovering and accepts no connections yet. The member can still report a seal and be
+    /// elected if the agent knows the state of its WAL. The announcement then has a `timeline`.
     Starting,
-    /// A hot standby.
     Standby,
     /// Out of recovery with a closed gate.
     Promoted,
@@ -53,7 +51,6 @@ pub struct Echo {
     pub sent_at: Instant,
 }
 
-/// The state of one member, as far as its peers need it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(clippy::struct_excessive_bools, reason = "a statement of state: each is a fact of its own")]
@@ -77,7 +74,7 @@ pub struct Announcement {
     /// The epoch for which the sender is being promoted. Unused, but older agent versions send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotes: Option<Epoch>,
-    /// When the sender's promotion last made progress, on the sender's clock. Set only by the leader.
+    /// When the sender's promotion last made progress, on its own clock. Set only if the record names it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion_moved_at: Option<Instant>,
     /// The sender has WAL left to replay. If it became the leader, clients would have to wait for the replay.
@@ -91,10 +88,9 @@ pub struct Announcement {
     /// The sender suspects that the leader of this epoch has failed. This is a pre-vote: the sender seals
     /// only when enough peers agree.
     pub suspects: Option<Epoch>,
-    /// The record names the sender as the leader, but the sender's PostgreSQL is not running as a primary. So
-    /// the peers may start an election without waiting for a timeout. Set only if no older life of the sender
-    /// can still run on its volume. While this flag is set, the sender's seal alone satisfies the electorates
-    /// of the terms that the sender led (§2).
+    /// The sender has given up the lead: the record names it, but it runs no primary, and neither can an
+    /// older life of it. The peers may then start an election without waiting for a timeout. The sender's
+    /// seal alone satisfies each electorate that was created under its lead (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
@@ -110,13 +106,13 @@ pub struct Announcement {
     /// Confirms the newest announcement that the sender has received from each peer.
     pub echoes: BTreeMap<MemberName, Echo>,
     /// An older life of the sender may still be running as a primary. The sender's seal then counts only in
-    /// electorates that list the sender as a standby. It does not count as a leader's seal (§2).
+    /// electorates that list it as a standby, not in those that name it as their leader (§2).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_life: bool,
     /// For display only: some parameters take effect only after a restart of PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
-    /// For the operator only: the generation of the last settings that PostgreSQL applied or refused.
+    /// For the operator only: the generation of the spec whose settings PostgreSQL last applied or refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// For display only: the error with which PostgreSQL refused the newest parameters.

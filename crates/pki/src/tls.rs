@@ -241,7 +241,6 @@ mod tests {
             peer_client_config(&self.bundle, with.certificate_pem(), with.key_pem()).unwrap()
         }
 
-        /// An ordinary client that trusts the cluster's authority and has no certificate of its own.
         fn anonymous_client(&self) -> ClientConfig {
             let builder =
                 ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
@@ -249,7 +248,6 @@ mod tests {
         }
     }
 
-    /// Runs a whole handshake in memory.
     fn handshake(client: ClientConfig, server: ServerConfig, name: &str) -> Result<(), rustls::Error> {
         let name = name.to_owned().try_into().unwrap();
         let mut client = ClientConnection::new(Arc::new(client), name).unwrap();

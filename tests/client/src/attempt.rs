@@ -1,5 +1,4 @@
-//! The content of a writer's log in the test client. A log holds the writer's identity, and the times and
-//! outcome of each attempt to write.
+//! A writer's log in the test client: the writer's identity, and the times and outcome of each attempt.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -19,7 +18,7 @@ pub(crate) struct LoggedAttempt {
     pub(crate) began: u64,
     /// When the outcome was known, according to [`clock::now`].
     pub(crate) ended: u64,
-    /// The wall-clock time when the outcome was known, in microseconds since 1970.
+    /// Like `ended`, but from the wall clock, which can jump.
     #[serde(default)]
     pub(crate) wall: u64,
     /// The address of the server that answered.
@@ -87,7 +86,6 @@ impl LoggedAttempt {
     }
 }
 
-/// Describes the writer or reader that a log belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WriterIdentity {
     /// The writer's name, which it also stores in each row that it inserts.
@@ -109,7 +107,6 @@ fn is_zero(size: &i32) -> bool {
     *size == 0
 }
 
-/// How a writer or a reader connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ConnectionMode {
@@ -134,16 +131,13 @@ impl ConnectionMode {
     }
 }
 
-/// What a writer writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Workload {
-    /// Single rows.
     #[default]
     Rows,
     /// Transfers of money between accounts. The sum of all balances stays constant.
     Transfers,
-    /// Appends to lists.
     Appends,
     /// Rows that are deleted again a little later.
     Deletes,

@@ -11,8 +11,7 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Waits until all members are ready, all standbys are in the electorate, and each PostgreSQL has the role
-/// that the record gives it.
+/// Waits until the cluster is whole, and queries to each member and to `pgwrite` confirm the roles.
 pub(crate) async fn wait_for_one_primary(
     world: &E2eWorld,
     cluster: &Cluster,

@@ -37,13 +37,11 @@ impl MemberIndex {
         MemberId { name: self.name(), incarnation: self.incarnation() }
     }
 
-    /// The member with this incarnation.
     pub fn of(incarnation: Incarnation) -> Option<Self> {
         Self::ALL.into_iter().find(|who| who.incarnation() == incarnation)
     }
 }
 
-/// One value for each member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PerMember<T>(pub [T; 3]);
 

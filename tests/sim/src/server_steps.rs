@@ -1,6 +1,5 @@
-//! Single steps of the PostgreSQL model, shared by the simulator and by `servers.rs`.
-//!
-//! The differential tests compare each step with real servers (`tests/differential`).
+//! Single steps of the PostgreSQL model. The simulator uses them, and `tests/differential` runs them through
+//! `servers.rs` to compare them with real servers.
 
 use ha::Upstream;
 
@@ -11,9 +10,9 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// A client commits on primary `m`, which writes the commit's WAL record and begins to flush it. The
-    /// commit then waits for the synchronous standbys, unless it is `weak` (`synchronous_commit = local`).
-    /// Returns the end position of the WAL record, or `None` if it could not be written.
+    /// Appends a commit with the WAL record ID `record` on primary `m`, and flushes it after the delay
+    /// `flush`. The commit waits for the synchronous standbys, unless it is `weak`, which stands for
+    /// `synchronous_commit = local`. Returns the end position of the record, or `None` if the write failed.
     pub(crate) fn commit_on(&mut self, m: usize, record: u64, weak: bool, flush: u64) -> Option<usize> {
         let now = self.now;
         let weak = weak && self.misreading != Some(Misreading::WeakCommitsWait);
@@ -35,9 +34,8 @@ impl World {
         Some(to)
     }
 
-    /// After a rewind, a data directory must stream WAL to become consistent. Returns the leader as the
-    /// upstream for that. The leader must be on the timeline that the directory was rewound to, and the
-    /// member's promise must allow the leader's epoch.
+    /// Returns the leader, from which a rewound member must stream WAL to become consistent. `None` if the
+    /// member was rewound to another timeline than the leader's, or if its promise names a newer epoch.
     pub(crate) fn catch_up_from(&self, m: usize) -> Option<Upstream> {
         let member = self.members.get(m)?;
         let timeline = member.promise.catching_up?;

@@ -5,8 +5,8 @@
 
 use ha::{Lsn, Position, Timeline};
 
-/// One WAL record. It names its predecessor, so two logs that share a record also share all earlier records.
-/// The simulator uses `prev` to detect a standby that appends streamed WAL to a log that has diverged (I11).
+/// One WAL record. It names its predecessor in `prev`. The simulator uses that to detect a standby that
+/// appends streamed WAL to a log that has diverged (I11).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SimWalRecord {
     pub id: u64,
@@ -15,7 +15,6 @@ pub struct SimWalRecord {
     pub timeline: u32,
 }
 
-/// A log and how much of it would survive a power cut.
 #[derive(Debug, Clone, Default)]
 pub struct Wal {
     /// All valid records.
@@ -25,12 +24,10 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// The end of the log, which is the number of its records.
     pub fn end(&self) -> usize {
         self.records.len()
     }
 
-    /// The timeline of the last record.
     pub fn timeline(&self) -> Timeline {
         Timeline(self.records.last().map_or(0, |rec| rec.timeline))
     }

@@ -6,12 +6,13 @@ use std::time::Duration;
 use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
 
-/// The pause after an incomplete attempt, a change of the wanted objects, or a restart of PostgreSQL.
+/// The time between the starts of two attempts, if the first skipped an object, the wanted objects have
+/// changed, or PostgreSQL has restarted.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after PostgreSQL has refused a role or database. The agent must retry, because it does not
+/// The interval while PostgreSQL refuses a role or database. The agent must retry, because it does not
 /// notice when a user fixes the cause with SQL.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(30);
-/// The pause if nothing has changed and nothing was refused.
+/// The interval if nothing has changed and nothing was refused.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -19,8 +20,8 @@ pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
 #[derive(Debug, Default)]
 struct LastAttempt {
-    /// The run of PostgreSQL (`ServerFacts::run`, which changes at each start) and the version of the wanted
-    /// objects during the attempt. `None` if the attempt skipped an object.
+    /// The run of PostgreSQL (a number that changes at each start), and the version of the wanted objects.
+    /// `None` if the attempt skipped an object.
     complete_for: Option<(u64, String)>,
     /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,

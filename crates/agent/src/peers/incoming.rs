@@ -1,4 +1,4 @@
-//! Authenticates each incoming connection, then receives the client's announcements or answers its question.
+//! Authenticates each incoming connection, then receives announcements or answers a [`Question`].
 //!
 //! Any pod may connect, but only a peer certificate proves membership of the cluster. Unauthenticated
 //! connections have their own limit, so they never evict a member's connection. When that limit is exceeded,
@@ -95,7 +95,6 @@ async fn serve_connection(
     }
 }
 
-/// Sends one answer and closes the connection.
 async fn send_answer(
     to: &mut (impl AsyncWrite + Unpin),
     question: Question,

@@ -1,11 +1,10 @@
-//! Stores each peer's last announcement (status message), and when the peer last confirmed that it hears this
-//! member.
+//! Stores each peer's last announcement, and when the peer last confirmed that it hears this member.
 //!
 //! A boot identifies one run of a member's supervisor. Two rules decide whether an announcement replaces the
 //! stored one:
 //! - If both have the same boot, the new announcement must have been sent later.
-//! - Otherwise, it must arrive over a newer connection. This rule rejects an older agent process that resumes
-//!   after a freeze, because that process still uses its old connection.
+//! - If the boots differ, the new announcement must arrive over a newer connection. This rejects an older
+//!   agent process that resumes after a freeze, because that process still uses its old connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -54,8 +53,8 @@ impl PeerTable {
         Self { member, boot, entries: BTreeMap::new() }
     }
 
-    /// Stores an announcement. Connections are numbered in the order in which they were accepted. Returns
-    /// whether the change should wake the agent's main loop.
+    /// Stores an announcement, and returns whether it should wake the agent's main loop. `connection` is
+    /// higher for a connection that was accepted later.
     pub(super) fn receive(&mut self, connection: u64, received: Announcement, now: Instant) -> bool {
         let name = received.member.name.clone();
         if name == self.member {
@@ -107,7 +106,6 @@ impl PeerTable {
         true
     }
 
-    /// Forgets silent members that do not belong to the cluster any more.
     pub(super) fn forget_former_peers(&mut self, peers: &BTreeMap<MemberName, IpAddr>, now: Instant) {
         self.entries
             .retain(|name, entry| peers.contains_key(name) || now.since(entry.peer.heard_at) < FORGET_AFTER);
@@ -135,7 +133,6 @@ mod tests {
         MemberName(text.to_owned())
     }
 
-    /// An announcement of `pg-1`.
     fn announcement_of(boot: u64, sent_at: u64) -> Announcement {
         let (_, peer) = fixtures::peer(1, |_| {});
         Announcement { boot: Boot(boot), sent_at: Instant(sent_at), released: false, ..peer.announcement }

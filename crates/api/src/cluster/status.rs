@@ -86,7 +86,7 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<LastFailover>,
 
-    /// The last promotion that a user forced, and how much data was lost as a result. Never cleared.
+    /// The last promotion that a user forced, and the known loss of data that it caused. Never cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_data_loss: Option<LastDataLoss>,
 
@@ -202,7 +202,7 @@ pub struct MemberStatus {
     /// Whether a long WAL replay, rewind or clone made progress in the last minute. If so, roll-outs wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// Lists each Secret whose password does not work, with cause and remedy. Reported only by the leader.
+    /// The Secrets whose passwords PostgreSQL rejects, with cause and remedy. Reported only by the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub passwords_differ: Option<String>,

@@ -1,16 +1,16 @@
-//! Asynchronous mode. A time-limited lease in the record, not a quorum, gives the leader its *authority*: the
-//! right to run as the primary (§1.2, §5).
+//! Asynchronous mode. The leader's *authority*, its right to run as the primary, comes from a time-limited
+//! lease in the record instead of a quorum (§1.2, §5).
 //!
 //! **Lease.** The leader must stop before any peer considers the lease expired. The leader stops after 9/10
 //! of the lease duration, counted from when it began to send its last renewal. A peer waits for 5/4 of the
 //! duration, counted from when it saw that renewal. The margin allows for clocks that run 10 % fast or slow.
 //! A restarted agent cannot tell how old its lease is, so it has no authority until it rewrites the lease.
 //!
-//! **API server down.** A healthy primary continues without the API server (§1.4). The leader sends periodic
-//! announcements, which its peers confirm. After a peer hears one, it starts no election for 7/10 of the
-//! lease duration. So once all electable members have confirmed an announcement, the leader may continue for
-//! 2/10 of the duration, counted from just before sending. The margin covers clock drift and late fencing:
-//! if the driver hangs, the supervisor needs up to five seconds to kill PostgreSQL.
+//! **API server down.** A healthy primary continues without the API server (§1.4). A peer that receives an
+//! announcement from the leader starts no election for 7/10 of the lease duration. Once all electable members
+//! have confirmed an announcement, the leader may continue for 2/10 of the duration, counted from just before
+//! it sent that announcement. The remaining 5/10 cover clock drift and late fencing: if the driver hangs, the
+//! supervisor needs up to five seconds to kill PostgreSQL.
 //!
 //! **Loss.** A failover may lose at most `maxLag` bytes, measured against the highest position that the
 //! leader is known to have written. That position comes from the leader's announcements, from the record, or
@@ -80,9 +80,9 @@ fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// During a switchover, only a member with all of the leader's WAL may win until the returned deadline. The
-/// leader's shutdown may be slow, so the timeout counts from the end of the shutdown. While the leader is
-/// still shutting down, the timeout counts from the start of the switchover.
+/// Until the returned deadline, a switchover accepts only a successor that has all of the leader's WAL. The
+/// timeout counts from the start of the switchover. It starts again when the leader has shut down, because
+/// the shutdown may be slow.
 fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
@@ -90,8 +90,8 @@ fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
 }
 
 /// Whether a candidate at `position` is at most `maxLag` behind the leader. `leader` is the leader's vote,
-/// which exists once the leader is sealed and says where its WAL ends. The vote may come from a later life
-/// than the record names. Its position is then only a lower bound of what the leader wrote.
+/// which exists once the leader has sealed and reported the end of its WAL. If the leader has restarted since
+/// it was elected, it may have written more WAL than its vote reports.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
@@ -110,9 +110,9 @@ pub(super) fn is_within_max_lag(
     }
 }
 
-/// Does nothing in production, where the lease counts only from a successful swap ([`crate::Memory::won`]). A
-/// simulator can switch off the safety rule `OwnLease` or `DeadlineBeforeRequest`. This function then makes
-/// the lease count from when the record was read, which is unsafe.
+/// Does nothing in production, where the lease counts only from a successful swap ([`crate::Memory::won`]).
+/// If a simulator switches off `OwnLease` or `DeadlineBeforeRequest`, this function makes the lease count
+/// from when the record was read, which is unsafe.
 pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     let (Some(version), rules) = (ctx.snapshot.version, &ctx.memory.rules) else { return };
     let forgotten = ctx.memory.lease_from.is_none() && !rules.hold(Rule::OwnLease);

@@ -108,8 +108,8 @@ fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
     })
 }
 
-/// The condition `Ready` while the cluster has no data yet. No leader exists that could summarize problems,
-/// so the message lists the problems of all members. Without problems, it lists what the members wait for.
+/// The condition `Ready` while the cluster has no data yet. There is no leader to summarize problems, so the
+/// message lists the problems of all members. If there are none, it lists what the members wait for.
 fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
     let refusal = inputs.refusal.iter().map(|(_, why)| (None, why.as_str()));
     let reported = inputs.reported_members().iter();
@@ -293,13 +293,13 @@ fn refused_parameters_message(pod: &str, why: &str, in_force: bool) -> String {
     format!("{pod} refuses {what}, {meanwhile}: {why}; correct {field}")
 }
 
-/// The first member whose running PostgreSQL refused parameters, and why.
+/// The first member that refused parameters or `pg_hba.conf` lines, and why.
 fn refused_parameters<'a>(inputs: &'a StatusInputs<'_>) -> Option<(&'a str, &'a str)> {
     let mut members = inputs.reported_members().iter();
     members.find_map(|member| Some((member.name.as_str(), member.parameters_refused.as_deref()?)))
 }
 
-/// This condition exists only while a pod template is rolled back.
+/// This condition exists only while the last good pod template is used in place of the spec's.
 fn halted(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let why = inputs.halted.as_ref()?;
     let correct = match inputs.observed.cluster.spec.image {

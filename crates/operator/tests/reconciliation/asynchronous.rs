@@ -1,5 +1,5 @@
-//! Tests roll-outs, replacements and the quorum in asynchronous mode. In this mode the electorate is empty.
-//! Instead, a standby counts as a copy of the data if the current leader reports that it is streaming.
+//! Tests roll-outs, replacements and the quorum in asynchronous mode. The electorate is empty in this mode,
+//! so the operator counts a standby as a copy of the data if the current leader reports that it streams.
 
 use crate::common::{MINIMAL, cluster, led_by_pg_0, member_pod, nothing, observed_at, parse, record};
 use api::PostgresCluster;

@@ -53,7 +53,6 @@ pub(super) struct Pgbench {
 }
 
 impl Pgbench {
-    /// pgbench will write its logs to `scratch`.
     pub(super) fn new(binaries: &Binaries, scratch: &Path) -> Self {
         Self { program: binaries.program("pgbench"), scratch: scratch.to_owned() }
     }
@@ -62,7 +61,6 @@ impl Pgbench {
         self.run(at, &["--initialize", "--quiet", "--scale", &scale.to_string()]).await.map(drop)
     }
 
-    /// Runs pgbench against the primary at `at` for one [`SLICE`].
     pub(super) async fn drive(&self, at: Ipv4Addr, clients: u32, into: &mut LoadSamples) -> Result<()> {
         let (threads, clients) = (clients.min(THREADS).to_string(), clients.to_string());
         let seconds = SLICE.as_secs().to_string();

@@ -46,7 +46,6 @@ impl ThrowawayServer {
         server
     }
 
-    /// Starts a standby that streams from this server.
     pub(super) async fn standby(&self) -> Self {
         let directory = directory();
         run(program(&self.programs, "pg_basebackup", directory.path())
@@ -101,7 +100,6 @@ impl ThrowawayServer {
         }))
     }
 
-    /// Repeats the query until it returns `wanted`.
     pub(super) async fn until(&self, sql: &str, wanted: &str) {
         let start = Instant::now();
         loop {

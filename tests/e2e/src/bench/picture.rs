@@ -45,8 +45,8 @@ pub(crate) fn write(lines: &[ResultLine], directory: &Path) -> Result<Vec<String
     Ok(chosen.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Chooses one repetition for each fault and series, and returns it with the file name of its picture. The
-/// choice is the median by longest gap in writes. Failed repetitions count only if none succeeded.
+/// For each fault and series, returns a file name and the repetition whose longest gap is the median. Failed
+/// repetitions count only if none succeeded.
 fn chosen(lines: &[ResultLine]) -> Vec<(String, &ResultLine)> {
     let mut settings: BTreeMap<String, usize> = BTreeMap::new();
     for line in lines {
@@ -73,7 +73,6 @@ fn chosen(lines: &[ResultLine]) -> Vec<(String, &ResultLine)> {
     chosen
 }
 
-/// Maps a time to an x coordinate.
 struct Axis {
     start: i64,
     end: i64,
@@ -126,7 +125,6 @@ pub(crate) fn svg(line: &ResultLine) -> String {
     )
 }
 
-/// Draws a dashed vertical line with a label.
 fn draw_marker(out: &mut String, x: f64, bottom: f64, color: &str, (label, label_y): (&str, f64)) {
     let _ = writeln!(
         out,
@@ -137,7 +135,6 @@ fn draw_marker(out: &mut String, x: f64, bottom: f64, color: &str, (label, label
     );
 }
 
-/// Draws the acknowledged writes of one kind of connection.
 fn draw_panel(
     out: &mut String,
     axis: &Axis,
@@ -280,7 +277,6 @@ mod tests {
         {
             assert!(svg.contains(text), "{text} is not in {svg}");
         }
-        // Well-formed XML closes every tag.
         let opened = svg.matches('<').count() - svg.matches("</").count() - svg.matches("/>").count();
         assert_eq!(opened, svg.matches("</").count(), "{svg}");
     }

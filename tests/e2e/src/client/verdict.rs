@@ -30,12 +30,11 @@ pub(crate) struct Judgement {
     pub(crate) mode: String,
     #[serde(default)]
     workload: String,
-    /// The number of acknowledged attempts.
     pub(crate) ok: u64,
     /// The number of refused attempts.
     pub(crate) error: u64,
     pub(crate) unknown: u64,
-    /// Acknowledged attempts that began within the time window for which the summary was requested.
+    /// Acknowledged attempts that began within the period that this summary covers.
     pub(crate) ok_begun: u64,
     pub(crate) longest_gap: Gap,
     /// The number of answers from each server address.
@@ -82,8 +81,8 @@ impl Judgement {
         ["", "rows"].contains(&self.workload.as_str())
     }
 
-    /// Sets `mode` to the workload's name, unless the workload inserts single rows. Gaps are reported by
-    /// `mode`, so this keeps the gaps of different workloads apart. They are not comparable.
+    /// Sets `mode` to the workload's name, unless the workload inserts single rows. Gaps are labeled with
+    /// `mode`, and the gaps of different workloads are not comparable.
     pub(super) fn by_workload(mut self) -> Self {
         if !self.is_of_rows() {
             self.mode.clone_from(&self.workload);
@@ -91,8 +90,7 @@ impl Judgement {
         self
     }
 
-    /// Describes all violations except lost rows. Asynchronous mode may lose rows at the end of the WAL, but
-    /// that explains none of the violations listed here.
+    /// Describes all violations except lost rows, which asynchronous mode allows.
     fn wrong(&self) -> Option<String> {
         let kinds = [
             ("rows doubled", self.duplicated),
@@ -130,9 +128,9 @@ impl fmt::Display for Judgement {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Verdict {
     pub(crate) writers: Vec<Judgement>,
-    /// The check of which members acknowledged writes, and when.
+    /// Overlaps between members that acknowledged writes.
     members: Members,
-    /// The check of which members were observed out of recovery, and when.
+    /// Overlaps between members that were observed out of recovery.
     primaries: Members,
     /// For each client whose log could not be included: its pod name and the error.
     #[serde(skip)]
@@ -164,14 +162,13 @@ impl Verdict {
         wrong
     }
 
-    /// Returns how many acknowledged rows were found, and how many were lost.
     pub(crate) fn found_and_lost(&self) -> (u64, u64) {
         let sum = |count: fn(&Judgement) -> u64| self.writers.iter().map(count).sum();
         (sum(|log| log.found), sum(|log| log.lost))
     }
 }
 
-/// Returns a text with the longest gap of each kind of writer, and the longest gap overall.
+/// Returns a text with each writer's longest gap, and the longest gap overall. Readers do not count.
 pub(crate) fn gaps(logs: &[Judgement]) -> (String, Duration) {
     let writers = || logs.iter().filter(|log| log.mode != "read");
     let text = writers().map(|log| format!("{} {} ms", log.mode, log.longest_gap.ms)).collect::<Vec<_>>();

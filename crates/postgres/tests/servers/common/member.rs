@@ -26,7 +26,6 @@ pub(crate) enum ShutdownMode {
     Immediate,
 }
 
-/// One test member: its volume, its settings, and its server process if that is running.
 pub(crate) struct PgMember {
     pub(crate) lab: Arc<PgLab>,
     pub(crate) layout: Layout,
@@ -67,7 +66,6 @@ impl PgMember {
         member
     }
 
-    /// Creates a data directory on the empty volume and starts the server as a primary.
     pub(crate) async fn initialize(&mut self) {
         initdb(&self.lab.binaries, &self.layout).await;
         self.start_primary().await;
@@ -106,7 +104,6 @@ impl PgMember {
         self.spawn().await;
     }
 
-    /// As `try_start_standby`, with `leader` as the upstream.
     pub(crate) async fn try_start_standby_of(&mut self, leader: &Self) {
         self.settings.protocol.upstream = Some(leader.upstream());
         self.try_start_standby().await;
@@ -139,7 +136,6 @@ impl PgMember {
         Prober::new(self.layout.clone()).observe(TIMEOUT).await
     }
 
-    /// Polls until the condition holds. Panics with the last observation after the timeout.
     pub(crate) async fn wait_for(&self, what: &str, condition: impl Fn(&Observation) -> bool) -> Observation {
         let start = Instant::now();
         let mut prober = Prober::new(self.layout.clone());
@@ -178,7 +174,6 @@ impl PgMember {
         assert!(self.ends_within(TIMEOUT).await, "the server does not stop");
     }
 
-    /// Whether the postmaster exits within `timeout`.
     pub(crate) async fn ends_within(&mut self, timeout: Duration) -> bool {
         let ended = tokio::time::timeout(timeout, self.server.as_mut().unwrap().wait()).await.is_ok();
         if ended {
@@ -187,7 +182,6 @@ impl PgMember {
         ended
     }
 
-    /// Kills the postmaster and all its children.
     pub(crate) async fn kill(&mut self) {
         let mut server = self.server.take().unwrap();
         let parent = server.id().unwrap();
@@ -210,14 +204,12 @@ impl PgMember {
         WalReader::new(&self.lab.binaries, &self.layout.data(), self.control().await.segment)
     }
 
-    /// Replaces the user's parameters of a running server and reloads.
     pub(crate) async fn configure(&mut self, user: UserParameters) {
         self.settings.user = user;
         self.settings.write(&self.layout).await.unwrap();
         self.reload().await;
     }
 
-    /// Writes `self.settings.protocol` and reloads.
     pub(crate) async fn reload_protocol(&self) {
         self.settings.write_protocol(&self.layout).await.unwrap();
         self.reload().await;
@@ -236,7 +228,6 @@ impl PgMember {
         reload(&self.layout, &self.session().await, TIMEOUT).await.unwrap();
     }
 
-    /// The last 60 lines of the server's log.
     pub(crate) fn log(&self) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();

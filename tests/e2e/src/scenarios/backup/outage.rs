@@ -13,7 +13,7 @@ use super::{archive_all, backup, expect_condition, restore, sql, store, wait_for
 use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::world::E2eWorld;
 
-/// The number of INSERT statements. Each inserts [`ROWS`] rows, and together they write about 200 MB.
+/// Together, the INSERT statements write about 200 MB.
 const STATEMENTS: usize = 20;
 const ROWS: usize = 10_000;
 const SUM: &str = "SELECT count(*), sum(hashtext(text)::bigint) FROM large";
