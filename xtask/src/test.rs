@@ -1,6 +1,7 @@
 //! Runs all layers of tests, or one. The last line says how many tests passed and failed.
 //!
-//! CI runs `cargo xtask test`. A rig that this command started is removed at the end, also after a failure.
+//! CI runs `cargo xtask test`. A rig that this command started is removed at the end, unless a test has
+//! failed and `--keep` is given.
 
 mod backup;
 mod chart;
@@ -110,14 +111,12 @@ impl Layer {
     }
 }
 
-/// The result of one layer, and its line in the closing table.
 struct LayerResult {
     name: String,
     line: String,
     counts: Counts,
 }
 
-/// Runs the chosen layers, and prints the time of each, the failures and the totals.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let mut rig = None;
     let mut results = Vec::new();

@@ -4,13 +4,13 @@
 
 /// The types of the conditions in `status.conditions`.
 pub mod types {
-    /// True only when a write succeeded in the current epoch.
+    /// True when the leader is ready and the Service `pgwrite` routes to it in the current epoch.
     pub const READY: &str = "Ready";
     /// True while objects or members are being changed.
     pub const PROGRESSING: &str = "Progressing";
-    /// True while fewer members are healthy than the spec asks for.
+    /// True while a member is missing, is not ready, or reports a problem.
     pub const DEGRADED: &str = "Degraded";
-    /// True while enough standbys are streaming to acknowledge commits and to allow a failover.
+    /// True while enough standbys are ready to acknowledge commits. A failover may need more of them.
     pub const QUORUM_AVAILABLE: &str = "QuorumAvailable";
     /// False if the operator refuses a spec that the API server has admitted.
     pub const SPEC_VALID: &str = "SpecValid";
@@ -106,7 +106,7 @@ pub mod reasons {
     pub const PAUSED: &str = "Paused";
     /// All members are healthy.
     pub const ALL_HEALTHY: &str = "AllHealthy";
-    /// Some members are not ready or are not streaming WAL.
+    /// Some members are missing or not ready.
     pub const MEMBERS_MISSING: &str = "MembersMissing";
     /// All members are ready, but one of them reports a problem that needs attention.
     pub const MEMBER_PROBLEM: &str = "MemberProblem";

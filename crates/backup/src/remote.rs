@@ -15,13 +15,11 @@ pub struct RemoteIdentity {
     pub authority: String,
 }
 
-/// A pgBackRest server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
     /// The server's certificate must be valid for this host name.
     pub host: String,
     pub port: u16,
-    /// The client's certificate.
     pub identity: RemoteIdentity,
 }
 
@@ -29,7 +27,6 @@ pub struct Remote {
 pub(crate) type Options = Vec<(String, String)>;
 
 impl RemoteIdentity {
-    /// Writes the certificates and the key to files, and returns the options that name these files.
     fn install(&self, directory: &Path, prefix: &str) -> Result<Options, Error> {
         let files = [("ca", &self.authority), ("cert", &self.certificate), ("key", &self.key.0)];
         let install = |(kind, pem): (&str, &String)| {
@@ -39,8 +36,8 @@ impl RemoteIdentity {
         files.into_iter().map(install).collect()
     }
 
-    /// Writes the PEM files, and returns the options for a pgBackRest server. The server admits a client only
-    /// if the client's certificate has the common name `client`.
+    /// Writes the PEM files, and returns the options for a pgBackRest server. `client` is the common name
+    /// that the server requires in the certificates of its clients.
     pub(crate) fn server_options(
         &self,
         directory: &Path,

@@ -12,10 +12,9 @@ pub enum Deleted {
     Changed,
 }
 
-/// The preconditions of a deletion, and its effect on dependents (objects that the deleted object owns).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
-    /// Whether dependents are kept. If false, Kubernetes deletes them in the background.
+    /// Whether the objects that this one owns are kept. If false, Kubernetes deletes them in the background.
     pub orphan: bool,
     /// Whether the deletion fails if the object has changed since it was read. The UID is always compared.
     pub unchanged: bool,
@@ -24,12 +23,9 @@ pub struct Deletion {
 }
 
 impl Deletion {
-    /// Deletes the object only if its UID and resourceVersion are unchanged. Dependents are deleted too.
     pub const UNCHANGED: Self = Self { orphan: false, unchanged: true, grace_seconds: None };
-    /// Deletes the object if its UID is the same, even if it was modified. Dependents are deleted too.
     pub const SAME: Self = Self { orphan: false, unchanged: false, grace_seconds: None };
-    /// Like `UNCHANGED`, but keeps the dependents. The operator uses this to replace a StatefulSet without
-    /// deleting its pods, when the immutable claim templates must change (K13).
+    /// Used to replace a StatefulSet without deleting its pods, when its claim templates change (K13).
     pub const ORPHAN: Self = Self { orphan: true, unchanged: true, grace_seconds: None };
 }
 

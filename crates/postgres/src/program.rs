@@ -15,7 +15,6 @@ use crate::environment;
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 use crate::steps::{self, StepKind};
 
-/// How many of the last lines of standard error are kept for the error message.
 const KEPT_LINES: usize = 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +28,6 @@ pub enum ProgramError {
     #[error("{program} made no progress for {timeout:?} and was killed: {stderr}")]
     Timeout {
         program: String,
-        /// The time without progress after which the program was killed.
         timeout: Duration,
         stderr: String,
     },
@@ -78,7 +76,7 @@ impl PgProgram {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Builds the command. The program is killed when its process handle is dropped.
+    /// The program is killed when its process handle is dropped.
     pub(crate) fn command(&self) -> Command {
         let container = std::env::vars_os();
         let environment = if self.like_server {

@@ -1,8 +1,7 @@
 //! Builds the command that starts a server, removes the files that an earlier server has left, and signals
 //! server processes.
 //!
-//! In a pod, the supervisor runs the start command. A server must not be started on a data directory with an
-//! unfinished rewind (P22). Tested by `tests/servers/lifecycle.rs`.
+//! In a pod, the supervisor runs the start command. The tests are in `tests/servers/lifecycle.rs`.
 
 mod connection_probe;
 mod prober;
@@ -32,7 +31,6 @@ pub struct StartCommand {
     pub args: Vec<OsString>,
 }
 
-/// Why a server cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     #[error("there is no data directory")]
@@ -45,7 +43,8 @@ pub enum ServerError {
 }
 
 impl StartCommand {
-    /// The command for this member's data directory. All settings are in its configuration files.
+    /// Fails after an unfinished rewind, because no server may start on such a data directory (P22). The
+    /// command passes no settings: they are all in the configuration files.
     pub fn new(binaries: &Binaries, layout: &Layout) -> Result<Self, ServerError> {
         if !layout.has_data() {
             return Err(ServerError::NoData);
@@ -58,15 +57,14 @@ impl StartCommand {
         Ok(Self { program, args })
     }
 
-    /// The server's environment, which is derived from that of the calling process.
     pub fn environment(&self) -> Vec<(OsString, OsString)> {
         environment::server_environment(std::env::vars_os(), &self.program)
     }
 }
 
-/// Resets directory permissions, and removes the lock files and the socket of an earlier server. The process
-/// ids in those lock files may have been reused. The caller must hold the lock on the volume, and must know
-/// that no process of the earlier server is left.
+/// Resets directory permissions, and removes the lock files and the socket of an earlier server. A stale lock
+/// file blocks the start if its process id has been reused. The caller must hold the lock on the volume, and
+/// must know that no process of the earlier server is left.
 pub fn remove_stale_files(layout: &Layout) -> Result<(), ServerError> {
     layout.prepare()?;
     durable::remove(&layout.data().join("postmaster.pid"))?;

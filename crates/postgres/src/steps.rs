@@ -1,8 +1,8 @@
 //! Lets crash tests observe every step whose effect outlives this process.
 //!
 //! The agent can crash after any step, so `tests/agent` kills it after each one. To see the steps, the test
-//! program registers a [`Watcher`] in its `main`. Production code never calls [`set_watcher`], so there
-//! [`report`] costs only one atomic load.
+//! program registers a [`Watcher`] in its `main`. Production has no watcher, so a call of [`report`] costs
+//! only one atomic load.
 
 use std::sync::OnceLock;
 

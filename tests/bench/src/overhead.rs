@@ -44,7 +44,6 @@ pub(crate) enum StorageKind {
 }
 
 impl StorageKind {
-    /// A directory on this storage that a server may write to.
     fn directory(self) -> PathBuf {
         PathBuf::from(match self {
             Self::Disk => "/var/lib/postgresql",

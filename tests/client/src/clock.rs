@@ -27,8 +27,8 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// The microseconds to add to a timestamp of `self`'s process to convert it to the clock of `other`'s
-    /// process. `None` if the boot IDs differ or are unknown: the monotonic clocks are then not comparable.
+    /// The microseconds to add to a timestamp that is based on `self`, to make it comparable with those based
+    /// on `other`. `None` if the boot IDs differ or are unknown.
     pub(crate) fn shift_to(&self, other: &Self) -> Option<i64> {
         if self.boot.is_empty() || self.boot != other.boot {
             return None;

@@ -1,9 +1,8 @@
 //! Makes numbered write attempts at a steady pace.
 //!
-//! A writer normally simulates one client, and logs each attempt before it begins the next. With a fresh
-//! connection per attempt and `at_once` above 1, it simulates many independent clients instead. Each attempt
-//! then starts on schedule, or up to 50 ms late if earlier attempts still hang. Waiting for a hanging attempt
-//! would hide what new clients experience, a measuring error known as coordinated omission.
+//! A writer normally simulates one client, and logs each attempt before it begins the next. A writer that
+//! opens a fresh connection per attempt can also simulate many clients, by letting its attempts overlap.
+//! Waiting for a hanging attempt would hide what new clients experience (coordinated omission).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +30,7 @@ pub(crate) struct PacedWriter {
     pub(crate) connector: Arc<Connector>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) plan: WriterStatements,
-    /// The interval between the starts of two attempts. After a slower attempt, the next starts at once.
+    /// The interval between the starts of two attempts, unless the first takes longer than this.
     pub(crate) every: Duration,
     /// How many attempts with fresh connections may run at once. At least 1.
     pub(crate) at_once: usize,

@@ -4,10 +4,8 @@
 //! gate, each of their writes would fail with error 25006 (read-only transaction). With a closed gate, their
 //! login fails with error 28000 (invalid authorization), and they reconnect (P25).
 //!
-//! The gate stays closed until all of these hold:
-//! - The record names another leader.
-//! - The EndpointSlice of the Service `pgwrite` ("the slice") no longer points to this pod.
-//! - kube-proxy has had time to apply that change.
+//! The gate stays closed while the EndpointSlice of the Service `pgwrite` ("the slice") points to this pod.
+//! If another member leads, the gate also waits until kube-proxy has had time to apply the new slice.
 //!
 //! If the slice does not change, the gate opens after a timeout, so that readers are not locked out forever.
 //! A standby that was not the leader keeps its gate open, so that reads do not depend on the API server.
@@ -22,8 +20,8 @@ const PROXY_DELAY: Duration = Duration::from_secs(1);
 /// How long the gate stays closed once another member leads, if the slice still points to this pod or cannot
 /// be read.
 const MAX_CLOSED_WITH_LEADER: Duration = Duration::from_secs(5);
-/// How long the gate stays closed while no other member leads. The gate must open eventually, because this
-/// member may have the only readable copy of the data.
+/// How long the gate stays closed while no other member leads and the slice may still point to this pod. The
+/// gate must open eventually, because this member may have the only readable copy of the data.
 const MAX_CLOSED_WITHOUT_LEADER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -35,7 +33,6 @@ struct DrainState {
     here: Option<bool>,
     /// When the slice was last seen to point here.
     last_here_at: Option<Instant>,
-    /// Whether this member has been seen as the leader.
     was_leader: bool,
     /// Since when the record names another leader.
     other_leader_since: Option<Instant>,
@@ -64,7 +61,7 @@ impl RouteDrain {
         }
     }
 
-    /// Call this while PostgreSQL is a primary, so that its next failure gets the full timeout again.
+    /// Call this while PostgreSQL is a primary. It resets the timer for `MAX_CLOSED_WITHOUT_LEADER`.
     pub(crate) fn observe_primary(&self) {
         self.lock().without_leader_since = None;
     }

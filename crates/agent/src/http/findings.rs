@@ -5,8 +5,7 @@ use serde::Serialize;
 
 use crate::peers::MemberNotes;
 
-/// The CRD's schema allows this many directories of diverged WAL in a member's status. Diverged WAL is WAL
-/// that the leader's history lacks. The agent saves it in a directory before a rewind or clone discards it.
+/// The CRD's schema allows this many directories of diverged WAL in a member's status.
 const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
 /// The problems that the agent's periodic checks last found.
@@ -21,15 +20,14 @@ pub struct Findings {
     pub many_savepoints: Vec<String>,
     /// The leader only: a message that names each Secret whose password does not work, the cause and the fix.
     pub passwords_differ: Option<String>,
-    /// Diverged WAL that is kept aside until the user deletes its directory (§4 step 10).
+    /// Diverged WAL that the agent saved before a rewind or clone. Only the user deletes it (§4 step 10).
     pub diverged_wal: Vec<DivergedWal>,
     /// Set while the volume is nearly full: a message that says what uses the space and what to do.
     pub volume: Option<String>,
 }
 
 impl Findings {
-    /// Returns the findings that are sent to the peers. The leader writes them to the PostgresCluster's
-    /// status.
+    /// Selects the findings to send to the peers. The leader copies them into the PostgresCluster's status.
     pub(crate) fn notes(&self, problem: Option<String>) -> MemberNotes {
         let kept = |kept: &DivergedWal| api::KeptWal {
             path: kept.path.clone(),
@@ -44,7 +42,6 @@ impl Findings {
     }
 }
 
-/// One directory of diverged WAL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DivergedWal {

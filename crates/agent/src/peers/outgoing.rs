@@ -106,7 +106,8 @@ async fn announce_until_closed(
     }
 }
 
-/// Connects to a peer. Marks the peer as dead if both its agent and its supervisor refuse the connection.
+/// Marks the peer as dead if both its agent and its supervisor refuse the connection. The agent's refusal
+/// alone is not enough, because a live supervisor restarts a crashed agent at once.
 async fn dial(name: &MemberName, address: IpAddr, shared: &Shared) -> io::Result<TcpStream> {
     let since = clock::now();
     let dialled = connect(SocketAddr::new(address, shared.options.port)).await;
@@ -130,7 +131,7 @@ async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await?
 }
 
-/// Disables Nagle's algorithm, and sets keepalives that detect a dead network within seconds.
+/// The keepalives detect a dead network within seconds.
 pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;

@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) enum LockAttempt {
     Obtained,
-    /// The file system does not support locks. No other process can hold the lock, so PostgreSQL may start.
+    /// The file system does not support locks. PostgreSQL may then start without the lock.
     Unsupported,
     Failed(io::Error),
     NotDue,
@@ -44,7 +44,6 @@ impl VolumeLock {
         self.held.is_some()
     }
 
-    /// Whether the lock is held, or the file system has no locks.
     pub(super) fn permits_start(&self) -> bool {
         self.held() || self.unsupported
     }

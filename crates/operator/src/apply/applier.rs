@@ -51,7 +51,7 @@ impl Applier {
         self.calls.get(&cluster.namespace, name).await.map_err(|source| ApplyError::object::<K>(name, source))
     }
 
-    /// Applies an object if it has changed since its last apply. Returns the API server's copy of the object.
+    /// Returns the API server's copy of the object.
     pub async fn apply<K: Object>(&self, cluster: &ValidatedCluster, object: &K) -> Result<K, ApplyError> {
         let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
         let there = self.get::<K>(cluster, &name).await?;
@@ -80,14 +80,13 @@ impl Applier {
     }
 }
 
-/// Fails if the existing object belongs to another owner or is being deleted.
 fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), ApplyError> {
     let (kind, name) = (K::kind(&()).into_owned(), there.name_any());
     let other = there
         .owner_references()
         .iter()
         .any(|owner| owner.controller == Some(true) && owner.uid != cluster.uid);
-    // An owner reference is enough even without the cluster label, because a user may have removed the label.
+    // An object that the cluster owns is ours even without the label, which a user may have removed.
     let ours = is_owned_by(there, Some(&cluster.uid)) || has_cluster_label(there, &cluster.name);
     match (ours, other, there.meta().deletion_timestamp.is_some()) {
         (true, false, false) => Ok(()),

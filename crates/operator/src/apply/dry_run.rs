@@ -20,7 +20,8 @@ use crate::{
     dereference::{facts::template_hash, objects::ObservedObjects},
 };
 
-/// Returns why the API server refuses the pod template; `None` if the template is accepted or already in use.
+/// Returns why the API server refuses the pod template. Returns `None` if the template is accepted or already
+/// in use, or if there is no StatefulSet yet.
 ///
 /// # Errors
 /// The dry run failed for a reason that has nothing to do with the template.
@@ -49,7 +50,6 @@ pub async fn find_refusal(
     find_pod_refusal(calls, &wanted, replaced).await
 }
 
-/// Returns why the API server refuses the pod that would replace `replaced`.
 async fn find_pod_refusal(
     calls: &Calls,
     stateful_set: &StatefulSet,
@@ -101,9 +101,8 @@ fn hash_of(stateful_set: &StatefulSet) -> Option<&str> {
     template_hash(stateful_set.spec.template.metadata.as_ref())
 }
 
-/// Whether an error means that the object itself was refused. A 403 can come from an admission webhook, or
-/// from a missing RBAC permission of the operator. Only the webhook's message contains "denied"
-/// (`admission webhook "…" denied the request: …`).
+/// A 403 can mean that an admission webhook refuses the object, or that the operator lacks an RBAC
+/// permission. The word "denied" tells them apart: `admission webhook "…" denied the request: …`.
 fn is_about_the_object(error: &CallError) -> bool {
     match error.class() {
         ErrorClass::Invalid => true,

@@ -9,7 +9,6 @@ use kubernetes::events::{EventRecorder, Severity};
 
 use crate::apply::{ApplyOutcome, Changes};
 
-/// Sends an Event for each notable change in `applied`, and one for each condition that has become bad.
 /// `status` is the new status, and `cluster.status` the previous one.
 pub(super) async fn send_events(
     events: &EventRecorder,

@@ -19,7 +19,6 @@ fn api_server(code: u16, message: &'static str) -> (Calls, RequestLog) {
     api_server_for(&["statefulsets", "pods"], code, message)
 }
 
-/// Simulates an API server that refuses requests for `kinds` with `code` and `message`, and accepts the rest.
 fn api_server_for(kinds: &'static [&str], code: u16, message: &'static str) -> (Calls, RequestLog) {
     fake_api(move |request| {
         if code != 200 && kinds.iter().any(|kind| request.uri().path().contains(kind)) {
@@ -43,7 +42,6 @@ fn at_rest() -> ObservedObjects {
     objects
 }
 
-/// Takes the cluster from `at_rest`, adds the lines `spec` to its spec, and returns its desired state.
 fn desired(spec: &str) -> DesiredCluster {
     let observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(spec), &at_rest());
     let validation = validate(&observed, &defaults());

@@ -55,7 +55,6 @@ fn status_of(cluster: &PostgresCluster, objects: &ObservedObjects) -> PostgresCl
     compute_status(&StatusInputs::of_observed(&observe(cluster, objects)))
 }
 
-/// The minimal cluster, with `status.members` set to `members`.
 fn reporting(members: &Value) -> PostgresCluster {
     PostgresCluster { status: parse(json!({"members": members})), ..cluster(MINIMAL) }
 }

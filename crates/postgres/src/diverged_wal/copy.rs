@@ -45,7 +45,6 @@ pub(super) fn keep(
     private_directory(&base)?;
     durable::remove_tree(&base.join(HIDDEN))?;
     let before = list(layout)?;
-    // Name the directory after the fork. If the fork is unknown, use the position of the oldest segment.
     let (timeline, lsn) = fork.map_or(first, |fork| (fork.timeline, fork.lsn));
     let name = format!("{:08X}-{:016X}", timeline.0, lsn.0);
     for kept in before.iter().filter(|kept| kept.name.starts_with(&name)) {
@@ -131,8 +130,8 @@ fn diverged(wal: &Path, size: SegmentSize, fork: Option<Position>) -> Result<Vec
     Ok(found)
 }
 
-/// Whether the segment file holds WAL for the position `start`, according to its first page header. False for
-/// a recycled or preallocated file.
+/// Whether the file's first page header has the address `start`, which the caller derives from the file's
+/// name. False for a recycled or preallocated file.
 fn is_written(path: &Path, start: Lsn) -> io::Result<bool> {
     let mut header = [0; 16];
     match File::open(path)?.read_exact(&mut header) {
@@ -195,7 +194,7 @@ fn has_same_content(one: &Path, other: &Path) -> Result<bool, DurableError> {
     }
 }
 
-/// Copies a file durably. `fs::copy` makes a copy-on-write clone if the file system supports that.
+/// `fs::copy` makes a copy-on-write clone if the file system supports that.
 fn copy(from: &Path, to: &Path) -> Result<(), DurableError> {
     fs::copy(from, to).map_err(DurableError::at("copy", from))?;
     File::open(to).and_then(|file| file.sync_all()).map_err(DurableError::at("fsync", to))
@@ -267,7 +266,6 @@ mod tests {
         );
         assert!(manifest.is_complete() && kept.path.join(names[3]).exists());
         assert_eq!(keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap().name, kept.name);
-        // After more WAL is written, `keep` makes a second copy and leaves the first copy in place.
         write_segment(&layout, 2, 5, 5);
         let second = keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap();
         assert_eq!(second.name, "00000001-0000000000300100.2");
@@ -298,7 +296,6 @@ mod tests {
         let kept = keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap();
         assert!(matches!(&kept.contents, KeptContents::Log(manifest) if manifest.files.len() == 4));
         assert!(!layout.diverged_wal().join(HIDDEN).exists());
-        // A directory with a damaged manifest is still listed.
         fs::write(kept.path.join(MANIFEST), b"{").unwrap();
         let listed = list(&layout).unwrap();
         assert!(matches!(&listed[0].contents, KeptContents::Unknown { .. }), "{listed:?}");

@@ -10,7 +10,6 @@ use crate::common::{
     PATIENCE, PgLab, PgMember, TIMEOUT, TestQueries, each_major, send_signal, user_parameters,
 };
 
-/// Every kind of statement that users expect to work.
 const SCRIPT: &str = r#"
 -- As superuser; one transaction for each statement, or CREATE DATABASE would fail.
 CREATE EXTENSION pg_trgm;
@@ -69,10 +68,8 @@ each_major!(a_script_makes_what_users_expect_and_each_role_owns_what_it_makes, a
     assert_eq!(app.get::<i64>(others).await, 3);
 });
 
-/// The example manifest for users.
 const EXAMPLE: &str = include_str!("../../../../examples/init-sql/cluster.yaml");
 
-/// Returns the value of `key` from the ConfigMap or Secret in [`EXAMPLE`].
 fn example(key: &str) -> String {
     let (_, text) = EXAMPLE.split_once(&format!("\n  {key}: |\n")).unwrap();
     let lines = text.lines().take_while(|line| line.is_empty() || line.starts_with("    "));

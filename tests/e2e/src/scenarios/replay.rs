@@ -14,7 +14,6 @@ use crate::world::E2eWorld;
 /// The agents' decision log, on a world-writable volume of the pod.
 const LOG: &str = "/tmp/decisions.jsonl";
 
-/// Causes two failovers, then replays every member's log.
 pub(crate) async fn decisions(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("replay").await?;
     let container = json!({"name": "postgres", "env": [{"name": "MATRIARCH_DECISION_LOG", "value": LOG}]});

@@ -101,7 +101,6 @@ async fn one_acts_and_the_other_takes_over() {
     assert!(holder(&world).await.is_some_and(|holder| holder.starts_with("two_")));
     assert_service_is_recreated(&world).await;
 
-    // A third operator waits while the second leads, and takes over at once when the second stops cleanly.
     let three = OperatorProcess::start(&world, "three");
     wait::until("three waits", async || {
         if three.log_text().contains("waiting for the leadership") { Ok(()) } else { Err(three.log_text()) }

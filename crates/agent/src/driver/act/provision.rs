@@ -1,9 +1,10 @@
 //! Creates the roles, first passwords and first database of a new cluster.
 //!
-//! The gate opens only once a quorum has flushed the WAL position `first_record`. If the gate is still
-//! closed, this act advances `first_record` past the act's own writes. Clients therefore see only replicated
-//! objects (I13). Objects that a user has dropped are not created again. [`super::passwords`] applies later
-//! password changes.
+//! Clients must not see these objects before they are replicated. The gate opens only after enough standbys
+//! have flushed the WAL up to the position [`ha::Primary::first_record`]. While the gate is closed, this act
+//! therefore moves that position past its own writes (I13).
+//!
+//! [`super::passwords`] applies later password changes.
 
 use std::time::Duration;
 
@@ -20,9 +21,8 @@ use crate::driver::context::Context;
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether the application's role and database exist, or existed until a user dropped them. A promoted
-/// standby inherits both from its former primary. The role's password is not checked here, because a changed
-/// password is applied after the gate has opened.
+/// Whether the application's role and database exist, or existed until a user dropped them. The role's
+/// password need not be current, because a changed password is applied after the gate has opened.
 pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyhow::Result<bool> {
     const BOTH_EXIST: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
                         AND EXISTS (SELECT FROM pg_database WHERE datname = $2::text::name)";
@@ -33,7 +33,7 @@ pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyh
     Ok(exist || StoredPassword::read(session, Account::Application(&init.owner)).await?.was_applied())
 }
 
-/// Creates the roles and the database, unless they were created before.
+/// Does not recreate an application role or database that a user has dropped.
 pub(super) async fn provision(context: &Context) -> anyhow::Result<()> {
     let PasswordSecrets { superuser, app } =
         context.cluster_config.get().secrets().context("the Secrets with the passwords were not read yet")?;
