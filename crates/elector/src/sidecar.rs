@@ -46,7 +46,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs one of the program's internal helper modes, if the first argument selects one. Otherwise `None`.
+/// Runs the internal helper mode that the first argument selects. Returns `None` if it selects none.
 fn run_other_mode() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     let mode = arguments.next()?;

@@ -77,7 +77,7 @@ pub struct Session {
     timeout: Duration,
     /// The number of statements that have failed, have no answer yet, or were abandoned by their caller.
     unconfirmed: AtomicUsize,
-    /// Every query that this session has run. The value is `None` until the query has been prepared.
+    /// Every query that this session has run, with its prepared statement. `None` if it is not prepared yet.
     statements: Mutex<HashMap<&'static str, Option<Statement>>>,
 }
 

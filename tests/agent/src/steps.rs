@@ -43,7 +43,7 @@ struct StepLog {
 
 struct KillOrder {
     member: String,
-    /// If set, the agent is killed one extra time: after the first step whose name this function accepts.
+    /// If set, the scenario begins with an extra kill, after the first step whose name this function accepts.
     /// Steps are recorded in `taken` only after that kill.
     prelude: Option<fn(&str) -> bool>,
     kill_after: Option<AgentStep>,
@@ -53,7 +53,6 @@ struct KillOrder {
 }
 
 impl Steps {
-    /// Listens to the agents of the cluster whose directory is `root`.
     pub fn listen(root: &Path, api: FakeApiServer) -> Self {
         let this = Self(Arc::default());
         let listener = UnixListener::bind(socket(root)).unwrap();
@@ -67,15 +66,14 @@ impl Steps {
         this
     }
 
-    /// Begins a scenario in which this member's agent is killed after the step `kill_after`. With a
-    /// `prelude`, the agent is first killed after a step that `prelude` accepts. Only later steps count.
+    /// Begins a scenario in which this member's agent is killed after the step `kill_after`. A `prelude`
+    /// selects an earlier step for an extra kill. Steps are then counted from that kill.
     pub fn order_kill(&self, member: &str, prelude: Option<fn(&str) -> bool>, kill_after: Option<AgentStep>) {
         let member = member.to_owned();
         let order = KillOrder { member, prelude, kill_after, killed: None, taken: Vec::new() };
         self.0.lock().unwrap().order = Some(order);
     }
 
-    /// The steps taken since the scenario began.
     pub fn taken(&self) -> Vec<AgentStep> {
         self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
     }
@@ -93,7 +91,6 @@ impl Steps {
         (order.killed.is_some(), order.killed.is_some_and(|then| starts > then))
     }
 
-    /// The last `count` steps of all members.
     pub fn last(&self, count: usize) -> Vec<String> {
         let log = self.0.lock().unwrap();
         log.all[log.all.len().saturating_sub(count)..].to_vec()
@@ -187,7 +184,6 @@ fn step_name(
     }
 }
 
-/// The names of the top-level fields whose values differ.
 pub fn differences(old: &Value, new: &Value) -> String {
     let fields = |of: &Value| of.as_object().cloned().unwrap_or_default();
     let (old, new) = (fields(old), fields(new));

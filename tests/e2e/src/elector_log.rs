@@ -58,7 +58,6 @@ impl ElectorLog {
         Self { pods, selector, logs, task }
     }
 
-    /// Returns the pods that are running and are not being deleted.
     pub(crate) async fn running_pods(&self) -> Result<Vec<Pod>> {
         let pods = self.pods.list(&self.selector).await.context("list the application's pods")?;
         let lives = |pod: &Pod| {
@@ -118,14 +117,12 @@ impl ElectorLog {
         Ok(Duration::from_micros(first.answered - last.answered))
     }
 
-    /// Returns the last claim of any pod in `window`.
     pub(crate) fn last_claim(&self, window: Range<u64>) -> Option<(String, ElectorAnswer)> {
         let all = self.answers();
         let claims = claims(&all).filter(|(_, answer)| window.contains(&answer.asked));
         claims.max_by_key(|(_, answer)| answer.asked).map(|(pod, answer)| (pod.to_owned(), answer.clone()))
     }
 
-    /// Fails when two pods claimed to lead at the same time.
     pub(crate) fn ensure_one_leader(&self) -> Result<()> {
         let all = self.answers();
         let mut spans: Vec<(u64, u64, &str)> = Vec::new();
@@ -153,7 +150,6 @@ impl ElectorLog {
     }
 }
 
-/// Returns the answers in which a pod got its own name.
 fn claims(all: &BTreeMap<String, Vec<ElectorAnswer>>) -> impl Iterator<Item = (&str, &ElectorAnswer)> {
     all.iter().flat_map(|(pod, answer)| {
         answer.iter().filter(move |answer| answer.name == *pod).map(move |answer| (pod.as_str(), answer))
@@ -200,8 +196,8 @@ async fn follow_pod(pods: &Api<Pod>, pod: &str, logs: &Logs) -> std::ops::Contro
     Continue(())
 }
 
-/// Parses a line such as `1795292952.918781 1795292952.920344 {"name":"web-…"}`. The answer is `none` if the
-/// elector did not respond.
+/// Parses a line such as `1795292952.918781 1795292952.920344 {"name":"web-…"}`. If the elector did not
+/// respond, the line has the word `none` instead of the JSON.
 fn parse_line(text: &str) -> Option<ElectorAnswer> {
     let mut words = text.splitn(3, ' ');
     let asked = parse_micros(words.next()?)?;

@@ -6,8 +6,6 @@ use crate::member::Member;
 use crate::world::World;
 
 impl World {
-    /// Finishes copying the data of `from` to member `m`: a rewind if `rewinds` is set, otherwise a full
-    /// clone.
     pub fn copy_done(&mut self, m: usize, from: &Upstream, rewinds: bool) {
         let p = self.members.iter().position(|other| other.name == from.member.name);
         let Some(p) = p.filter(|p| *p != m && self.net.passes(m, *p) && self.net.passes(*p, m)) else {
@@ -21,8 +19,8 @@ impl World {
         if fails {
             self.say(|| format!("pg-{m} copy from pg-{p} fails"));
             // A rewind that fails halfway destroys the data of `m`. If too many members lose their data, the
-            // cluster cannot recover without a human. To avoid that, pretend that the rewind failed before it
-            // changed anything, but only if an electorate may need `m`.
+            // cluster cannot recover without a human. So if an electorate may need `m`, pretend that the
+            // rewind failed before it changed anything.
             let id = self.members.get(m).map(Member::id);
             let needed = self.api.record.electorates.iter().any(|electorate| {
                 electorate.members.is_empty() || id.as_ref().is_some_and(|id| electorate.members.contains(id))

@@ -1,4 +1,4 @@
-//! A few simulated PostgreSQL servers, to compare with real ones. They run without agents or random faults.
+//! Simulates a few PostgreSQL servers without agents or random faults, for comparison with real servers.
 //!
 //! This module runs the simulator's model of PostgreSQL one operation at a time. It reports the observable
 //! state once all delays have passed. It adds no behavior of its own, so `tests/differential` checks exactly
@@ -53,9 +53,9 @@ pub struct ServerObservation {
     pub control: u32,
     /// Rows that a new session reads.
     pub rows: BTreeSet<u32>,
-    /// For each former timeline, its id and how many of `rows` were written before it ended.
+    /// One pair for each former timeline: its id, and the number of visible rows written before it ended.
     pub history: Vec<(u32, usize)>,
-    /// The index of the upstream.
+    /// The index of the server from which this standby streams.
     pub streams_from: Option<usize>,
     /// For each connected standby, how many of this server's rows it has flushed.
     pub flushed: BTreeMap<usize, usize>,
@@ -173,7 +173,6 @@ impl ModelServers {
         self.settle();
     }
 
-    /// The server on which this transaction is open.
     pub fn open_on(&self, row: u32) -> Option<usize> {
         let transaction = self.transactions.get(&row)?;
         (self.outcome(row) == Some(Outcome::Open)).then_some(transaction.server)
@@ -233,8 +232,8 @@ impl ModelServers {
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {
-            // The new value takes effect only when the checkpointer runs (P5). Raising `changes` cancels the
-            // `NamesInForce` event that was just queued.
+            // The new value takes effect only when the checkpointer runs (P5). So cancel the `NamesInForce`
+            // event that was just queued: the model ignores the event if the counter `changes` has moved.
             if let Some(primary) = self.world.primary_mut(m) {
                 primary.changes += 1;
             }
@@ -291,7 +290,6 @@ impl ModelServers {
         self.settle();
     }
 
-    /// Starts a stopped server as a standby.
     pub fn start_standby(&mut self, m: usize, upstream: Option<usize>) {
         if let Some(data) = self.world.data_mut(m) {
             data.signal = true;
@@ -321,7 +319,6 @@ impl ModelServers {
         self.settle();
     }
 
-    /// Cuts or restores the link between two servers.
     pub fn link(&mut self, a: usize, b: usize, up: bool) {
         for (from, to) in [(a, b), (b, a)] {
             if let Some(link) = self.world.net.link_mut(from, to) {
@@ -370,7 +367,6 @@ impl ModelServers {
         }
     }
 
-    /// Pauses or resumes the replay of a standby.
     pub fn pause(&mut self, m: usize, pause: bool) {
         let now = self.world.now;
         let Some(member) = self.world.members.get_mut(m) else { return };

@@ -16,7 +16,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// An act is reported as failing after this many failures in a row.
 const FAILURES_BEFORE_REPORT: u32 = 3;
-/// A failure is reported for this long. If the act has not been retried by then, it is no longer needed.
+/// A failure is reported for this long. An act that is not retried within this time is no longer needed.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// The kind of work that runs in the slot.
@@ -43,7 +43,6 @@ impl SlotAct {
     }
 }
 
-/// The running act, and the failures of earlier ones.
 #[derive(Debug, Default)]
 pub(crate) struct ActSlot {
     running: Option<RunningAct>,
@@ -94,7 +93,7 @@ impl ActSlot {
         self.start_unless_less_urgent(act, actions, now, work)
     }
 
-    /// Starts a maintenance task if the slot is free or its act is less urgent. A more urgent act of the
+    /// Starts a maintenance task, unless the running act is at least as urgent. A more urgent act of the
     /// protocol may later replace the task.
     pub(crate) fn offer_upkeep<F>(&mut self, due: Upkeep, now: Instant, work: F) -> bool
     where
@@ -170,9 +169,8 @@ impl ActSlot {
             .map(|(act, failure)| (act.name(), failure.error.as_str()))
     }
 
-    /// Whether a promotion is running, or ended after `probed_at`. That is the time at which a probe of
-    /// PostgreSQL began. A probe that overlaps a promotion may still show a standby. If this result were
-    /// mistaken for a failed promotion, the peers would hold a needless election.
+    /// Whether a promotion overlaps the probe of PostgreSQL that began at `probed_at`. Such a probe may still
+    /// show a standby. If that were taken for a failed promotion, the peers would hold a needless election.
     pub(crate) fn may_be_promoting(&self, probed_at: Instant) -> bool {
         self.running_act() == Some(PROMOTION) || self.promoted_at.is_some_and(|at| probed_at < at)
     }
@@ -203,7 +201,6 @@ impl ActSlot {
     }
 }
 
-/// Whether this action needs exclusive access to the data directory.
 fn owns_data_directory(kind: ServerActionKind) -> bool {
     match kind {
         ServerActionKind::Initialise
@@ -224,7 +221,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
     }
 }
 
-/// The highest urgency in `actions`, or 0 if it is empty, as for every maintenance task except a restart.
+/// The highest urgency in `actions`. Maintenance tasks other than a restart have no actions, and get 0.
 fn urgency(actions: &[ServerAction]) -> u8 {
     let urgency = |action: &ServerAction| match action {
         ServerAction::Stop { mode: StopMode::Immediate } => 4,

@@ -7,7 +7,6 @@
 use ha::{Gate, Postgres, Record, RecordView, View};
 use serde::Serialize;
 
-/// Whether this member serves clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Readiness {
@@ -21,7 +20,7 @@ impl Readiness {
     }
 }
 
-/// Returns the record as read from the API server. If it is unknown, returns the last record in the promise.
+/// Returns the record as read from the API server, or else the last record that the promise stores.
 pub(super) fn known_record(view: &View) -> Option<&Record> {
     match &view.record {
         RecordView::Known { record, .. } => Some(record.as_ref()),
@@ -29,8 +28,8 @@ pub(super) fn known_record(view: &View) -> Option<&Record> {
     }
 }
 
-/// Computes readiness from the driver's view. `stream_is_missing` means that a leader serves and this standby
-/// should be streaming from it by now, but is not.
+/// `stream_is_missing` means that a leader serves, and that this standby should stream from it by now but
+/// does not.
 pub fn readiness(view: &View, stream_is_missing: bool) -> Readiness {
     let record = known_record(view);
     let why = match &view.postgres {

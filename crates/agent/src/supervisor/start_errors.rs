@@ -1,8 +1,8 @@
 //! The errors that PostgreSQL logs when it does not start.
 //!
 //! If a server exits before it accepts connections, only its log shows why. So the supervisor sends the
-//! logged errors to the agent. These errors contain no client input: collection skips client backends, and
-//! stops as soon as the server accepts connections.
+//! logged errors to the agent. These errors contain no client input, because this module ignores client
+//! backends, and ignores everything once the server accepts connections.
 
 use std::collections::VecDeque;
 
@@ -11,14 +11,12 @@ use postgres::log_line::LogLine;
 /// Only the last lines are kept, because they name the cause of the failure.
 const MAX_LINES: usize = 6;
 const MAX_LINE_CHARS: usize = 300;
-/// The backend types whose errors are kept.
 const STARTUP_BACKENDS: [&str; 2] = ["postmaster", "startup"];
 /// The prefix of the message that a primary or standby logs when it begins to accept connections.
 const READY_MESSAGE: &str = "database system is ready to accept";
 /// The SQLSTATE of messages that are not errors.
 const SUCCESS: &str = "00000";
 
-/// The errors of one start.
 #[derive(Debug, Default)]
 pub(super) struct StartErrors {
     lines: VecDeque<String>,

@@ -36,7 +36,6 @@ pub(crate) struct Sidecar {
     pub(crate) address: SocketAddr,
 }
 
-/// Builds the command that starts a sidecar. The sidecar does not inherit variables such as `POD_NAME`.
 pub(crate) fn command(kubeconfig: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_matriarch-elector"));
     command.arg("--kubeconfig").arg(kubeconfig).args(arguments).stdin(Stdio::null());
@@ -111,7 +110,6 @@ impl Sidecar {
         }
     }
 
-    /// Polls `/status` until `wanted` accepts it, and returns that status.
     pub(crate) fn until_status(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let start = Instant::now();
         loop {
@@ -139,7 +137,6 @@ impl Sidecar {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Sends SIGTERM and waits for the exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         until("the sidecar exits", || self.child.try_wait().unwrap().is_some());

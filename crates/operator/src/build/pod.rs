@@ -65,7 +65,7 @@ pub fn template(cluster: &ValidatedCluster) -> PodTemplateSpec {
 
 /// Hashes the parts of the spec that take effect only in new pods. The hash omits the values that are
 /// hard-coded in this module, so that an operator upgrade replaces no pod (K12). For the same reason, the
-/// order and format of the inputs must never change. `tests/reconciliation/build.rs` has a snapshot.
+/// order and format of the inputs must never change. A snapshot test pins the hash.
 pub fn inputs_hash(cluster: &ValidatedCluster) -> String {
     let spec = &cluster.spec;
     let mut inputs = vec![serde_json::json!([
@@ -229,7 +229,6 @@ fn postgres_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
     mounts
 }
 
-/// An environment variable that takes its value from a field of the pod.
 pub(super) fn field(name: &str, path: &str) -> EnvVar {
     EnvVar {
         name: name.to_owned(),
@@ -259,8 +258,8 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
     ]
 }
 
-/// The pod's termination grace period, which `spec.podTemplate` may override. The supervisor needs this value
-/// to kill PostgreSQL before the kubelet does.
+/// The pod's termination grace period, which `spec.podTemplate` may override. The supervisor must know it, so
+/// that it can kill PostgreSQL before the kubelet does.
 fn grace_seconds(cluster: &ValidatedCluster) -> i64 {
     let users = cluster.pod_template.as_ref().and_then(|template| template.spec.as_ref());
     users.and_then(|pod| pod.termination_grace_period_seconds).unwrap_or(TERMINATION_GRACE_SECONDS)
@@ -282,9 +281,9 @@ fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     }
 }
 
-/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. A quota on
-/// limits and the QoS class `Guaranteed` both require limits on every container. The pod reserves nothing
-/// extra, because the two containers never run at the same time.
+/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. The reason
+/// is that a quota on limits and the QoS class `Guaranteed` both require limits on every container. The pod
+/// reserves nothing extra, because the two containers never run at the same time.
 fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     let mut resources = resources(cluster);
     if resources.limits.is_none() {

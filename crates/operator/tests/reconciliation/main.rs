@@ -1,5 +1,4 @@
-//! Tests the steps of a reconciliation without a real API server. Each test passes in a cluster and its
-//! objects, and checks the result.
+//! Tests the steps of a reconciliation without a real API server.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

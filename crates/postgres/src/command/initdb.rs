@@ -11,7 +11,7 @@ use crate::layout::Layout;
 use crate::program::{PgProgram, ProgramError};
 use crate::settings::{self, SUPERUSER};
 
-/// The collation provider and its locale. If the locale is `None`, it is derived from [`Initdb::locale`].
+/// The collation provider. A provider whose own locale is `None` derives it from [`Initdb::locale`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LocaleProvider {
     #[default]
@@ -22,7 +22,6 @@ pub enum LocaleProvider {
 }
 
 impl LocaleProvider {
-    /// Returns the provider's name and, if a locale is set, the `initdb` option and value for it.
     fn options(&self) -> (&'static str, Option<(&'static str, &String)>) {
         match self {
             Self::Libc => ("libc", None),
@@ -32,7 +31,6 @@ impl LocaleProvider {
     }
 }
 
-/// The options of a new data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Initdb {
     pub encoding: String,
@@ -109,8 +107,8 @@ impl Initdb {
             program = program.arg("--no-data-checksums");
         }
         if binaries.major() >= crate::Major(16) {
-            // If the node has huge pages but the container has no resource limit for them, a process can
-            // still map a huge page. The process is then killed when it writes to the page.
+            // A container that has requested no huge pages can still map one, if its node has any. The
+            // process is then killed when it writes to that page.
             program = program.option("--set", "huge_pages=off");
         }
         if let Some(mib) = self.wal_segment_mib {

@@ -1,8 +1,9 @@
 //! Manages physical replication slots. Every member that can become the leader keeps one slot for each peer.
 //!
-//! This module never drops a slot that is in use or that a user has created. A standby keeps its slots for a
-//! failover, and no member streams from them until then. The agent therefore advances these slots, or they
-//! would retain WAL forever. An unused slot must not hold back VACUUM either (see `release_xmin` in
+//! This module never drops a slot that is in use or that a user has created.
+//!
+//! The slots on a standby are unused until a failover promotes it. The agent advances them, so that they do
+//! not retain WAL forever. An unused slot must not hold back VACUUM either (see `release_xmin` in
 //! `replication_connection.rs`). Tested by `tests/servers/members.rs` and `tests/servers/slots.rs`.
 
 use std::collections::BTreeSet;

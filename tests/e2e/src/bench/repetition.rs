@@ -24,7 +24,7 @@ use crate::faults::{self, Expected, Fault, FaultSequence, Victim};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// How long clients write before the fault. These writes mark the start of the pause that the fault causes.
+/// How long clients write before the fault. The gap can only be measured from an earlier write.
 const LEAD_TIME: Duration = Duration::from_secs(2);
 /// How long the chart of a repetition (`picture.rs`) continues after writes have resumed.
 const PICTURE_TAIL_MICROS: u64 = 10_000_000;
@@ -48,7 +48,6 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// Returns a result line with these conditions and no measurements yet.
     pub(crate) fn line(&self, peer: &str) -> ResultLine {
         ResultLine {
             peer: peer.to_owned(),
@@ -65,8 +64,8 @@ impl Conditions {
 
     /// Returns the fixed duration of this fault, if it has one.
     ///
-    /// In asynchronous mode, `CutFromPeers` always has one, because there is no failover to wait for: the
-    /// primary can still renew its lease, so it remains the leader.
+    /// In asynchronous mode, `CutFromPeers` always gets a fixed duration, because there is no failover to
+    /// wait for. The primary can still renew its lease, so it remains the leader.
     fn lasts(&self, fault: Fault) -> Option<Duration> {
         let leased = self.settings.pointer("/spec/durability/mode").is_some_and(|mode| mode == "async");
         self.lasts.or((leased && fault == Fault::CutFromPeers).then_some(self.away))
@@ -84,8 +83,7 @@ struct FaultTimes {
 
 /// Measures one repetition.
 ///
-/// Fails if the fault could not be caused. Possible reasons are an unhealthy system, clients that cannot
-/// write, or a failed command of the rig.
+/// Fails only if the fault could not be caused.
 pub(crate) async fn measure_once<S: System>(
     world: &E2eWorld,
     system: &S,
@@ -121,7 +119,6 @@ pub(crate) async fn measure_once<S: System>(
         let client = ClientPod::start(world, system.cluster(), &options).await?;
         let isolated =
             IsolatedClient::start(world, system.cluster(), fault, &victim, conditions.more_clients).await?;
-        // Let the clients log some writes before the fault.
         tokio::time::sleep(LEAD_TIME).await;
         let mut line = ResultLine {
             fault: FaultSequence { first: fault, then: conditions.then }.name(),
@@ -238,8 +235,8 @@ impl<S: System> InjectedFault<'_, S> {
         FaultSequence { first: self.fault, then: self.conditions.then }
     }
 
-    /// Waits until the fault has taken effect or has lasted long enough. A fault with a fixed duration is
-    /// also ended here, and only then is a time returned: the time at which the fault ended.
+    /// Waits until the fault has taken effect or has lasted long enough. For a single fault with a fixed
+    /// duration, ends the fault and returns the time of its end. Returns `None` in all other cases.
     async fn wait_for_effect(
         &self,
         client: &ClientPod,
@@ -249,7 +246,6 @@ impl<S: System> InjectedFault<'_, S> {
         let mut note = |outcome| note_error(problems, outcome);
         let (world, sequence) = (self.world, self.faults());
         if let Some(lasts) = self.conditions.lasts(self.fault).filter(|_| sequence.then.is_none()) {
-            // Keep the fault active for its fixed duration.
             tokio::time::sleep(lasts).await;
             let mended = now();
             note(faults::end_all(world).await.context("end the faults"));
@@ -348,7 +344,6 @@ impl<S: System> InjectedFault<'_, S> {
         }
     }
 
-    /// Reads the logs of the clients, and compares them with the database.
     async fn judge_clients(
         &self,
         client: ClientPod,

@@ -53,8 +53,8 @@ pub(crate) async fn bad_parameter(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Sets an image that no node has. Pulling is disabled to avoid waiting for an unreachable registry. If a pod
-/// is deleted while the roll-out is halted, its replacement must get the last working pod template.
+/// Sets an image that no node has, and disables pulling so that no node waits for an unreachable registry.
+/// Then deletes a pod while the roll-out is halted. Its replacement must get the last working pod template.
 pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -77,7 +77,6 @@ pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
         |new: &MemberPod| new.uid != replica.uid && new.ready && new.image.as_deref() == Some(&image);
     let is_back = |seen: &ClusterSnapshot| seen.member(&replica.name).is_some_and(is_good);
     cluster.wait_until(world, "the new pod has the good image", HEAL_TIMEOUT, is_back).await?;
-    // While the roll-out is halted, all members must run the good image.
     let halted = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     ensure!(halted.members.iter().all(|member| member.image.as_deref() == Some(&image)), "{halted}");
 
@@ -96,7 +95,6 @@ fn is_refusal(status: &str, reason: &str, message: &str) -> bool {
         && words.iter().all(|word| message.contains(word))
 }
 
-/// Returns each member's current value of `shared_buffers`.
 async fn current_values(world: &E2eWorld, cluster: &Cluster) -> Result<BTreeMap<String, String>> {
     let mut values = BTreeMap::new();
     for member in cluster.snapshot(world).await?.members {
@@ -107,7 +105,6 @@ async fn current_values(world: &E2eWorld, cluster: &Cluster) -> Result<BTreeMap<
     Ok(values)
 }
 
-/// Waits until no condition mentions the parameter.
 async fn wait_until_unmentioned(world: &E2eWorld, cluster: &Cluster, parameter: &str) -> Result<()> {
     wait::until("the condition is cleared", HEAL_TIMEOUT, async || {
         let all = conditions(&cluster.snapshot(world).await?);

@@ -19,8 +19,8 @@ use crate::world::{self, OperatorWorld};
 /// An upper bound for the operator's writes after one [`UserAction`].
 const MAX_WRITES: usize = 80;
 const CONCURRENT_RUNS: usize = 4;
-/// Only every Nth write is tested as a crash point, where N is this value. The current minute determines the
-/// first such write. Set `MATRIARCH_EVERY_STEP` to test every write.
+/// The distance between the writes that are tested as crash points. The current minute selects the first.
+/// Set `MATRIARCH_EVERY_STEP` to test every write.
 const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.
 const QUIET_TIME: Duration = Duration::from_millis(700);
@@ -71,7 +71,6 @@ impl UserAction {
     }
 }
 
-/// Waits until the cluster and everything that it owned is gone.
 async fn wait_until_all_gone(world: &OperatorWorld) {
     wait::until("the end of the cluster", async || {
         let mut left = Vec::new();
@@ -89,8 +88,8 @@ async fn wait_until_all_gone(world: &OperatorWorld) {
     .await;
 }
 
-/// Crashes the operator after `writes` writes. Returns the final state. If the operator finished before it
-/// was due to crash, also returns the list of its writes.
+/// Crashes the operator after `writes` writes, or never if `writes` is `None`. Returns the final state. If
+/// the operator finished without a crash, also returns the list of its writes.
 async fn run_with_crash(action: UserAction, writes: Option<usize>) -> (Dump, Option<Vec<String>>) {
     let world = OperatorWorld::new("crash").await;
     let _agents = FakeAgents::start(&world, "pg");
@@ -139,7 +138,6 @@ async fn crash_at_each_write(action: UserAction) {
     }
 }
 
-/// Returns a filter that selects the write counts at which the test crashes the operator.
 fn is_chosen() -> impl Fn(&usize) -> bool {
     let share = if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { 1 } else { SAMPLING_INTERVAL };
     let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 60;

@@ -1,7 +1,7 @@
 //! An idle cluster causes no writes (L2). The test counts the operator's write requests, including Events. It
 //! uses three clusters: a healthy one, one whose members do not start, and one whose spec is refused.
 //!
-//! Fails if the status changes with each reconciliation, or if an unchanged object is applied again.
+//! The test fails if each reconciliation changes the status, or if an unchanged object is applied again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +16,6 @@ use crate::world::{KINDS, OperatorWorld};
 
 const REST: Duration = Duration::from_secs(11);
 
-/// Returns the `resourceVersion` of every object.
 async fn versions(world: &OperatorWorld) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for kind in KINDS {

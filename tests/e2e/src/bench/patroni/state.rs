@@ -18,7 +18,6 @@ use crate::world::E2eWorld;
 /// The value of the label `role` on the primary.
 const PRIMARY: &str = "primary";
 
-/// A pod, and the status that Patroni writes into its annotations.
 #[derive(Debug, Clone)]
 pub(super) struct PatroniMember {
     pub(super) pod: MemberPod,
@@ -89,7 +88,6 @@ impl PatroniState {
         }
     }
 
-    /// Returns the member that holds the lock.
     pub(super) fn primary(&self) -> Option<&PatroniMember> {
         let leader = self.leader.as_ref()?;
         self.members.iter().find(|member| member.pod.name == *leader)
@@ -152,7 +150,6 @@ impl PatroniMember {
         self.status.get(key)?.as_str()
     }
 
-    /// Whether the member reports that it is a running primary, and is labeled as one.
     pub(super) fn is_primary(&self) -> bool {
         self.field("state") == Some("running")
             && self.field("role") == Some(PRIMARY)
@@ -230,7 +227,6 @@ mod tests {
         .unwrap()
     }
 
-    /// Returns a primary and two standbys. All are on timeline 2, except that `pg-1` is on `timeline`.
     fn three_pods(timeline: u32) -> Vec<Pod> {
         let streaming = |timeline: u32| {
             json!({"state": "running", "role": "replica", "replication_state": "streaming",
