@@ -1,7 +1,7 @@
 //! Observes the agent's requests to the API server:
 //! - Counts every request in the metrics.
-//! - Shows in the agent's status whether the pod's token is refused, which may mean that the pod was deleted
-//!   (K11). [`kubernetes::client`] renews the token.
+//! - Shows in the agent's status whether the API server refuses the pod's token. A refusal may mean that the
+//!   pod was deleted (K11).
 //! - Notifies the crash tests after each successful write, so that they can kill the agent at that point.
 
 use kubernetes::client::{ApiRequest, RequestObserver};

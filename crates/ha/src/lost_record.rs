@@ -2,24 +2,24 @@
 //! newest record that the member has seen, and restores the newest of these records.
 //!
 //! **Why it is safe.** A member answers only after it has seen that the record is gone, and only while it has
-//! no write in flight. So the lost record can no longer change, and no member can learn of another write
-//! later. The newest answer is therefore the newest record that any member ever used. If no member knows of a
-//! write, that write had no effect: an election's winner stores the record on its volume before it acts, and
-//! its voters keep their seals. Restoring does not change the epoch, so a running primary continues.
+//! no swap in flight. After that, the member can neither write nor read a newer version of the record. The
+//! newest answer is therefore the newest record that any member ever used. A version that no member has seen
+//! had no effect: an election's winner stores the record on its volume before it acts, and its voters keep
+//! their seals. Restoring does not change the epoch, so a running primary continues.
 //!
-//! **Which members must answer.** A member that does not answer may have won a newer term. So every current
-//! member must answer, and so must every member that the newest record names. The leader's last write may be
-//! known only to its *recorded life*, the life that the record names. So the recorded life must answer,
-//! unless a later life of the same member knows that the recorded life has ended.
+//! **Which members must answer.** A member that does not answer may have won a later epoch. So every current
+//! member must answer, and so must every member that the newest record names. The record also names one life
+//! of the leader, the *recorded life*. That life may be the only one that knows the leader's last swap. So it
+//! must answer, unless a later life of the same member knows that the recorded life has ended.
 //!
-//! A *former member* has been removed from the cluster but still has a volume. It must answer unless a later
-//! term is ruled out. A term begins in one of two ways: by an election, which needs seals, or when the
-//! leader's recorded life raises the epoch (I3, I4). So a later term is ruled out if the recorded life
-//! answers and no member in the record is sealed for a later term. In asynchronous mode, elections need no
-//! quorum of seals, so former members must always answer.
+//! A *former member* has been removed from the cluster but still has a volume. It must answer unless both
+//! ways to begin a later epoch are ruled out (I3, I4):
+//! - An election needs seals. It is ruled out if no member in the record is sealed for a later epoch. In
+//!   asynchronous mode, elections need no quorum of seals, so former members must always answer.
+//! - The recorded life can raise the epoch by itself. This is ruled out if that life answers.
 //!
-//! **How to write the record.** Create an empty Lease before asking the members, then replace exactly that
-//! Lease with the restored record. Creating the Lease with the record in one request is unsafe: the request
+//! **How to write the record.** Create an empty Lease before asking the members, then write the record to it
+//! with a compare-and-swap. Creating the Lease with the record in one request would be unsafe: the request
 //! could arrive late, after the record has been restored, changed and deleted again.
 //!
 //! The simulator also tests this code (`scenarios/record-rebuilt*.txt`, and the mutations `rebuild-…` and
@@ -37,9 +37,9 @@ use crate::self_report::older_life_may_lead;
 use crate::types::{Boot, Epoch, MemberId, MemberName};
 use crate::view::{RecordView, View};
 
-/// Added to the restored record's generation (its count of writes) if a former member did not answer. The
-/// leader may have made one more write that only the former member has seen. Without the margin, that member
-/// could return, consider the restored record outdated, and tell its peers so.
+/// Added to the restored record's generation if a former member did not answer. That member may be the only
+/// one that has seen the leader's last swap, and so may know a higher generation. Without the margin, it
+/// could return and tell its peers that the restored record is outdated.
 const GENERATION_MARGIN: u64 = 2;
 
 /// A member's answer when the operator asks what it knows of a lost record.
@@ -85,14 +85,14 @@ pub enum NotRebuilt {
     /// A member's volume belongs to another cluster.
     #[error("the volume of {member} belongs to another cluster")]
     Foreign { member: MemberName },
-    /// The leader answered from a later life than the one that the record names. The older life may still
-    /// lead, and its last write may be unknown to everybody else.
+    /// The leader has restarted, and only its new life has answered. The recorded life may still lead, and
+    /// may be the only one that knows its last swap.
     #[error("an older life of {member} may still lead, and was not heard")]
     OlderLife { member: MemberName },
     /// Two members have different records with the same epoch and generation, so one record was edited.
     #[error("members keep different contents of write {generation} of epoch {epoch}")]
     Contradiction { generation: u64, epoch: Epoch },
-    /// No member has a usable record. A usable record is in the phase `Running` and has a generation.
+    /// No member has a usable record. A usable record has the phase `Running` and a generation above 0.
     #[error("no member keeps the record of a cluster that has had data")]
     NothingKept,
 }
@@ -151,7 +151,7 @@ pub fn rebuilt(
 fn newest(answers: &BTreeMap<MemberName, Kept>) -> Result<Record, NotRebuilt> {
     let kept = || answers.values().filter_map(|kept| kept.record.as_ref());
     let newest = kept().max_by_key(|record| (record.epoch, record.generation, record.written));
-    // Records without a generation cannot be ordered within an epoch.
+    // Older agents leave the generation at 0, so their records cannot be ordered within an epoch.
     let newest = newest.filter(|record| record.generation > 0 && record.phase == Phase::Running);
     let newest = newest.ok_or(NotRebuilt::NothingKept)?;
     if kept().any(|record| !newest.supersedes(record)) {
@@ -160,9 +160,7 @@ fn newest(answers: &BTreeMap<MemberName, Kept>) -> Result<Record, NotRebuilt> {
     Ok(newest.clone())
 }
 
-/// Whether a term after `record.epoch` is ruled out. An election would have left durable seals on members in
-/// `named`. A leader can raise the epoch without seals, but then the life that the record names would have
-/// answered with the newer record.
+/// Whether an epoch after `record.epoch` is ruled out. The module's documentation explains the conditions.
 fn is_last_term(record: &Record, named: &BTreeSet<MemberId>, answers: &BTreeMap<MemberName, Kept>) -> bool {
     let unsealed = |member: &MemberId| {
         let kept = answers.get(&member.name).filter(|kept| kept.member == *member);

@@ -53,8 +53,8 @@ impl ObservedCluster {
     }
 }
 
-/// Reads the objects of a cluster. The pod template stored for rollbacks could be forged. So unless
-/// `allow_host_access` is set, it is ignored if it grants more node access than the running members have.
+/// Unless `allow_host_access` is set, ignores a pod template stored for rollbacks that grants more access to
+/// the node than the running members have. Such a template could be forged.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -239,7 +239,6 @@ async fn read_warnings_about(
     })
 }
 
-/// The names of the StatefulSet's pods that should exist but do not.
 fn missing_pods(stateful_set: &StatefulSet, pods: &[Pod]) -> Vec<String> {
     let replicas = stateful_set.spec.replicas.unwrap_or_default();
     let wanted = (0..u32::try_from(replicas).unwrap_or_default())

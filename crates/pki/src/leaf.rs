@@ -39,7 +39,7 @@ pub enum Leaf {
 }
 
 impl Leaf {
-    /// A server certificate whose subject is its first name.
+    /// Uses the first of `names` as the subject.
     pub fn server(names: Vec<String>) -> Self {
         let common_name = names.first().cloned().unwrap_or_default();
         Self::Server { common_name, names }
@@ -91,7 +91,6 @@ pub fn shorten_common_name(name: &str) -> &str {
     name.char_indices().nth(64).and_then(|(end, _)| name.get(..end)).unwrap_or(name)
 }
 
-/// A certificate with its private key.
 pub struct IssuedCertificate {
     pub(crate) certificate_pem: String,
     pub(crate) key_pem: String,

@@ -1,4 +1,4 @@
-//! Promotes a standby to primary, on the timeline that the record on the Lease names (§4 step 7, I11).
+//! Promotes a standby to primary, on the timeline given by the record on the Lease (§4 step 7, I11).
 //!
 //! A promotion is complete when recovery has ended. This module does not wait for the following checkpoint,
 //! which may take minutes.
@@ -37,7 +37,7 @@ pub enum PromoteError {
     Refused,
     #[error("the server is still in recovery")]
     Stalled(#[from] Stalled),
-    /// PostgreSQL has chosen a different timeline than the record on the Lease names. The server must stop.
+    /// The server's new timeline differs from the one in the record on the Lease. The server must stop.
     #[error("promoted to timeline {found} instead of {expected}")]
     WrongTimeline { expected: Timeline, found: Timeline },
 }
@@ -95,7 +95,6 @@ pub async fn written_timeline(session: &Session) -> Result<Timeline, SqlError> {
     )
 }
 
-/// Parses the timeline from the first eight digits of a result of `pg_walfile_name`.
 pub(crate) fn timeline_of_wal_file(what: &'static str, file: String) -> Result<Timeline, SqlError> {
     let digits = file.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
     digits.map(Timeline).ok_or(SqlError::Answer { what, value: file })
@@ -113,16 +112,16 @@ pub async fn in_recovery(session: &Session) -> Result<bool, SqlError> {
     session.value("read whether the server is in recovery", "SELECT pg_is_in_recovery()", &[]).await
 }
 
-/// The flush position of a primary. It also advances when no standby acknowledges anything (P10).
+/// The flush position of a primary. It advances even if no standby acknowledges anything (P10).
 pub async fn flush_position(session: &Session) -> Result<Lsn, SqlError> {
     const WHAT: &str = "read the flush position";
     let row = session.row(WHAT, "SELECT pg_current_wal_flush_lsn()::text", &[]).await?;
     lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
 }
 
-/// Writes and flushes the first WAL record after the server was started as a primary. Returns a position at
-/// or after the end of that WAL record. The gate opens only when a quorum has flushed WAL that was written
-/// since the start (I13). After a clean stop, PostgreSQL itself writes no WAL at startup.
+/// Writes and flushes a WAL record on a server that was started as a primary. Returns a position at or after
+/// the end of that WAL record. The gate needs this write, because it opens only when a quorum has flushed WAL
+/// from after the start, and PostgreSQL writes none when it starts after a clean stop (I13).
 pub async fn write_first_record(session: &Session) -> Result<Lsn, SqlError> {
     let write = "SELECT pg_logical_emit_message(true, 'matriarch', 'start')::text";
     session.value::<String>("write the first record", write, &[]).await?;

@@ -18,20 +18,15 @@ use crate::api_server::FakeApiServer;
 pub const CLUSTER: &str = "pg";
 pub const NAMESPACE: &str = "shop";
 pub const CLUSTER_UID: &str = "uid-of-the-cluster";
-/// The EndpointSlice that points to the primary.
 pub const WRITE_SLICE: &str = "pg-pgwrite-ipv4";
-/// The EndpointSlice that points to the standbys.
 pub const READ_SLICE: &str = "pg-pgread-ipv4";
 
-/// The ConfigMap with the SQL that initializes the cluster.
 const INIT_SQL: &str = "init-sql";
 
-/// The timeout for waits in the tests, and the default for `TestSettings::detection`. On a busy machine, an
-/// agent may restart slowly, or a primary may not hear from its peers for a while. The timeout is long so
-/// that these delays do not cause a failover.
+/// The timeout for waits in the tests, and the default for `TestSettings::detection`. It is long so that the
+/// delays of a busy machine, such as a slow restart of an agent, do not cause a failover.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Creates a new cluster's settings, certificates, passwords, pods, empty EndpointSlices and record.
 pub fn create_all(api: &FakeApiServer, major: u16, members: &BTreeMap<String, Ipv4Addr>) {
     let spec = json!({"storage": {"size": "1Gi"}, "version": major});
     api.put(
@@ -128,7 +123,6 @@ pub fn put_config_map(api: &FakeApiServer, name: &str, data: &Value) {
     );
 }
 
-/// The settings that tests change.
 #[derive(Debug, Clone, Copy)]
 pub struct TestSettings<'a> {
     /// Members that must give up leadership by a switchover.
@@ -144,7 +138,6 @@ pub struct TestSettings<'a> {
 pub const DEFAULT_SETTINGS: TestSettings<'static> =
     TestSettings { away: &[], detection: LONG_TIMEOUT, block: false, buffers: "16MB" };
 
-/// Writes the settings as the operator does.
 pub fn put_settings(
     api: &FakeApiServer,
     major: u16,

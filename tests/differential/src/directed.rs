@@ -1,8 +1,8 @@
 //! Fixed sequences of operations for comparing the simulator's model of PostgreSQL with real servers. They
 //! test the facts about PostgreSQL that the model relies on.
 //!
-//! Random sequences may miss simple cases, so the fixed ones always run, on every major version. Unlike in a
-//! random sequence, an operation runs even if `Model::allows` rejects it.
+//! Random sequences may miss simple cases, so the fixed ones always run, on every major version. Fixed
+//! sequences also bypass `Model::allows`, the filter for the operations of random sequences.
 //!
 //! A [`Misreading`] is a deliberate error in the model. The tests in this file show that each such error
 //! changes the expected result of some sequence. A comparison with real servers would therefore expose it.
@@ -32,7 +32,6 @@ fn promote(m: usize, above: u32, names: WantedNames) -> Operation {
     Operation::Promote { m, above, names }
 }
 
-/// All sequences, each with its title.
 pub fn sequences() -> Vec<(&'static str, OperationPlan)> {
     let plan = |servers, operations| OperationPlan { seed: 0, servers, operations, misreading: None };
     vec![

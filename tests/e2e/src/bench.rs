@@ -66,7 +66,7 @@ pub(crate) struct Arguments {
     /// A JSON merge patch for `examples/minimal.yaml`, such as `{"spec":{"failover":{"detection":"1s"}}}`.
     #[arg(long, default_value = "{}")]
     settings: String,
-    /// Changes an unrelated EndpointSlice every 500 ms, so that kube-proxy's rate limit delays route updates.
+    /// Changes an unrelated EndpointSlice every 500 ms, to make kube-proxy's rate limit delay route updates.
     #[arg(long)]
     slice_changes: bool,
     /// Adds workloads, such as transfers and list appends, that detect more anomalies than single-row writes.
@@ -76,7 +76,7 @@ pub(crate) struct Arguments {
     /// Background load on the system.
     #[arg(long, value_enum)]
     under: Option<BackgroundLoad>,
-    /// How many seconds a fault lasts if it must not cause a failover, such as an outage of the API server.
+    /// The duration in seconds of faults that should cause no failover, such as an outage of the API server.
     #[arg(long, default_value = "60", value_parser = seconds)]
     away: Duration,
     /// Ends every fault after this many seconds, even if it has had no effect yet.
@@ -98,7 +98,6 @@ enum MeasuredSystems {
     Patroni,
 }
 
-/// Measures the repetitions that are missing in the file, then prints the report.
 pub(crate) async fn run(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
     let settings: Value = serde_json::from_str(&arguments.settings).context("--settings is no JSON")?;
     ensure!(settings.is_object(), "--settings must be a JSON object");
@@ -141,7 +140,6 @@ async fn ensure_no_other_cluster(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-/// Prints the report for all results in the `--out` file. Writes the report and its charts beside that file.
 pub(crate) fn print_report(arguments: &Arguments) -> Result<()> {
     let lines = line::read_and_warn(&arguments.out)?;
     let mut report = page::page(&lines);

@@ -33,9 +33,9 @@ pub enum Misreading {
     CrashLosesWaiting,
     /// A promoted server keeps streaming from the old primary.
     PromotionStreams,
-    /// A promotion takes the current timeline plus one, even if history files show higher ones (P11).
+    /// A promotion always chooses the next timeline, even if history files exist for higher ones (P11).
     NextTimeline,
-    /// A start without `standby.signal` recovers to the newest timeline, not to the control file's (P24).
+    /// A start without `standby.signal` uses the newest timeline, not the one in the control file (P24).
     NewestTimeline,
     /// A standby can stream even if its WAL goes beyond the fork point of the primary's timeline (P12).
     StrangerFollows,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-/// The interval between checks for I/O. A burst ends at the first check that finds I/O, usually a few pages.
+/// The interval between checks for I/O. A burst ends at the first check that finds any.
 const BURST: Duration = Duration::from_micros(50);
 /// A burst without I/O ends after this time. The limit is long enough for the process to be scheduled.
 const MAX_BURST: Duration = Duration::from_millis(5);
@@ -83,7 +83,6 @@ fn signal(pid: i32, signal: Signal) -> bool {
     Pid::from_raw(pid).is_some_and(|pid| kill_process(pid, signal).is_ok())
 }
 
-/// The bytes that the process has read and written.
 fn io_bytes(pid: i32) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     let counts = io.lines().take(2).filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());

@@ -1,7 +1,7 @@
 //! The rig's control groups: one for its own programs, and one for the pods of each node.
 //!
-//! With these groups, `rig down` finds the rig's processes, and a test can freeze the pods of a node. Also,
-//! kubelets that shared one group would kill each other's pods as orphans.
+//! With these groups, `rig down` finds the rig's processes, and a test can freeze the pods of a node. If the
+//! nodes shared one group, their kubelets would kill each other's pods as orphans.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,6 @@ use anyhow::{Context, Result};
 use super::layout::{EVERY_RIG, cgroup_prefix};
 use super::process::ProcessIdentity;
 
-/// Where the control groups of this machine are mounted.
 enum CgroupMounts {
     /// cgroup v1: one tree per controller, and possibly a v2 tree without controllers.
     V1(Vec<PathBuf>, Option<PathBuf>),
@@ -53,7 +52,6 @@ fn every_tree() -> Vec<PathBuf> {
     }
 }
 
-/// Creates the control group `name` in every tree that has controllers.
 pub(crate) fn create(name: &str) -> Result<()> {
     for tree in trees() {
         let group = tree.join(name);
@@ -77,7 +75,6 @@ pub(crate) fn create(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Moves a process into the control group `name` in every tree that has controllers.
 pub(crate) fn join(name: &str, pid: i32) -> Result<()> {
     for tree in trees() {
         let path = tree.join(name).join("cgroup.procs");
@@ -110,7 +107,6 @@ pub(crate) fn processes(name: &str) -> Vec<ProcessIdentity> {
     found
 }
 
-/// Freezes or thaws all processes below a control group.
 pub(crate) fn freeze(name: &str, frozen: bool) -> Result<()> {
     let (path, word) = match mounted() {
         CgroupMounts::V1(trees, _) => {

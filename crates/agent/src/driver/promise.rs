@@ -13,7 +13,7 @@ use postgres::Layout;
 use postgres::durable_file::DurableFile;
 use tokio::sync::watch;
 
-/// The promise on disk and its copy in memory. The copy changes only after the file has.
+/// The promise on disk, cached in memory. The cache changes only after the file has changed.
 #[derive(Debug, Clone)]
 pub(crate) struct PromiseStore {
     file: Arc<DurableFile<Promise>>,
@@ -47,11 +47,10 @@ impl PromiseStore {
         self.current.subscribe()
     }
 
-    /// Changes the promise durably. Returns only once the change would survive a power cut. An update that
-    /// changes nothing writes nothing.
+    /// Returns only once the change would survive a power cut. An update that changes nothing writes nothing.
     ///
     /// The change runs on a blocking thread, which finishes even if the caller is cancelled. So the file and
-    /// the copy in memory always end up equal.
+    /// the cache always end up equal.
     pub(crate) async fn update(
         &self,
         change: impl FnOnce(&mut Promise) + Send + 'static,

@@ -51,8 +51,6 @@ impl Wakeups {
         }
     }
 
-    /// Resolves when any input has changed.
-    ///
     /// The agent never takes the record from the Kubernetes watch, because a watch may lag. So when the watch
     /// shows a new version of the Lease, this method requests a direct read from the API server.
     pub(super) async fn wait_for_any(&mut self, channel: &Channel) {

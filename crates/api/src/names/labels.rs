@@ -65,7 +65,7 @@ pub const ROTATE_CA_WITHOUT: &str = "matriarch.dev/rotate-ca-without";
 /// epoch in the cluster's status. Example: `{"member": "pg-1", "epoch": 7, "allowDataLoss": true}`.
 pub const PROMOTE: &str = "matriarch.dev/promote";
 
-/// The labels of every object of a cluster.
+/// The common labels of a cluster's objects.
 pub fn of_cluster(cluster: &str) -> BTreeMap<String, String> {
     [(NAME_KEY, "postgresql"), (INSTANCE_KEY, cluster), (MANAGED_BY_KEY, MANAGED_BY), (CLUSTER, cluster)]
         .into_iter()
@@ -81,7 +81,7 @@ pub fn pool_selector(cluster: &str, pool: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// [`pool_selector`] as a string, for the scale subresource.
+/// [`pool_selector`] as a string, for list requests and the scale subresource.
 pub fn pool_selector_text(cluster: &str, pool: &str) -> String {
     format!("{CLUSTER}={cluster},{POOL}={pool}")
 }

@@ -1,8 +1,8 @@
 //! Maintenance windows, such as `Sun 02:00-04:00 Europe/Berlin`.
 //!
-//! The days can be a single day, a list or a range. Without days, the window opens daily. The time zone is an
-//! IANA name and defaults to UTC. The zone database is compiled in, because the operator's image has no zone
-//! files. If the end is before the beginning, the window ends on the next day.
+//! The days can be a single day, a list or a range. Without days, the window opens daily. If the end is
+//! before the beginning, the window ends on the next day. The time zone is an IANA name and defaults to UTC.
+//! The zone database is compiled in, because the operator's image has no zone files.
 
 use jiff::{Timestamp, ToSpan as _, Zoned, civil::Date, tz::TimeZone};
 
@@ -19,7 +19,6 @@ pub struct WindowError {
     why: String,
 }
 
-/// A period that repeats every week.
 #[derive(Clone, Debug)]
 pub struct MaintenanceWindow {
     /// Whether the window opens on each weekday. Index 0 is Monday.
@@ -59,7 +58,7 @@ impl std::str::FromStr for MaintenanceWindow {
     }
 }
 
-/// Parses the time at the beginning of a text. Returns the minutes after midnight and the rest of the text.
+/// Returns the minutes after midnight and the rest of the text.
 fn parse_time(text: &str) -> Result<(u16, &str), String> {
     let text = text.trim_start();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != ':').unwrap_or(text.len());

@@ -18,7 +18,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const NAME: &str = "elsewhere";
 
-/// Creates a new namespace with an EndpointSlice and a Service that has no pods. Returns the namespace.
+/// Returns the namespace that it has created.
 pub(crate) async fn create(world: &E2eWorld) -> Result<String> {
     let namespace = world.namespace("slices").await?;
     let ports = json!([{"name": "any", "port": 5432, "protocol": "TCP"}]);

@@ -37,7 +37,6 @@ pub(super) async fn scale(world: &E2eWorld, namespace: &str, name: &str, replica
     .await
 }
 
-/// Kills every process of `program` on every node.
 pub(super) async fn kill(world: &E2eWorld, program: &str) -> Result<()> {
     // Match on the command line, because the kernel truncates process names to 15 characters.
     let script = format!(

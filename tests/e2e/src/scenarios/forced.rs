@@ -1,4 +1,4 @@
-//! So many nodes are lost that no election is possible, and a user forces a promotion with `allowDataLoss`.
+//! Too many nodes are lost for an election, and a user forces a promotion with `allowDataLoss`.
 //!
 //! Fails if:
 //! - an election counts unreachable members towards its quorum;
@@ -30,7 +30,6 @@ const LEADERLESS_DURATION: Duration = Duration::from_secs(15);
 /// Timeout from the user's request to the promotion. The operator passes the request to the members. If the
 /// active operator pod was on a lost node, its Lease must expire before the other operator pod takes over.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for the two lost nodes to start again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// Powers off the primary's node and one standby's node, then promotes the surviving member by force.

@@ -2,8 +2,8 @@
 //! member has stored ("kept") a copy on its disk.
 //!
 //! Only this fault exposes the mutation `names-before-keeping`, in which a leader sets
-//! `synchronous_standby_names` before it has stored the new record. Four things must happen within seconds,
-//! and each of them could happen by chance:
+//! `synchronous_standby_names` before it has stored the new record. The mutation does harm only if four
+//! things happen within seconds, so this fault arranges all four:
 //!
 //! - The leader's disk is slow.
 //! - The other members do not read the new record.
@@ -62,8 +62,8 @@ impl World {
         self.later(deleted, Event::FollowUp { part: FollowUp::Forgotten(leader, joined) });
     }
 
-    /// Deletes the record and kills all agents. Only `leader` and `joined` hold the latest commits, and they
-    /// lose power when the record is restored.
+    /// Deletes the record and kills all agents. Also schedules a power cut for the moment when the record is
+    /// restored. The cut hits `leader` and `joined`, the only members that hold the latest commits.
     pub(super) fn forget_widened_record(&mut self, leader: usize, joined: usize) {
         self.follow_up(FollowUp::Deleted);
         for m in 0..self.member_count() {

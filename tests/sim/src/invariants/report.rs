@@ -31,8 +31,8 @@ impl World {
         ));
     }
 
-    /// Checks that no two volumes share an incarnation (I10). The names of slots and roles, and the
-    /// `application_name`, are derived from the incarnation.
+    /// Checks that no two volumes share an incarnation. Such volumes would also share their slot name, role
+    /// name and `application_name`, which are derived from the incarnation (I10).
     pub(super) fn check_volumes(&mut self) {
         let mut twice = None;
         for member in self.members.iter().filter(|member| !member.zombie) {

@@ -40,7 +40,8 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
         }
         other => other?,
     }
-    // A rewound server accepts connections only once it is consistent, so this server has caught up.
+    // `catching_up` marks a rewound copy until it is consistent. A server that accepts connections is
+    // consistent, so the mark can be removed.
     context.promise.update(|promise| promise.catching_up = None).await?;
     // `pending_restart` needs a session that was opened after the reload.
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;

@@ -27,7 +27,7 @@ fn prefers_standby(config: &ClusterConfig) -> bool {
 }
 
 /// Runs the pgBackRest server while the spec prefers backups from a standby. Restarts the server when a
-/// certificate changes, which shows as a new `acknowledgement` (the digest of the installed certificates).
+/// certificate changes. `ClusterConfig::acknowledgement` is a digest of the installed certificates.
 pub(super) async fn keep_serving(context: Arc<Context>) {
     let mut config = context.cluster_config.subscribe();
     while config.wait_for(|it| prefers_standby(it) && it.acknowledgement.is_some()).await.is_ok() {

@@ -55,14 +55,14 @@ pub(super) struct TlsIdentity {
 }
 
 impl ConfigPaths {
-    /// The local copy of the last certificate of this kind, with its key.
+    /// The file that caches the latest certificate of this kind, with its key.
     fn identity_path(&self, kind: CertificateKind) -> PathBuf {
         self.memory.join(format!("{}.json", kind.name()))
     }
 }
 
 impl ClusterConfig {
-    /// Records an installed certificate. Returns whether it is new.
+    /// Returns whether the certificate or the bundle has changed.
     fn remember_certificate(&mut self, kind: CertificateKind, certificate: &str, bundle: &str) -> bool {
         let pair = Arc::new((certificate.to_owned(), bundle.to_owned()));
         if self.certificates.insert(kind, Arc::clone(&pair)).is_some_and(|before| before == pair) {
@@ -109,7 +109,7 @@ impl ClusterConfigWatch {
     pub(super) async fn load_certificate_copies(&self, channel: &Channel) {
         for kind in CertificateKind::ALL {
             let copy = self.places.identity_path(kind);
-            // An older agent may have left a copy on the data volume. Move it to the memory volume.
+            // An older agent may have left a copy on the data volume. Move it to the pod's in-memory volume.
             let former = self.places.kept_path(&format!("{}.json", kind.name()));
             let text = match tokio::fs::read(&copy).await {
                 Ok(text) => text,
