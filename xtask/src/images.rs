@@ -115,7 +115,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether `major` is the oldest or the newest PostgreSQL version that has an image.
 pub(crate) fn is_oldest_or_newest(major: u8) -> bool {
     let ends = [debian::MAJORS.first(), debian::MAJORS.last()];
     ends.into_iter().flatten().any(|end| end.major() == major)

@@ -4,8 +4,8 @@
 //! The operator rebuilds a lost record only after *all* members have sent it their stored record, so it would
 //! wait forever. Without a record, the cluster neither elects a leader nor initializes a database (§2).
 //!
-//! The command only reads the volume. It must never talk to the API server, and only a person may run it. The
-//! scenario `record-restored-by-hand` of `cargo xtask test e2e --all` tests it.
+//! The command only reads the volume. It must never talk to the API server: a person decides whether to
+//! create the Lease. The scenario `record-restored-by-hand` of `cargo xtask test e2e --all` tests it.
 
 use std::io::Write;
 

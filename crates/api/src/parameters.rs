@@ -5,7 +5,7 @@
 //! - values below a parameter's minimum;
 //! - names and values that could inject a line into a configuration file.
 //!
-//! The Helm chart's admission policy has a copy of the owned names, which `tests/crd.rs` checks.
+//! The Helm chart's admission policy also lists the owned parameters. `tests/crd.rs` compares the two lists.
 
 /// The maximum number of parameters that a cluster may set.
 pub const MAX_PARAMETERS: u32 = 256;

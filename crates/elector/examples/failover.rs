@@ -96,7 +96,7 @@ fn main() -> Result<()> {
     let mut times = Vec::new();
     for round in 0..options.times {
         let leader = wait_for_stable_leader(&sidecars)?;
-        // The leader renews its Lease every third of the TTL. Vary the point in that interval with `round`.
+        // The leader renews its Lease every third of the TTL. Spread the failovers over that interval.
         let part = u64::from(options.ttl) * 1000 / 3 * u64::from(round % 10) / 10;
         std::thread::sleep(Duration::from_millis(part));
         let took = fail_over(&options, &mut sidecars, leader)?;
@@ -144,8 +144,8 @@ fn fail_over(options: &FailoverOptions, sidecars: &mut [MeasuredSidecar], leader
                     // The receiver is gone if the measurement has already ended.
                     let _ = sender.send(Instant::now());
                 }
-                // Stop only when the sidecar names a leader. The winner may report the new epoch earlier: it
-                // reports no name until the API server has confirmed its write to the Lease.
+                // A new epoch alone does not end the wait. The winner reports the new epoch without a
+                // leader's name until the API server has confirmed its write to the Lease.
                 if known > epoch && seen["name"] != "" {
                     return;
                 }

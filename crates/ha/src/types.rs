@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The number of a leader's term. It grows with each election. A leader can also raise it by itself (I6).
+/// The number of a leader's term. It grows with each election, and a leader may raise it without one (I6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
@@ -46,7 +46,6 @@ impl fmt::Display for Lsn {
     }
 }
 
-/// A text that is not a `pg_lsn`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a write-ahead log position such as 16/B374D848")]
 pub struct InvalidLsn(pub String);
@@ -178,8 +177,7 @@ pub fn application_name(incarnation: Incarnation) -> String {
     format!("m_{incarnation}")
 }
 
-/// A Lease's `resourceVersion`. The module `decide` compares versions only for equality. The module
-/// `election` also compares them as numbers.
+/// A Lease's `resourceVersion`. It is opaque to the protocol. Only the elector orders versions, as numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Version(pub String);

@@ -68,7 +68,7 @@ impl std::fmt::Debug for Clients {
 impl Clients {
     /// Builds both clients. `read_timeout` applies to `calls`.
     ///
-    /// Each call reads the credentials from disk. Call it again after a 401 to get new credentials (K11).
+    /// This function reads the credentials from disk, so run it again after a 401 to get new ones (K11).
     pub async fn build(origin: Origin, read_timeout: Duration) -> Result<Self, ClientError> {
         let base = match origin {
             Origin::InCluster => Config::incluster().map_err(ClientError::InCluster)?,
@@ -132,7 +132,6 @@ impl Clients {
     }
 }
 
-/// Configures a client for single requests.
 pub fn for_calls(config: Config, read_timeout: Duration) -> Config {
     let mut config = for_watches(config);
     config.read_timeout = Some(read_timeout);
@@ -140,7 +139,6 @@ pub fn for_calls(config: Config, read_timeout: Duration) -> Config {
     config
 }
 
-/// Configures a client for watches, which need an unlimited read timeout.
 pub fn for_watches(mut config: Config) -> Config {
     config.default_retry = false;
     config.connect_timeout = Some(CONNECT_TIMEOUT);

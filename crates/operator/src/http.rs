@@ -1,7 +1,7 @@
 //! Serves `/healthz`, `/readyz` and `/metrics`.
 //!
-//! An operator replica reports ready even while another replica leads. Otherwise a rolling update of the
-//! Deployment would hang, because the old leader is stopped only once a new replica is ready.
+//! An operator pod reports ready even while another operator pod is the active one. If it did not, a rolling
+//! update would hang, because the Deployment stops the old pod only once a new pod is ready.
 
 use std::{
     convert::Infallible,

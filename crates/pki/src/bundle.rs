@@ -67,7 +67,6 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// Reads one or more PEM certificates.
     pub fn from_pem(pem: &str) -> Result<Self, BundleError> {
         let mut bundle = Self { pems: Vec::new(), ders: Vec::new() };
         for (index, text) in split(pem).into_iter().enumerate() {
@@ -83,7 +82,6 @@ impl Bundle {
         if bundle.ders.is_empty() { Err(BundleError::Empty) } else { Ok(bundle) }
     }
 
-    /// Returns the bundle with the certificates of `pem` added.
     pub fn with(&self, pem: &str) -> Result<Self, BundleError> {
         Self::from_pem(&(self.to_pem() + pem))
     }

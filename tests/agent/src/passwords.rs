@@ -20,7 +20,6 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let access = json!({"hba": ["hostnossl app app 127.0.0.0/8 scram-sha-256"]});
     cluster.change_settings(&json!({"postgres": access, "failover": {"detectionMs": 2000}}));
     cluster.start_both().await?;
-    // The application changes its password itself, and the commit is acknowledged.
     let client = login(cluster, "pg-0", "secret").await?;
     client.batch_execute("ALTER ROLE app PASSWORD 'changed by SQL'").await?;
 
@@ -35,7 +34,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     })
     .await?;
 
-    // The Secret changes while there is no leader.
+    // Bring back the standby, kill the leader, and change the Secret while there is no leader.
     cluster.member("pg-0").start();
     cluster.wait_for_roles("the standby's return", "pg-1", Some("pg-0")).await?;
     cluster.member("pg-1").kill();

@@ -23,8 +23,8 @@ const SETTLING: u64 = 5 * SECOND;
 /// After `SETTLING`, the cluster must write nothing to the API server for this long (L2).
 const QUIET: u64 = 10 * SECOND;
 
-/// The weight (relative frequency) of each fault in `SeedKind::focus`. For comparison, the weights of all
-/// other faults add up to about 500.
+/// The weight (relative frequency) of each fault in `SeedKind::focus`. For comparison, the usual weights of
+/// all faults add up to about 700 in an average world.
 const FOCUSED: u64 = 200;
 
 #[derive(Debug)]
@@ -38,8 +38,8 @@ pub struct SeedOutcome {
     pub elections: u64,
     pub epochs: u64,
     /// The cluster needs a human, so recovery (L1) is not checked. The possible causes (§1, §2, §4 step 10):
-    /// - Every copy except the leader's is half-rewound.
-    /// - The newest copy was lost, and the leader that held it may still be running.
+    /// - Every copy except the leader's has an unfinished rewind.
+    /// - The leader's pod has moved to another node and its volume lacks commits, or volumes were mixed up.
     /// - Every copy is too far behind for an asynchronous failover.
     pub waits_for_human: bool,
     pub forced: u64,
@@ -49,7 +49,7 @@ pub struct SeedOutcome {
     pub late_writes: u64,
     /// The total downtime in nanoseconds: the sum of all gaps of over a second between acknowledged commits.
     pub gaps: u64,
-    /// Descriptions of the injected faults. Collected only for a trace or when faults are skipped.
+    /// Descriptions of the injected faults. Collected only for a trace, or if `run_without` skips a fault.
     pub faults: Vec<String>,
     pub fault_count: u64,
 }
@@ -59,7 +59,7 @@ pub struct SeedOutcome {
 pub struct SeedKind {
     pub faults: bool,
     pub asynchronous: bool,
-    /// Faults that are made much more frequent. Even seeds get only these faults, at longer intervals.
+    /// Faults that are made much more frequent. An even-numbered seed gets no other faults.
     pub focus: &'static [&'static str],
 }
 
@@ -101,11 +101,10 @@ pub fn digest(seed: u64, kind: SeedKind) -> u64 {
     digest.finish()
 }
 
-/// The world of this seed before anything happens in it.
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
     let mut world = World::new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
-    // Even seeds get only the faults in `focus`, at longer intervals, so that faults rarely overlap.
+    // A sparse world has longer pauses between faults, so that they rarely overlap.
     world.sparse = !kind.focus.is_empty() && seed.is_multiple_of(2);
     for (weight, (name, ..)) in world.weights.iter_mut().zip(faults::FAULTS) {
         if kind.focus.contains(&name) {
@@ -159,8 +158,8 @@ fn run_until(world: &mut World, until: u64) {
     while world.violation.is_none() && world.now < until && world.step() {}
 }
 
-/// Checks that a recovered cluster writes nothing to the API server after `SETTLING`. Lease renewals in
-/// asynchronous mode are allowed (L2). Returns how often the record was written.
+/// Checks that after `SETTLING` the record is not written, the operator writes nothing (L2), and the epoch
+/// stays (L3). An asynchronous leader may renew its lease. Returns how often the record was written.
 fn late_writes(world: &mut World) -> u64 {
     run_until(world, FAULT_PHASE + RECOVERY + SETTLING);
     let (record, by_operators, epoch) = (world.api.version, operator_writes(world), world.api.record.epoch);
@@ -183,7 +182,7 @@ fn operator_writes(world: &World) -> u64 {
     world.operators.as_ref().map_or(0, |operators| operators.writes)
 }
 
-/// Whether the recorded leader has the only copy that is not half-rewound.
+/// Whether every copy except the recorded leader's has an unfinished rewind.
 fn leader_has_last_copy(world: &World) -> bool {
     let leader = world.leader();
     let mut others = world
@@ -195,8 +194,8 @@ fn leader_has_last_copy(world: &World) -> bool {
     leader.is_some() && others.peek().is_some() && others.all(|(_, member)| member.promise.rewinding)
 }
 
-/// Checks that the cluster has recovered (L1). The leader must have an open gate and acknowledge commits. All
-/// other members must follow it, and the record must have a single, complete electorate.
+/// Checks that the cluster has recovered (L1). The leader must have an open gate and acknowledge commits. The
+/// other members must follow it. In quorum mode, the record must also have a single, complete electorate.
 fn check_recovered(world: &mut World) {
     let Some(leader) = world.leader() else {
         world.report_violation("L1: nobody is recorded as leader".to_owned());

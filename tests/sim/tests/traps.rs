@@ -24,7 +24,6 @@ fn traps(text: &str) -> BTreeSet<String> {
     named
 }
 
-/// The scenario files that a table cell links to.
 fn files(cell: &str) -> BTreeSet<String> {
     let links = cell.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
     links

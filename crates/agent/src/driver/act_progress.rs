@@ -13,7 +13,6 @@ use crate::clock;
 /// Interval between log lines. Work that ends within this time is not logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The progress of the current work, if there is any.
 #[derive(Debug, Default)]
 pub(crate) struct ActProgress(Mutex<Option<NotedWork>>);
 
@@ -23,14 +22,12 @@ struct NotedWork {
     what: &'static str,
     /// Bytes done so far. Never decreases.
     done: u64,
-    /// Total bytes, if known.
     total: Option<u64>,
     logged_at: Instant,
     advanced_at: Instant,
 }
 
 impl ActProgress {
-    /// Records how many bytes are done, and the total if it is known.
     pub(crate) fn note(&self, what: &'static str, done: u64, total: Option<u64>) {
         let now = clock::now();
         let mut last = self.lock();
@@ -54,12 +51,10 @@ impl ActProgress {
         }
     }
 
-    /// When the work last made progress.
     pub(crate) fn advanced_at(&self) -> Option<Instant> {
         self.lock().as_ref().map(|noted| noted.advanced_at)
     }
 
-    /// Clears the progress after the work has ended or was abandoned.
     pub(crate) fn forget(&self) {
         *self.lock() = None;
     }

@@ -24,13 +24,13 @@ const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
 /// When each regular task was last started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UpkeepTimes {
-    /// The `u64` is `ServerFacts::run`, which changes with each start of PostgreSQL. After a start,
-    /// `Upkeep::Slots` is due at once, because the slots may retain WAL that is no longer needed.
+    /// The `u64` identifies the run of PostgreSQL (`ServerFacts::run`). In a new run the task is due at once,
+    /// because the replication slots may retain WAL that is no longer needed.
     slots: Option<(u64, Instant)>,
     inspected: Instant,
     passwords: Option<Instant>,
     databases: Option<Instant>,
-    /// The `u64` is `ServerFacts::run`, as in `slots`.
+    /// The `u64` identifies the run of PostgreSQL.
     checkpoint: Option<(u64, Instant)>,
 }
 
@@ -59,9 +59,9 @@ pub(crate) enum Upkeep {
     Passwords,
     /// Restart PostgreSQL at the operator's request, to apply parameters that need a restart.
     Restart,
-    /// Maintain the other members' slots.
+    /// Maintain the other members' replication slots.
     Slots,
-    /// Open this standby's gate for readers, once the write Service (`pgwrite`) no longer points to this pod.
+    /// Open a standby's gate for readers. A former leader first waits until `pgwrite` points elsewhere.
     Readers,
     /// Close this standby's gate if it is the successor in a switchover, so that its promotion is faster.
     Succession,
@@ -87,7 +87,7 @@ impl Upkeep {
         }
     }
 
-    /// Returns the protocol actions that are as urgent as this task. Only `Restart` has one: a stop.
+    /// Returns the protocol actions whose urgency this task has when it competes with another act.
     pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
         match self {
             Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],
@@ -156,9 +156,9 @@ fn urgent_upkeep(
             if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
                 return Some(Upkeep::Readers);
             }
-            // `Configure` also writes `primary_conninfo`, so it must wait until the agent knows which
-            // upstream the standby has, if any. A restarted agent learns the upstream only when the protocol
-            // decides `Follow` again.
+            // `Configure` also writes `primary_conninfo`, so it waits until the agent knows the standby's
+            // upstream, or that there is none. A restarted agent learns the upstream only when the protocol
+            // next orders the action `Follow`.
             standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,

@@ -16,7 +16,7 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// The parts of the view that only the main loop knows.
 pub(crate) struct LoopState {
     pub(crate) postgres: Postgres,
-    /// Where `pgwrite` points. That Service sends clients to the primary.
+    /// Where the Service `pgwrite` points.
     pub(crate) route: Route,
     pub(crate) swapping: bool,
     pub(crate) promoting: bool,

@@ -1,5 +1,4 @@
-//! Notes that a member sends to its peers with each announcement. An announcement is the member's state, as
-//! elections need it.
+//! Notes that a member sends to its peers with each announcement.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

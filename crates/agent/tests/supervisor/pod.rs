@@ -58,7 +58,6 @@ impl SupervisedPod {
         Self::start(PodOptions { scene, ..PodOptions::default() })
     }
 
-    /// Starts a supervisor whose agent always exits immediately, and waits until the supervisor listens.
     pub(crate) fn with_failing_agent() -> Self {
         let pod = Self::start(PodOptions { agent: Some("/bin/false"), ..PodOptions::default() });
         pod.eventually("the supervisor listens", 5 * SECOND, |pod| pod.livez("/livez").is_some());
@@ -66,9 +65,9 @@ impl SupervisedPod {
     }
 
     pub(crate) fn start(options: PodOptions) -> Self {
-        // The supervisor starts this test binary as the scripted agent, with `SCENE` set and `run` as the
-        // test filter. If another test has `run` in its name, each agent would run that test and start a new
-        // supervisor, endlessly. Abort in that case.
+        // The scripted agent is this test binary. The supervisor starts it with `SCENE` set and with the
+        // argument `run`, which the test harness takes as a name filter. If a second test matched, every
+        // agent would start another supervisor, endlessly.
         if std::env::var("SCENE").is_ok() {
             eprintln!("a test with `run` in its name is taken for the scripted agent");
             std::process::abort();
@@ -127,7 +126,6 @@ impl SupervisedPod {
         kill_process(pid(self.child.id()), signal).unwrap();
     }
 
-    /// How many log lines have exactly this message.
     pub(crate) fn logged(&self, message: &str) -> usize {
         self.log.lock().unwrap().iter().filter(|line| line["message"].as_str() == Some(message)).count()
     }
@@ -149,7 +147,6 @@ impl SupervisedPod {
         pids(&self.dir)
     }
 
-    /// Waits until the supervisor exits, and returns its exit code.
     pub(crate) fn wait_for_exit(&mut self, within: Duration) -> Option<i32> {
         let until = Instant::now() + within;
         loop {

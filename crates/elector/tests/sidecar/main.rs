@@ -20,6 +20,5 @@ mod run;
 
 use std::time::Duration;
 
-/// The timeout of every wait, long enough for a slow machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

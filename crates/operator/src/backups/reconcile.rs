@@ -43,8 +43,8 @@ pub struct BackupsContext {
     pub(super) events: EventRecorder,
     pub(super) metrics: ReconcileMetrics,
     pub(super) backoff: Backoff,
-    /// The last reconciled generation of each idle cluster. A cluster is idle if it has neither `spec.backup`
-    /// nor PostgresBackups. It is skipped until its generation changes or a PostgresBackup appears.
+    /// The last reconciled `metadata.generation` of each idle cluster (see [`reconcile_backups`]). An idle
+    /// cluster is skipped until its spec changes or a PostgresBackup appears.
     idle: Mutex<HashMap<ClusterKey, Option<i64>>>,
 }
 
@@ -58,7 +58,6 @@ impl BackupsContext {
     }
 }
 
-/// The controller's entry point. Skips idle clusters and applies the timeout.
 pub(super) async fn reconcile(
     cluster: Arc<ClusterMetadata>,
     context: Arc<BackupsContext>,
@@ -81,8 +80,8 @@ pub(super) async fn reconcile(
     Ok(action.unwrap_or_else(Action::await_change))
 }
 
-/// Reconciles all PostgresBackups of one cluster. Returns `None` if the cluster is idle: it makes no backups
-/// and has no PostgresBackups.
+/// Reconciles all PostgresBackups of one cluster. Returns `None` if the cluster is idle: it has no
+/// `spec.backup`, no PostgresBackups and no `status.restoreDrill`.
 pub async fn reconcile_backups(
     context: &BackupsContext,
     namespace: &str,

@@ -44,7 +44,6 @@ each_major!(the_diverged_log_survives_the_rewind, async |lab| {
     one.start_standby(Some(two.upstream())).await;
     one.wait_replayed(two.flushed().await).await;
 
-    // `list_kept` finds the copied WAL, and `pg_waldump` can read every discarded WAL record from it.
     assert_eq!(diverged_wal::list_kept(&one.layout).await.unwrap(), std::slice::from_ref(&kept));
     let mut last = Lsn(0);
     let program = PgProgram::new(lab.binaries.program("pg_waldump"))

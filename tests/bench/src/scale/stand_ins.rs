@@ -18,9 +18,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// How many clusters are created concurrently.
 const AT_ONCE: usize = 8;
-/// The pause between two steps of a cluster's fake agents.
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a new cluster may take to become healthy. The timeout is long because the controller manager
 /// creates only twenty objects a second, for all clusters together.
@@ -98,7 +96,6 @@ fn is_healthy(status: &PostgresClusterStatus, instances: u32) -> bool {
     complete && ready && status.master.is_some() && status.phase == Some(Phase::Healthy)
 }
 
-/// Renews the cluster's record until the future is dropped.
 async fn renew(world: &OperatorWorld, name: &str, first: Duration) {
     let records = world.records(name);
     let mut pace = tokio::time::interval_at(tokio::time::Instant::now() + first, RENEW_INTERVAL);

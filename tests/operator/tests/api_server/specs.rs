@@ -57,7 +57,7 @@ async fn a_refused_spec_changes_nothing_and_heals() {
         operator.wait_until_quiet(Duration::from_millis(500)).await;
         let mut after = dump(&world).await;
         after.remove("PostgresCluster/pg");
-        // Ignore the settings ConfigMap: it contains the cluster's generation, which every edit increases.
+        // Ignore the settings ConfigMap: it holds `metadata.generation`, which every edit increases.
         let differs: Vec<String> = difference(&before, &after)
             .lines()
             .filter(|line| !line.starts_with("ConfigMap/pg-settings"))
@@ -75,7 +75,6 @@ async fn apply(world: &OperatorWorld, name: &str, spec: Value) -> kube::Result<(
     clusters.patch(name, &PatchParams::apply("kubectl"), &Patch::Apply(&manifest)).await.map(drop)
 }
 
-/// Fails if numbers or booleans must be quoted, or if a refusal names only one mistake at a time.
 #[tokio::test]
 async fn values_need_no_quotes_and_all_wrong_parameters_are_reported_at_once() {
     let world = OperatorWorld::new("typing").await;
@@ -128,8 +127,8 @@ async fn a_template_that_kubernetes_refuses_is_reported_and_heals() {
     world.wait_until_healthy("pg").await;
 }
 
-/// Pod Security refuses pods, but not StatefulSets. So this test fails if the operator checks a new template
-/// only by a dry run of the StatefulSet.
+/// Pod Security admits a StatefulSet even if it will refuse the pods. So this test fails if the operator
+/// checks a new template only by a dry run of the StatefulSet.
 #[tokio::test]
 async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_deleted() {
     let (world, operator, _agents) = settled_cluster("security", spec_with_instances(2), 500).await;
@@ -145,7 +144,6 @@ async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_dele
     world.wait_for_condition("pg", "SpecValid", "False", &pieces).await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;
     assert_eq!(world.pod_uids("pg").await, before, "no member is replaced");
-    // Without the sidecar in `podTemplate`, Pod Security admits the members' pods.
     world.edit("pg", json!({"podTemplate": null, "resources": {"requests": {"cpu": "200m"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
     wait::until("two other pods", async || {

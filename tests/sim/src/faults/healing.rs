@@ -7,7 +7,6 @@ use crate::lost_record::REBUILD_DEADLINE;
 use crate::member::PostgresState;
 use crate::world::World;
 
-/// The end of a fault.
 #[derive(Debug, Clone, Copy)]
 pub enum Heal {
     Network,
@@ -27,8 +26,7 @@ pub enum Heal {
     /// The operator's deadline for restoring a lost record has passed. If the record is still missing, a
     /// human restores it.
     RecordIsBack,
-    /// A human checks whether the leader's life, as named in the record, has ended. If so, the human marks
-    /// that life as stopped in the record.
+    /// If the recorded leader's life has ended, a human marks it as stopped in the record.
     Attest,
     /// The operator is back to a single process of the current version.
     Operators,
@@ -36,7 +34,6 @@ pub enum Heal {
     SynchronousCommit,
     /// A human repairs the mix-up in which two members got each other's volume.
     Volumes,
-    /// A lost node comes back.
     Node(usize),
 }
 
@@ -101,7 +98,6 @@ impl World {
         }
     }
 
-    /// Repairs everything and stops all faults.
     pub(crate) fn calm_down(&mut self) {
         self.say(|| "CALM".to_owned());
         self.calm = true;

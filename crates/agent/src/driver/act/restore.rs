@@ -62,8 +62,8 @@ pub(super) async fn restore(
     }
 }
 
-/// Copies the best backup from which recovery can reach the target's timeline. Only pgBackRest can tell which
-/// backups qualify, so this function tries each backup until pgBackRest accepts one (B7).
+/// Copies the backup that `RestorePlan` chooses. pgBackRest rejects a backup that is not in the history of
+/// the timeline to restore (B7). The next choice is then tried, unless the spec names the backup.
 async fn copy_backup(
     context: &Context,
     source: &PgBackRest,
@@ -110,7 +110,7 @@ async fn await_archive(restore: &Restore) {
     }
 }
 
-/// Opens the original cluster's directory in the backup repository.
+/// Opens the repository of the original cluster, which is a directory in the store.
 async fn open_source(
     context: &Context,
     wanted: &MemberSettings,
@@ -148,7 +148,7 @@ async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
         }
         let (heard, now) = (context.channel.heard(), clock::now());
         let restores = heard.iter().any(|(name, peer)| {
-            // A peer that is not empty is either restoring, or has finished and is about to write the record.
+            // A peer with data is either restoring, or has finished and is about to write the record.
             let is_empty = matches!(peer.announcement.condition, Condition::Unknown | Condition::Empty);
             let first = (name.ordinal(), name) < (me.ordinal(), &me);
             first && !is_empty && now.since(peer.heard_at) < RESTORING_PEER_TIMEOUT

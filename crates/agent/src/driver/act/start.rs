@@ -1,8 +1,8 @@
 //! Starts PostgreSQL: as a standby at any time, as a primary only with a fence token (proof of a won swap).
 //!
-//! A half-rewound directory is never started. Timeline history files left by an unfinished promotion are
-//! removed before a standby starts (P11). Before a start as primary, a fresh read of the record must name
-//! this life. The control file must also show the record's timeline (§4, "Every start as primary"; P24).
+//! A directory with an unfinished rewind is never started. Before a standby starts, the timeline history
+//! files of an unfinished promotion are removed (P11). A primary starts only if a fresh read of the record
+//! names this life as leader, and if the control file shows the record's timeline (§4, P24).
 
 use std::ffi::OsString;
 use std::sync::PoisonError;
@@ -27,9 +27,8 @@ use crate::driver::context::Context;
 use crate::driver::parameters::ValidationExtent;
 use crate::postmaster::{PostmasterCommand, PostmasterState};
 
-/// A standby that rejects connections for this long counts as started. Waiting longer could deadlock. The
-/// standby may need its leader's WAL to accept connections, but gets an upstream only once it has started
-/// (P29).
+/// A standby that rejects connections for this long counts as started. A longer wait could deadlock: the
+/// standby may need its leader's WAL to accept connections, but gets an upstream only after its start (P29).
 const STANDBY_START_WAIT: Duration = Duration::from_secs(3);
 /// How long a starting PostgreSQL may make no progress, for example because a library blocks. A recovery that
 /// makes progress has no time limit, but the main loop can cancel the wait to stop or seal the server.
@@ -54,7 +53,7 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
         let upstream = if let Some(upstream) = rewound_to {
             upstream
         } else {
-            // An earlier agent process did the rewind, so its upstream is not in memory. Use the record.
+            // The agent has restarted since the rewind, and no longer knows which leader it rewound to.
             let state = context.record.get();
             upstream_after_rewind::recorded_leader(
                 state.record(),
@@ -63,8 +62,8 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
             )?
         };
         ensure_same_timeline(&ensure_recorded_leader(context, &upstream)?, timeline)?;
-        // Fail if this member cannot follow the leader that it was rewound to. Without that leader's WAL the
-        // server would never become consistent, and an inconsistent server never gets an upstream later.
+        // A rewound directory needs its upstream from the start. It is inconsistent without that leader's
+        // WAL, and the agent does not change the upstream of an inconsistent server.
         promise_to_follow(context, &upstream)
             .await
             .context("a rewound directory can only start with the leader that it was rewound to")?;
@@ -97,8 +96,8 @@ pub(super) async fn start_primary(
         fence.timeline(),
     );
     context.server_facts.reset();
-    // Pass no control file, because a primary may lower parameters such as `max_connections`. Its standbys
-    // lower their values afterwards (P19).
+    // A primary may set parameters such as `max_connections` below the values in its control file, so pass
+    // `None`. Its standbys lower their values afterwards (P19).
     write_configuration(context, None, names, GateState::Closed).await?;
     let record = ensure_still_won(context, fence).await?;
     keep_won_record(context, &record).await?;
@@ -108,7 +107,6 @@ pub(super) async fn start_primary(
     super::standby_names::verify_at_start(context, names).await
 }
 
-/// Checks that the directory may be started. Returns the binaries for it and its control file.
 async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, ControlData)> {
     ensure!(context.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     ensure!(context.layout.has_data(), "there is no data directory");
@@ -131,8 +129,8 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
     Ok((binaries, control))
 }
 
-/// Writes the whole configuration. For a standby, pass its control file as `control`. The file holds the last
-/// primary's values of parameters such as `max_connections`, and the standby's values must not be lower.
+/// Writes the whole configuration. For a standby, pass `control`: the control file holds the last primary's
+/// values of parameters such as `max_connections`, and the standby's values must not be lower.
 pub(super) async fn write_configuration(
     context: &Context,
     control: Option<&ControlData>,

@@ -1,11 +1,10 @@
 //! Chooses the leader that PostgreSQL streams from when it starts on a rewound data directory. The directory
 //! is not consistent until it has that leader's WAL.
 //!
-//! The record names the leader, and the leader's announcement (its state, as sent to its peers) gives the
-//! address. The leader must be on the timeline that the directory was rewound to. Another timeline may lack
-//! changes that the directory contains, and the agent cannot check for that until the directory is consistent
-//! (P12, I11). Until then, this member announces no WAL position, so that no election or commit depends on
-//! this member (I2).
+//! The leader must be on the timeline that the directory was rewound to. Another timeline may lack changes
+//! that the directory contains, and the agent cannot check this on an inconsistent directory (P12, I11).
+//!
+//! An inconsistent member announces no WAL position, so that no election or commit depends on it (I2).
 
 use std::collections::BTreeMap;
 

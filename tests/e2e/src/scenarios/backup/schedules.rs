@@ -17,7 +17,7 @@ use crate::world::E2eWorld;
 const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// This scenario fails if:
-/// - a new leader repeats backups that the former leader has already taken,
+/// - the schedule takes no backup, or a new leader does not take a requested one,
 /// - an expired full backup, or one of its incremental backups, is still listed, or
 /// - a PostgresBackup blocks the deletion of its namespace.
 pub(crate) async fn scheduled(world: &E2eWorld) -> Result<()> {
@@ -42,7 +42,7 @@ pub(crate) async fn scheduled(world: &E2eWorld) -> Result<()> {
     })
     .await?;
 
-    // Delete the leader's pod: the new leader must continue the schedule and take the backup requested below.
+    // A new leader must take the full backup requested below, which makes the first full backup expire.
     if let Some(leader) = cluster.snapshot(world).await?.leader() {
         cluster.delete_pod(world, leader, None).await?;
     }

@@ -18,12 +18,10 @@ pub(super) const CREDENTIALS: [(&str, &str); 2] =
 /// The name of the Secret with the encryption key of the backups.
 pub(super) const KEY: &str = "backup-key";
 
-/// Returns a `spec.backup` with one repository on the S3 server.
 pub(super) fn backup() -> Value {
     json!({"repositories": [s3()]})
 }
 
-/// Returns a repository on the S3 server.
 pub(super) fn s3() -> Value {
     json!({
         "name": "main",
@@ -40,7 +38,6 @@ pub(super) async fn node(world: &E2eWorld, namespace: &str) -> Result<String> {
     pod.spec.and_then(|spec| spec.node_name).context("the store has no node")
 }
 
-/// Makes the S3 server unreachable or reachable, by changing the selector of its Service.
 pub(super) async fn set_reachable(world: &E2eWorld, namespace: &str, reachable: bool) -> Result<()> {
     let selector = if reachable { S3_SERVER } else { "nothing" };
     let patch = json!({"spec": {"selector": {"app": selector}}});
