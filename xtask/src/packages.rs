@@ -6,7 +6,6 @@ use anyhow::{Context, Result, ensure};
 
 use crate::command;
 
-/// The packages that are needed to build images and run the rig.
 const NEEDED: [&str; 14] = [
     "ca-certificates",
     "conntrack",
@@ -24,7 +23,6 @@ const NEEDED: [&str; 14] = [
     "util-linux",
 ];
 
-/// Installs the packages in [`NEEDED`]. Fails unless run as root, because image builds and the rig need root.
 pub(crate) fn ensure_installed() -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
@@ -33,7 +31,6 @@ pub(crate) fn ensure_installed() -> Result<()> {
     install(&NEEDED)
 }
 
-/// Installs each of `packages` that is missing.
 pub(crate) fn install(packages: &[&str]) -> Result<()> {
     let missing: Vec<&str> = packages.iter().copied().filter(|package| !installed(package)).collect();
     if missing.is_empty() {

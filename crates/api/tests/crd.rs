@@ -1,4 +1,4 @@
-//! Checks that the committed CRDs match the code and are small, and that every field has a size limit (K23).
+//! Checks that the committed CRDs match the code and are small, and that every spec field is bounded (K23).
 
 use serde_json::Value;
 
@@ -36,7 +36,6 @@ fn the_definition_is_small() {
     }
 }
 
-/// Every CEL rule of a schema, with its path.
 fn rules(path: &str, schema: &Value) -> Vec<(String, String)> {
     let own = schema["x-kubernetes-validations"].as_array().into_iter().flatten();
     let mut all: Vec<_> =

@@ -37,8 +37,8 @@ fn data_option(data: &Path) -> OsString {
     ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
-/// How much a backup copies. The variants must stay in order from most to least complete, because a backup
-/// also counts as every later variant. For example, a full backup also counts as a differential backup.
+/// How much a backup copies. The variants must stay ordered from most to least complete, because a backup
+/// also counts as one of each less complete kind. For example, a full backup also counts as a differential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum BackupKind {
     /// All files.
@@ -91,7 +91,6 @@ impl PgBackRest {
         self.run_command("stanza-create", &["--no-online".into()], SHORT_TIMEOUT).await.map(drop)
     }
 
-    /// Lists the repository's backups and archived WAL.
     pub async fn info(&self) -> Result<Info, Error> {
         let answer = self.run_info(&[]).await?;
         answer.into_info().map_err(|said| Error::Failed { command: INFO, code: None, said })
@@ -208,8 +207,8 @@ impl PgBackRest {
         )
     }
 
-    /// Lists the entries directly below the repository's configured path. Each cluster has its own directory,
-    /// so configuring the parent of those directories yields one entry per cluster.
+    /// Lists the entries directly below the repository's configured path. If that path is the parent of the
+    /// clusters' directories, there is one entry per cluster.
     pub async fn list(&self) -> Result<Vec<String>, Error> {
         let command = "repo-ls";
         let answer = self.run_command(command, &["--output=json".into()], SHORT_TIMEOUT).await?;

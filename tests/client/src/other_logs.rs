@@ -36,8 +36,8 @@ pub(crate) fn earlier(journals: &[Arc<Journal>]) -> Result<Vec<WriterLog>> {
     let mut logs = Vec::new();
     for path in logs_in(directory)? {
         let own = journals.iter().any(|journal| journal.path == path);
-        // Skip the logs of observers. Also skip empty logs, which hide no writes: a writer logs a header line
-        // before its first attempt.
+        // Skip the logs of observers, and empty logs. An empty log means that its writer wrote nothing,
+        // because a writer logs a header line before its first attempt.
         if !own && JsonLinesFile::read(&path)?.first().is_some_and(|head| !Observations::is_header(head)) {
             logs.push(Journal::read(&path)?);
         }

@@ -37,7 +37,6 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Fails if the URI requires TLS and `tls` is `None`.
     pub(crate) fn new(target: DatabaseUri, tls: Option<CaFile>, timeouts: SessionTimeouts) -> Result<Self> {
         anyhow::ensure!(!target.verify || tls.is_some(), "sslmode=verify-full needs --ca-file");
         Ok(Self { target, timeouts, tls, resolver: Resolver::default() })
@@ -69,7 +68,6 @@ impl Connector {
         Self { resolver: Resolver::known(address), ..self.through(host) }
     }
 
-    /// Sets both timeouts.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeouts: SessionTimeouts { connect: timeout, statement: timeout }, ..self }
     }
@@ -79,7 +77,6 @@ impl Connector {
         Ok(SocketAddr::new(self.resolver.resolve(&self.target).await?, self.target.port))
     }
 
-    /// Opens a session within the connect timeout.
     pub(crate) async fn open(&self) -> Result<ClientSession> {
         tokio::time::timeout(self.timeouts.connect, self.connect())
             .await
@@ -87,7 +84,6 @@ impl Connector {
             .with_context(|| format!("connect to {}", self.target.host))
     }
 
-    /// Returns the session `kept` if it still seems open. Otherwise opens a new session.
     pub(crate) async fn reuse_or_open(&self, kept: Option<ClientSession>) -> Result<ClientSession> {
         match kept {
             Some(session) if !session.client.is_closed() => Ok(session),
@@ -159,7 +155,6 @@ impl ClientSession {
         self.execute(self.client.batch_execute(sql)).await
     }
 
-    /// Awaits `statement` with the timeout, and turns a warning into a failure.
     async fn execute<T>(
         &self,
         statement: impl Future<Output = Result<T, tokio_postgres::Error>>,

@@ -1,8 +1,8 @@
 //! Checks the invariants of `docs/protocol.md` against the true state of the simulated world.
 //!
-//! The main check keeps a list of the WAL records that clients rely on: the log up to the last commit that
-//! was acknowledged or readable. Every later leader must have all of these WAL records, in the same order
-//! (S1, S8, S3). Each other invariant is checked at the event that could break it.
+//! The main check keeps a list of the WAL records that clients rely on. The list ends at the last commit that
+//! was acknowledged or that a client could read. Every later leader must have all of these WAL records, in
+//! the same order (S1, S8, S3). Each other invariant is checked at the event that could break it.
 
 pub(crate) mod asynchronous;
 mod authority;
@@ -29,9 +29,8 @@ use crate::world::World;
 pub struct Oracle {
     /// The ids of the WAL records that clients may rely on, from the beginning of the log.
     pub relied_on: Vec<u64>,
-    /// The number of acknowledged commits.
     pub acknowledged: u64,
-    /// The clients' own list of acknowledged commits.
+    /// A second list of acknowledged commits, kept so that a bug in `relied_on` cannot hide a loss.
     notes: clients::ClientNotes,
     /// When the last commit was acknowledged.
     pub acknowledged_at: u64,
@@ -56,14 +55,12 @@ pub struct Oracle {
     asked: BTreeSet<(MemberName, Epoch)>,
     /// The epoch of the newest forced promotion.
     forced: Option<Epoch>,
-    /// The number of forced promotions.
     pub forced_terms: u64,
-    /// When each epoch began, and whether it was committed: its record got a `fence_xid` when the electorates
-    /// of older epochs were removed.
+    /// When each epoch began, and whether it was committed.
     terms: BTreeMap<Epoch, (u64, bool)>,
     /// The number of WAL records that forced promotions lost although clients relied on them.
     pub given_up: u64,
-    /// The operator has restored a deleted record in this world.
+    /// Whether the operator has ever restored a deleted record in this world.
     put_back: bool,
     two_primaries_since: Option<(BTreeSet<usize>, u64)>,
     /// When the switchover in the record was announced.
@@ -83,7 +80,6 @@ struct Seal {
 }
 
 impl World {
-    /// Runs the checks that apply after every event.
     pub fn check(&mut self) {
         self.check_volumes();
         self.check_seals();
@@ -175,7 +171,7 @@ impl World {
             return;
         }
         let Some(data) = self.data(m) else { return };
-        // Comparing the last record is enough: two logs that share a record also share everything before it.
+        // Comparing the last WAL record is enough: two logs that share it also share everything before it.
         let all = self.oracle.relied_on.len();
         if data.wal.at(all).map(|rec| rec.id) == self.oracle.relied_on.last().copied() {
             return;
@@ -288,8 +284,8 @@ impl World {
         let Some(first) = self.members.get(m).and_then(|member| Some(member.primary()?.first)) else {
             return;
         };
-        // A leader that was replaced while frozen may still open its gate. That is allowed, because it only
-        // shows old data. So these two checks apply only to the current leader.
+        // Only the current leader is checked here. A leader that was replaced while frozen may still open
+        // its gate, because it only shows old data.
         if self.names_life_of(m) {
             self.judge_gate(m);
             self.must_hold_all(m, "S1");
@@ -383,9 +379,9 @@ impl World {
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // The recorded leader may be a zombie: an old server that kept running after its member restarted.
-        // Data that only the zombie held was lost when the zombie ended. This wipe is not the cause, and a
-        // human must handle the loss (§2).
+        // The record may name a zombie (an old server that kept running after its member restarted) that has
+        // since ended. Data that only the zombie held is then lost, but not through this wipe. A human must
+        // handle that loss (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {

@@ -9,8 +9,8 @@ use crate::misreading::Misreading;
 use crate::wal::SimWalRecord;
 use crate::world::World;
 
-/// A replication stream. `standby_pg` and `primary_pg` identify the PostgreSQL runs at its two ends, so a
-/// stream does not carry over to a restarted server.
+/// A replication stream. `standby_pg` and `primary_pg` identify the PostgreSQL process at each end, so the
+/// stream does not survive a restart of either server.
 #[derive(Debug, Clone)]
 pub struct Conn {
     /// The standby's index in `World::members`.
@@ -111,7 +111,6 @@ impl World {
         self.wake_agent(p);
     }
 
-    /// The time that a message takes on this link.
     pub(crate) fn delay(&mut self, from: usize, to: usize) -> u64 {
         let most = self.net.delay.max(1) + self.net.link(from, to).delay;
         self.dice.between(MS / 5, most * MS)
@@ -168,7 +167,6 @@ impl World {
         }
         let Some(data) = &mut member.data else { return };
         if data.wal.end() > start {
-            // This part has arrived already.
             return;
         }
         if data.wal.end() < start {

@@ -117,7 +117,6 @@ fn lines_of_failure(line: &str) -> Option<usize> {
     }
 }
 
-/// Whether the line only reports progress or a passed test.
 fn is_noise(line: &str) -> bool {
     let line = line.trim();
     line.is_empty()

@@ -56,8 +56,8 @@ async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u6
 }
 
 /// Whether the free space is below a tenth of the volume, or below `reserve` (the WAL between two
-/// checkpoints). The WAL grows and shrinks all the time, so the threshold is 25% higher once `warned`. That
-/// keeps the warning from flapping.
+/// checkpoints). While a warning is shown, the threshold is 25% higher, so that the warning does not flap as
+/// the WAL grows and shrinks.
 fn is_short(space: VolumeSpace, reserve: u64, warned: bool) -> bool {
     let least = (space.size / 10).max(reserve);
     space.free < if warned { least.saturating_add(least / 4) } else { least }

@@ -16,7 +16,6 @@ pub enum TrustError {
     Identity(#[source] TlsError),
 }
 
-/// The TLS configurations of client and server, and the certificates that they were built from.
 #[derive(Debug)]
 pub(super) struct Trust {
     pub(super) client: Arc<ClientConfig>,
@@ -48,7 +47,6 @@ impl Trust {
         self.has_same_authorities(other) && self.certificate == other.certificate
     }
 
-    /// Whether the authorities are unchanged, so that open connections stay valid.
     pub(super) fn has_same_authorities(&self, other: &Self) -> bool {
         self.authorities == other.authorities
     }

@@ -74,7 +74,7 @@ pub struct SecurityContext {
     pub fs_group: Option<i64>,
 }
 
-/// The UID of `postgres` on Red Hat systems. Debian does not assign this UID. So on either kind of node, `ps`
+/// The UID of `postgres` on Red Hat systems. Debian does not assign it. So on Red Hat and Debian nodes, `ps`
 /// does not show a member's processes under the name of an unrelated user.
 pub const DEFAULT_USER: i64 = 26;
 

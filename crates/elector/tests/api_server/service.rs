@@ -21,7 +21,6 @@ use serde_json::{Value, json};
 use crate::process::Sidecar;
 use crate::world::{ElectorWorld, until};
 
-/// Starts a sidecar as if it ran in a pod with this name and address.
 pub(crate) fn start_in_pod(kubeconfig: &Path, pod: &str, ip: &str, arguments: &[&str]) -> Sidecar {
     let of_pod = [
         format!("--pod-name={pod}"),

@@ -17,7 +17,6 @@ use serde_json::{Value, json};
 
 use crate::process::{Sidecar, command};
 
-/// How a `MockListener` answers requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListenerMode {
     Up,
@@ -56,7 +55,6 @@ pub(crate) struct MockListener {
 }
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases";
-/// The path of the Lease that all tests use.
 pub(crate) const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases/web";
 
 impl MockLeaseApi {
@@ -72,13 +70,11 @@ impl MockLeaseApi {
         Some(self.get(LEASE)?["spec"]["holderIdentity"].as_str()?.to_owned())
     }
 
-    /// Creates or overwrites an object.
     pub(crate) fn put(&self, path: &str, object: Value) {
         put(&mut self.lock(), path, object);
         self.0.1.notify_all();
     }
 
-    /// Stores a Lease that is held by `holder` and has a TTL of `seconds`.
     pub(crate) fn hold_lease(&self, holder: &str, seconds: u64) {
         self.put(
             LEASE,
@@ -117,7 +113,6 @@ impl MockLeaseApi {
         self.lock().requests.clone()
     }
 
-    /// Starts listening on a new address.
     pub(crate) fn listen(&self) -> MockListener {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();

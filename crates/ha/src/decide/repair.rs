@@ -57,8 +57,8 @@ pub(super) fn clone_anew(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Counts a start of PostgreSQL as a repair attempt if the directory was rewound, is not yet consistent, and
-/// has a serving leader. Several failed starts mean that this leader cannot make the directory consistent.
+/// Counts a start of PostgreSQL as a repair attempt if a leader serves and the rewound directory is not yet
+/// consistent. Several failed starts mean that this leader cannot make the directory consistent.
 pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {
     if ctx.view.promise.catching_up.is_some() && serving_leader(ctx).is_some() {
         ctx.memory.repair_attempts += 1;
@@ -100,7 +100,7 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
         replace_copy(ctx, false);
         return true;
     }
-    // The WAL files may hold more than was replayed. Order `Seal` first, because it finds where they end.
+    // The WAL files may hold more than was replayed. So seal first, which finds where they end.
     ctx.because(Reason::WaitingForEndOfLog);
     if standby.upstream.is_some() {
         ctx.order(ServerAction::Seal { below: ctx.epoch() });
@@ -132,7 +132,7 @@ fn leader_wal_begins(ctx: &DecisionContext<'_>) -> Option<Lsn> {
 /// Rewinds or replaces this copy, which holds WAL that the leader lacks.
 pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
     ctx.because(Reason::Diverged { mine });
-    // A rewound directory replays from before the point where the logs forked. The leader must have that WAL.
+    // After a rewind, replay starts before the point where the logs forked. The leader must have that WAL.
     let parted = agreement(ctx.record(), mine);
     if let Some((needs, begins)) = parted.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins)
     {
@@ -155,9 +155,9 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 
 /// Stops PostgreSQL, so that a clone can replace this copy.
 ///
-/// The copy is intact, and an election may depend on it. So this member first waits to be removed from the
-/// electorate; the leader removes any member that does not stream. With `whenShort: block`, the leader keeps
-/// the member if too few other standbys stream. The wait then times out and the clone begins anyway, but the
+/// The copy is intact, and an election may depend on it. So this member first waits until the leader removes
+/// it from the electorate for not streaming. The wait has a timeout, because with `whenShort: block` the
+/// leader keeps the member if too few other standbys stream. After a timeout the clone begins anyway, but the
 /// driver keeps the old copy until the new copy is complete.
 fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
@@ -174,9 +174,9 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
 
 /// Whether this member may rewind before the epoch is committed (before the record has a `fence_xid`).
 ///
-/// Members rewind one at a time, so that only one copy is lost if the leader dies meanwhile. The members that
-/// are needed to commit the epoch go first, and other electable members later. The leader allows rewinds for
-/// all members at once (`rewind_source`), so each member waits for its own time slot, in order of name.
+/// Members rewind one at a time, so that only one copy is lost if the leader dies meanwhile. The leader does
+/// not assign turns, so each member waits for its own time slot, in order of name. The members that are
+/// needed to commit the epoch go before the other electable members.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let before = settings.electable.iter().filter(|name| **name < ctx.me().name).count();
@@ -257,7 +257,6 @@ fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
 fn order_reclone(ctx: &mut DecisionContext<'_>, from: Upstream, diverged: bool) {
     ctx.because(Reason::Copying { leader: from.member.clone() });
     if ctx.memory.paced(ServerActionKind::Reclone, ctx.now, RETRY_INTERVAL) {
-        // Forget the failures of the old copy.
         (ctx.memory.repair, ctx.memory.cannot_follow_since) = (None, None);
         ctx.memory.repair_attempts = 0;
         ctx.order(ServerAction::Reclone { from, diverged });

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use super::{backup, metadata, plan::actions::MemberInstructions};
 use crate::validate::cluster::ValidatedCluster;
 
-/// Builds the settings that the members' agents read. `families` are the IP families of the Services.
+/// `families` are the IP families of the Services.
 pub fn member_settings(
     cluster: &ValidatedCluster,
     instructions: &MemberInstructions,
@@ -77,15 +77,13 @@ pub fn member_settings(
     }
 }
 
-/// The ConfigMap that members watch.
 pub fn settings(cluster: &ValidatedCluster, settings: &MemberSettings) -> Result<ConfigMap, SettingsError> {
     let data = [(names::SETTINGS_KEY.to_owned(), settings.to_json()?)].into();
     Ok(with_data(cluster, names::settings(&cluster.name), data))
 }
 
-/// Takes the settings from the existing ConfigMap `there` and marks them as paused. Returns `None` if the
-/// settings are missing or already paused. The settings are not rebuilt from the spec, because changes to the
-/// spec must not reach the members during a pause.
+/// Marks the settings in the existing ConfigMap as paused. Returns `None` if they are missing or already
+/// paused. They are not rebuilt from the spec, because no change of the spec may reach a paused member.
 pub fn paused(cluster: &ValidatedCluster, there: &ConfigMap) -> Result<Option<ConfigMap>, SettingsError> {
     let text = there.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
     let current = text.map(|text| MemberSettings::from_json(text)).transpose()?;

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::common::{nothing, parse};
 
-/// What keeps the pod `pg-2` from running, given its status and a warning Event about it.
 fn obstacle(status: &Value, warning: Option<&str>) -> Option<PodObstacle> {
     let pod =
         json!({"metadata": {"name": "pg-2"}, "spec": {"nodeName": "n", "containers": []}, "status": status});

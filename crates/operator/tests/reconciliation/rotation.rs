@@ -94,7 +94,6 @@ impl RotationSimulation {
         self.reconcile_until_crash(4);
     }
 
-    /// Runs one reconciliation that crashes after `writes` writes.
     fn reconcile_until_crash(&mut self, writes: usize) {
         let Certificates { authority, server, peer, client, bundle: _, rotation: _ } = self.next();
         let there = [
@@ -218,8 +217,8 @@ fn k10_a_rotation_skips_a_listed_silent_member_which_can_return_later() {
         completed.extend(world.next().rotation.completed);
         world.reconcile();
         world.now += SignedDuration::from_hours(1);
-        // The annotation lists pg-1 and pg-2, but only pg-1 is absent. pg-2 acknowledges its certificates, so
-        // it still takes part in the rotation. Hide pg-1 from `reload_all`, which would reload and check it.
+        // The annotation also lists pg-2, which is present and therefore still takes part in the rotation.
+        // Only pg-1 is absent, so hide it from `reload_all`.
         world.members.remove("pg-1");
         world.reload_all();
         world.members.insert("pg-1".into(), away.clone());
@@ -323,7 +322,6 @@ fn k10_a_rotation_begins_at_two_thirds_of_the_authoritys_lifetime() {
     assert!(world.next().rotation.completed.unwrap().contains("was made"));
 }
 
-/// Runs random sequences of writes, crashes and reloads, and checks mutual trust after each step.
 #[test]
 fn k10_members_trust_each_other_under_any_order_of_crashes_and_reloads() {
     for seed in 0..10_u64 {

@@ -7,7 +7,7 @@ use super::Verdict;
 use crate::attempt::LoggedAttempt;
 use crate::workload::{INITIAL_BALANCE, Transfer, transfer};
 
-/// The rows that the database holds for one transfer number.
+/// The transfer that the database holds under one number. `count` is how many rows have that number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StoredTransfer {
     pub(crate) what: Transfer,
@@ -17,9 +17,7 @@ pub(crate) struct StoredTransfer {
 /// A summary of all accounts, read in one database snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
-    /// The number of accounts.
     pub(crate) accounts: i64,
-    /// The total of all balances.
     pub(crate) sum: i64,
     /// The number of accounts whose balance does not match the transfers in the same snapshot.
     pub(crate) off: i64,
@@ -34,8 +32,7 @@ impl Ledger {
     }
 }
 
-/// Compares a writer's logged attempts with the stored transfers and accounts. `size` is the expected number
-/// of accounts.
+/// `size` is the expected number of accounts.
 pub(crate) fn compare(
     attempts: &[LoggedAttempt],
     size: i32,

@@ -25,8 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaying one byte of WAL is assumed to take as long as copying this many bytes of the database.
 const REPLAY_COST: u64 = 4;
-/// Up to this much WAL never counts against a backup, even if `REPLAY_COST` predicts that replaying the WAL
-/// takes longer than copying the database.
+/// With at most this much WAL to replay, a backup may be preferred to the leader regardless of `REPLAY_COST`.
 const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 
 /// A backup from which this member can be cloned.
@@ -187,8 +186,8 @@ impl CloneSource {
             // also holds the WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // Read the leader's position again. The leader keeps writing and removing WAL, so it may no
-            // longer have the WAL that follows the old value of `written`.
+            // The leader keeps writing and removing WAL. So fetch up to its current position: it may already
+            // have removed the WAL that follows an earlier position.
             written = leader_position(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);

@@ -3,7 +3,6 @@
 use backup::{BackupInfo, BackupKind, LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps};
 use jiff::Timestamp;
 
-/// A backup that took ten seconds.
 pub(super) fn backup(kind: BackupKind, start: Timestamp) -> BackupInfo {
     let start = start.as_second();
     BackupInfo {

@@ -30,7 +30,7 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     }
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
     // If the leader or the first member is broken, stop all members at once. The first member may then lack
-    // the newest data. So `decide_scaling` later starts every member that may have the newest data.
+    // the newest data, so on the next start `decide_scaling` starts every member that may have that data.
     let Some(leader) =
         facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {
@@ -59,7 +59,6 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     step(0, format!("{first} ends"))
 }
 
-/// Whether a member is ready, or is running and has been unready for less than `UNREADY_TOLERANCE`.
 fn is_ready_soon(member: &MemberFacts) -> bool {
     let runs = !member.never_started && !member.terminating && member.obstacle.is_none();
     member.ready || (runs && !member.unready_for.is_zero() && member.unready_for < UNREADY_TOLERANCE)
