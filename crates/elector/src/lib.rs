@@ -3,7 +3,7 @@
 //!
 //! The state machine of the election is in [`ha::election`]. This library returns a guard, [`Lead`], which
 //! shows whether this process still leads and until when. A process never counts as the leader after that
-//! deadline. Before the deadline, the Lease is released only after all guards have been dropped.
+//! deadline. The library does not release the Lease until all guards are dropped or the deadline has passed.
 //!
 //! The sidecar replaces Kubernetes' old `leader-elector` sidecar. `tests/sidecar/defects.rs` has one test for
 //! each known defect of the old sidecar.

@@ -23,7 +23,6 @@ pub enum Refusal {
 #[serde(rename_all = "camelCase", tag = "reason")]
 #[non_exhaustive]
 pub enum Reason {
-    /// The record cannot be read.
     RecordUnknown {
         why: String,
     },
@@ -45,7 +44,7 @@ pub enum Reason {
     },
     /// The leader's PostgreSQL is down or is stopping for a switchover.
     LeaderReleased,
-    /// Too few other members suspect the leader (pre-vote).
+    /// Too few other members suspect that the leader has failed, so no election begins yet (pre-vote).
     SuspicionNotShared {
         /// The epoch that the election would begin.
         epoch: Epoch,
@@ -93,7 +92,7 @@ pub enum Reason {
         /// Where the leader's WAL begins.
         begins: Lsn,
     },
-    /// Rewinding has failed so often that the directory is cloned anew.
+    /// Too many rewinds have failed, so this member clones the leader instead.
     RewindFails {
         times: u32,
     },
@@ -103,7 +102,7 @@ pub enum Reason {
     },
     /// A switchover is under way.
     HandingOver,
-    /// The leader raises its epoch after a restart, or because a member is sealed for a later epoch (§4).
+    /// The leader raises its epoch after a restart, or because a member's seal is above that epoch (§4).
     RaisingEpoch {
         to: Epoch,
     },
@@ -135,7 +134,7 @@ pub enum Reason {
     /// The cluster is paused (`spec.paused`), so this member ignores the operator's request to leave.
     /// Elections still take place.
     Paused,
-    /// A human has requested a forced promotion. This member first waits in case a safe election succeeds.
+    /// A human has requested a forced promotion. This member waits first, as a safe election may succeed.
     ForceWaits {
         /// The epoch that the request names.
         epoch: Epoch,
@@ -175,7 +174,6 @@ impl Reason {
         }
     }
 
-    /// Whether two lists have the same reasons in the same order ([`Self::is_like`]).
     pub fn are_alike(some: &[Self], others: &[Self]) -> bool {
         some.len() == others.len() && some.iter().zip(others).all(|(one, other)| one.is_like(other))
     }
@@ -191,7 +189,7 @@ pub struct Decision {
     pub because: Vec<Reason>,
     /// When to decide again if no event comes first.
     pub wake_at: Option<Instant>,
-    /// For the next announcement (the status message to peers): the epoch whose leader this member suspects.
+    /// For the next announcement: this member suspects that the leader of this epoch has failed.
     pub suspects: Option<Epoch>,
     /// For the next announcement: this leader's PostgreSQL is down, so its peers may elect without waiting
     /// for a timeout.

@@ -2,8 +2,8 @@
 //!
 //! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member needs
 //! one watch for each object (K17). A silent watch can mean that nothing changed or that the network is down.
-//! To detect a network failure, the client asks the API server to end each watch after a fixed period. A
-//! longer silence is reported in [`WatchState::problem`].
+//! To tell the two apart, this module asks the API server to end each watch after a fixed period. If a watch
+//! stays silent beyond that period, [`WatchState::problem`] reports it.
 //!
 //! An object becomes `Missing` only through a complete list or a deletion event. An error or the end of a
 //! watch never makes it `Missing`.
@@ -73,8 +73,7 @@ impl<K> Drop for Watch<K> {
 }
 
 impl<K: Object> Watch<K> {
-    /// Starts a watch. The read timeout of `client` must not be shorter than `period`
-    /// ([`crate::client::Clients::watches`]).
+    /// Pass [`crate::client::Clients::watches`] as `client`, because a read timeout could end an idle watch.
     pub fn start(client: Client, namespace: &str, name: &str, period: Duration) -> Self {
         let (sender, seen) = watch::channel(WatchState::default());
         let api = Api::namespaced(client, namespace);
@@ -82,7 +81,6 @@ impl<K: Object> Watch<K> {
         Self { seen, task }
     }
 
-    /// Starts a watch with the default [`PERIOD`].
     pub fn named(client: Client, namespace: &str, name: &str) -> Self {
         Self::start(client, namespace, name, PERIOD)
     }
@@ -301,7 +299,6 @@ mod tests {
         assert_eq!(lists, 1, "a clean end does not list again");
     }
 
-    /// An error is reported as a problem, never as a missing object.
     #[tokio::test(start_paused = true)]
     async fn errors_keep_the_last_state_and_say_what_is_wrong() {
         let (client, _) = api_server(|request| {

@@ -72,8 +72,8 @@ pub fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<b
 
 /// Requests a promotion as `pg_ctl promote` does: writes the file `promote` and signals the postmaster.
 ///
-/// Only the signal may be repeated. PostgreSQL removes the file when the promotion begins, so a second write
-/// could leave the file behind in the primary's data directory.
+/// Write the file only once. PostgreSQL removes it when the promotion begins, so a second write could leave
+/// it behind in the primary's data directory.
 pub struct PromotionRequest<'a>(&'a Layout);
 
 impl<'a> PromotionRequest<'a> {

@@ -123,7 +123,7 @@ pub async fn run_while(
     loop {
         if !lead.holds() {
             stopped = true;
-            // Without a deadline, another candidate may lead already, so the command gets no grace.
+            // If `must_end_by` is `None`, another candidate may already lead, so the command gets no grace.
             let grace = if lead.must_end_by().is_some() { times.grace } else { Duration::ZERO };
             running.send(WatchdogMessage::End(boottime().after(grace))).await;
         }

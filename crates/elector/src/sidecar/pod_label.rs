@@ -40,8 +40,7 @@ pub async fn keep_current(
             () = set_label(&calls, &pod, &label, true, retry) => lead.lost().await,
             () = lead.lost() => {}
         }
-        // Holding `lead` delays the release of the Lease. So wait for the follower label for at most the
-        // timeout of one API call. If the label is still not set, drop `lead` and keep trying.
+        // Holding `lead` delays the release of the Lease, so hold it no longer than one API call may take.
         let bound = calls.bound();
         let done = tokio::time::timeout(bound, set_label(&calls, &pod, &label, false, retry)).await.is_ok();
         drop(lead);

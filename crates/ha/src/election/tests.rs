@@ -123,7 +123,6 @@ impl SearchState {
             && (self.register.writes > 0 || candidate == 0)
     }
 
-    /// All successor states.
     fn next(&self, bounds: SearchBounds) -> Vec<Self> {
         let mut worlds = Vec::new();
         let mut push = |change: &dyn Fn(&mut Self)| {
@@ -340,7 +339,7 @@ fn a_lease_that_is_missing_again_is_waited_for_again() {
     assert_eq!(asked(&one, second(20)), None);
 }
 
-/// An empty Lease that is deleted and recreated differs only in version. A new version must restart the wait.
+/// Only the version shows that an empty Lease was deleted and recreated. So a new version restarts the wait.
 #[test]
 fn an_empty_lease_in_the_place_of_an_empty_one_is_waited_for_anew() {
     let mut one = candidate();

@@ -1,10 +1,10 @@
 //! Removes any selector from the Services `pgwrite` and `pgread`, and deletes the selector's endpoints (K1).
 //!
 //! With a selector, Kubernetes routes clients to every matching pod, which may be a standby or another
-//! application. Server-side apply does not remove a field that somebody else added, so a patch is needed.
-//! Kubernetes keeps the endpoints when a selector is removed, so this module deletes them. It deletes the
-//! Endpoints object first, because Kubernetes would otherwise recreate the EndpointSlices from that object.
-//! The EndpointSlices that the leader's agent writes are kept.
+//! application. Removing it takes a patch, because server-side apply keeps fields that somebody else added.
+//!
+//! The selector's Endpoints object and EndpointSlices outlive the selector. The Endpoints object is deleted
+//! first, because Kubernetes would recreate the slices from it. The slices of the leader's agent are kept.
 
 use api::names::labels;
 use k8s_openapi::api::{

@@ -40,7 +40,6 @@ pub fn key_secret(cluster: &ValidatedCluster) -> Option<Secret> {
     Some(Secret { metadata, data: Some(data), immutable: Some(true), type_, ..Secret::default() })
 }
 
-/// Lets members read the Secrets of their repositories.
 pub fn allow_secrets(role: &mut Role, cluster: &ValidatedCluster) {
     let Some(backup) = settings(cluster) else { return };
     let names: BTreeSet<String> = backup

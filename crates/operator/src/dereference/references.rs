@@ -17,7 +17,6 @@ struct ReferencedObjects {
 }
 
 impl ReferencedObjects {
-    /// Collects the names of ConfigMaps and Secrets from a part of a pod template.
     fn collect(&mut self, part: &Value) {
         let fields = match part {
             Value::Object(fields) => fields,

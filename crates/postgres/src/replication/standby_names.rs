@@ -2,7 +2,7 @@
 //!
 //! `SHOW` is no proof. A backend waits for standbys only if a flag in shared memory is set, and only the
 //! checkpointer updates that flag. The proof is a test commit that is *seen* waiting in `pg_stat_activity`.
-//! It is needed whenever commits did not wait before the change. Tested by `tests/servers/standby_names.rs`.
+//! A change needs this proof if commits did not wait before. Tested by `tests/servers/standby_names.rs`.
 
 use std::time::Duration;
 

@@ -23,7 +23,6 @@ pub(super) struct IdleUsage {
     pub(super) cores: f64,
 }
 
-/// Measures every agent and supervisor over the period `during`.
 pub(super) async fn watch(pair: &AgentPair, primary: &str, during: Duration) -> Result<Vec<IdleUsage>> {
     let mut watched = Vec::new();
     for member in &pair.members {
@@ -50,7 +49,6 @@ pub(super) async fn watch(pair: &AgentPair, primary: &str, during: Duration) -> 
         .collect()
 }
 
-/// Finds the agent's PID among the supervisor's children.
 fn agent(member: &LocalMember, supervisor: u32) -> Result<u32> {
     let mut children = process::children(supervisor)?.into_iter();
     let found =

@@ -126,8 +126,6 @@ impl ViewHistory {
     }
 }
 
-/// Appends `what` to the band, unless it equals the band's last value. If the last entry has the same time,
-/// that entry is removed first.
 fn push_change(band: &mut Vec<(i64, String)>, at: i64, what: &str) {
     if band.last().is_some_and(|(last, _)| *last == at) {
         band.pop();
@@ -162,7 +160,6 @@ enum ClientLogLine {
     Attempt { outcome: String, ended: u64 },
 }
 
-/// Extracts the times of acknowledged writes from a client's logs.
 pub(crate) fn acknowledged(log: &str) -> Result<Acks> {
     let mut acks = Acks::new();
     let mut kind = None;

@@ -1,4 +1,4 @@
-//! Requests cluster changes as a user would. These are not faults, but keep the operator busy during a fault.
+//! Requests cluster changes as a user would, to keep the operator busy during a fault.
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;

@@ -35,7 +35,6 @@ impl Fault {
     }
 }
 
-/// Causes a fault of the primary in the three-member cluster that most scenarios share.
 pub(crate) async fn run_fault(world: &E2eWorld, fault: Fault) -> Result<()> {
     let cluster = world.shared().await?;
     run_fault_on(world, &cluster, fault, 3).await
@@ -65,8 +64,8 @@ pub(crate) async fn run_fault_on(
 /// Kills the current primary's container three times, without waiting for a killed member to recover. Then
 /// kills the container of the last of these members twice more, each time as soon as it is ready.
 ///
-/// The kubelet delays the last two restarts by 10 s and 20 s. Further restarts would soon take minutes, so a
-/// container must never restart unless the scenario kills it (K8). Fails if:
+/// A container must restart only when the scenario kills it, because the kubelet waits longer before each
+/// restart: 10 s and 20 s for the last two here, and soon minutes (K8). Fails if:
 /// - the supervisor exits when PostgreSQL exits;
 /// - a liveness probe kills a member in recovery;
 /// - a member needs a new pod to rejoin.
@@ -144,7 +143,6 @@ pub(crate) async fn postmaster_frozen(world: &E2eWorld) -> Result<()> {
     run_fault_on(world, &cluster, Fault::PostmasterFrozen, 3).await
 }
 
-/// Cuts the primary's node off the network. `fault` selects which traffic is dropped.
 pub(crate) async fn cut_off(world: &E2eWorld, fault: Fault) -> Result<()> {
     let cluster = world.shared().await?;
     Box::pin(cut_off_with_session(world, &cluster, fault)).await
@@ -185,8 +183,7 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
     ensure!(after.leader() != Some(&primary.name), "the cut-off member leads again: {after}");
-    // The counted period includes the time after the network was repaired, because the former primary must
-    // not acknowledge writes then either.
+    // Count until now, because the former primary must not acknowledge writes after the cut has ended either.
     let alone = inside.between(world, cut, now()).await?;
     // The client `inside` must have attempted writes, or the next check would prove nothing.
     ensure!(

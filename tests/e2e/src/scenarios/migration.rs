@@ -88,7 +88,6 @@ fn cluster_changes() -> Value {
     }})
 }
 
-/// Returns a pod with two containers: the old server, and a client that runs the migration.
 fn pod(cluster: &Cluster) -> Value {
     let page = PAGE.split("\n```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("\n```")?.0));
     let page: Vec<_> = page.collect();

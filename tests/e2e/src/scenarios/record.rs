@@ -26,7 +26,7 @@ use crate::world::{E2eWorld, now};
 /// How long the record stays deleted while the operator is down. The members notice the loss within this
 /// time, but must not restore the record themselves.
 const DELETED_DURATION: Duration = Duration::from_secs(8);
-/// Deleting the record must not affect writes, so a longer pause than this in the client's writes fails.
+/// Deleting the record must not affect writes. The scenario fails if they pause for this long.
 const MAX_GAP: Duration = Duration::from_secs(5);
 
 /// Each member keeps a copy of the record, and the operator restores the record from these copies.

@@ -1,8 +1,7 @@
 //! Checks changes of the record's electorates, and the timing of rewinds:
 //!
 //! - A new electorate is added beside the old ones, which stay as long as they are needed (I8, I9).
-//! - No member rewinds before the leader's epoch is committed (I12). An epoch is committed when the
-//!   electorates of older epochs are removed from the record.
+//! - No member rewinds before the leader's epoch is committed (I12).
 //!
 //! The checks run when a swap takes effect and when a rewind begins.
 
@@ -108,7 +107,7 @@ impl World {
         }
         let blocks = self.members.iter().any(|member| member.settings.when_short == WhenShort::Block);
         let patience = u64::try_from(self.settings.shrink_after.as_nanos()).unwrap_or(u64::MAX);
-        // Require only 80 % of `shrink_after`, because the member's clock may run 10 % fast.
+        // A member's clock may run 10 % fast. To leave a margin, require only 80 % of `shrink_after`.
         let stuck = self.now.saturating_sub(began) > patience / 10 * 8;
         if !(blocks && stuck) {
             self.report_violation(format!(

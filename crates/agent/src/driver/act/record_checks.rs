@@ -10,7 +10,7 @@ use crate::driver::context::Context;
 const READ_ATTEMPTS: usize = 10;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads the record again and checks that this life still leads, with the epoch and timeline of `fence`.
+/// Reads the record again and checks that this life still leads, with the fence token's epoch and timeline.
 /// Other changes to the record since the election, such as a new electorate, do not matter.
 pub(super) async fn ensure_still_won(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = read_record(context).await?;
@@ -59,7 +59,7 @@ async fn read_record(context: &Context) -> anyhow::Result<Record> {
 
 /// Reads the record again and checks that it still names this leader in this epoch. Call this before a rewind
 /// or a clone destroys local data. Merely following a leader needs no fresh read, so that a member can rejoin
-/// while the API server is unavailable (decision 22).
+/// while the API server is unavailable (number 22 in `docs/decisions`).
 pub(super) async fn ensure_still_leads(
     context: &Context,
     leader: &MemberId,
@@ -74,7 +74,7 @@ pub(super) async fn ensure_still_leads(
 }
 
 /// Checks that the leader's data may replace this member's data. The record must still name the leader, and
-/// the leader must announce `rewind_source`. The leader does so once both of these hold (I12, P22):
+/// the leader must announce that others may rewind to it. It announces this once both hold (I12, P22):
 /// - Its control file shows its new timeline.
 /// - A quorum has flushed the first WAL record of its epoch, or no quorum is possible without a rewind.
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {

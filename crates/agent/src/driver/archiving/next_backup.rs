@@ -19,9 +19,9 @@ pub(super) struct DueBackup {
     pub(super) request: Option<String>,
 }
 
-/// Returns the backup that is due now. A backup is due in an empty repository, after a gap in the archive, by
-/// schedule, or on request. If several kinds are due, the most complete kind is chosen, which is the smallest
-/// `BackupKind`. `requests` must be the result of [`open_requests`].
+/// A backup is due if the repository is empty, the archive has a gap, or a schedule or request asks for one.
+/// If several kinds are due, returns the most complete kind, which sorts first in `BackupKind`. `requests`
+/// must be the result of [`open_requests`].
 pub(super) fn find_due(
     info: &Info,
     has_gap: bool,
@@ -57,7 +57,7 @@ pub(super) fn next_due_time(schedules: &[Schedule], now: Timestamp) -> Option<Ti
     schedules.iter().filter_map(|schedule| cron(schedule)?.next(now)).min()
 }
 
-/// Returns `None` for an invalid expression. This should not happen, because the operator refuses them.
+/// Returns `None` for an invalid expression. The operator refuses a spec that contains one.
 fn cron(schedule: &Schedule) -> Option<Cron> {
     schedule.cron.parse().ok()
 }
@@ -126,7 +126,6 @@ mod tests {
         }
     }
 
-    /// A weekly full backup on Sundays and an incremental one on every day.
     #[test]
     fn existing_backups_are_not_repeated_and_missed_ones_are_made_once() {
         let schedules = schedules(&[("0 1 * * 0", BackupType::Full), ("0 1 * * *", BackupType::Incremental)]);

@@ -28,7 +28,6 @@ impl PodIdentity {
         slice.points_only_at(&self.pod_uid, &self.addresses)
     }
 
-    /// This pod as an endpoint of a slice.
     pub(super) fn target(&self) -> EndpointTarget {
         EndpointTarget {
             pod: self.pod.clone(),
