@@ -84,7 +84,6 @@ impl PeerCluster {
         pki::Bundle::from_pem(self.authority.certificate_pem()).unwrap()
     }
 
-    /// Two members that exchange announcements: `pg-0` with boot 1, and `pg-1` with boot 2.
     fn pair(&self) -> (Channel, Channel) {
         (self.member(0, 1, &[0, 1]), self.member(1, 2, &[0, 1]))
     }
@@ -236,7 +235,7 @@ async fn ask(cluster: &PeerCluster, client: &MemberClient, ordinal: u8) -> Resul
 fn kept(ordinal: u8) -> Kept {
     let mut record = ha::Record::uninitialised("cluster");
     (record.epoch, record.generation) = (Epoch(3), 9);
-    // Parsing this number as a double would round it.
+    // Parsing this number as an `f64` would round it.
     record.system_identifier = Some(7_710_892_149_182_922_774);
     let entry = |epoch| HistoryEntry {
         epoch: Epoch(epoch),
@@ -256,8 +255,8 @@ fn kept(ordinal: u8) -> Kept {
     }
 }
 
-/// When the Lease was deleted, the operator asks each member for its stored record. The member returns the
-/// answer that its driver set last. That answer expires after 2 s (§2).
+/// If the Lease has been deleted, the operator asks each member for its stored record. The member's driver
+/// sets the answer in advance, and the answer expires after 2 s (§2).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authenticated_client_may_ask_about_a_lost_record() {
     let cluster = PeerCluster::new();

@@ -2,7 +2,7 @@
 //!
 //! If an Event cannot be sent, the error is only logged, so that it does not fail the caller's work.
 //! kube's `Recorder` merges an object's Events that have the same reason and action, and keeps the *first*
-//! note. So a note must not contain numbers that change. Put those numbers in conditions and logs.
+//! message (`note`). So a note must not contain numbers that change. Put those in conditions and logs.
 
 use crate::call::{Calls, bounded};
 use kube::{
@@ -16,7 +16,6 @@ pub enum Severity {
     Warning,
 }
 
-/// Sends Events in the name of one process.
 #[derive(Clone)]
 pub struct EventRecorder {
     recorder: Recorder,

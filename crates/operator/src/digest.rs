@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 
 use sha2::{Digest as _, Sha256};
 
-/// The first eight bytes of the text's SHA-256 digest, in hexadecimal.
 pub fn short_digest(text: &str) -> String {
     Sha256::digest(text).iter().take(8).fold(String::with_capacity(16), |mut digits, byte| {
         let _ = write!(digits, "{byte:02x}");

@@ -1,8 +1,8 @@
 //! Step 5 of a reconciliation: reports the outcome in the cluster's status and in Events.
 //!
-//! The status is computed from what was observed, never from what was intended. The operator writes the
-//! phase, the member counts, the electorates, the conditions and `pinned` (the defaults that it chose). The
-//! leader's agent writes `master`, `epoch`, `timeline`, `members` and `lastFailover` (K19).
+//! The status is computed from what was observed, never from what was intended. The operator writes only a
+//! part of it, such as the phase, the member counts and the conditions. The leader's agent writes other
+//! fields, such as `master`, `epoch` and `members` (K19).
 
 use api::{
     Phase, PostgresCluster, PostgresClusterStatus,
@@ -29,7 +29,6 @@ mod restore_drill;
 
 pub use inputs::StatusInputs;
 
-/// Writes the status if it has changed, and sends Events about changes.
 pub async fn report_status(
     calls: &Calls,
     events: &EventRecorder,
@@ -62,7 +61,6 @@ pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(
     calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await.map(drop)
 }
 
-/// Computes the operator's part of the status.
 pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     let ObservedCluster { cluster, objects, facts, now } = inputs.observed;
     let before = cluster.status.clone().unwrap_or_default();

@@ -2,8 +2,8 @@
 //!
 //! Every write attempt inserts a row with the writer's name and the attempt's number. The subcommand `check`
 //! later looks for that row to see whether the attempt took effect. The name and number deliberately have no
-//! unique constraint, so that duplicates can be detected. Every insert returns the server's address and
-//! timeline. An attempt's data is computed from its number, so `check` knows what to expect.
+//! unique constraint, so that duplicates can be detected. Every insert returns the server's address and, if
+//! available, its timeline. An attempt's data is computed from its number, so `check` knows what to expect.
 
 mod prepare;
 
@@ -20,7 +20,6 @@ pub(crate) const INITIAL_BALANCE: i64 = 1000;
 /// In [`Workload::Deletes`], attempt `n + KEPT_FOR` deletes row `n`.
 pub(crate) const KEPT_FOR: i64 = 10;
 
-/// SQL for the server's address and port.
 const SERVER_ADDRESS: &str = "pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port()";
 /// SQL for the current timeline, which is the first eight hexadecimal digits of the WAL file's name.
 const TIMELINE: &str = "('x' || pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), \

@@ -1,9 +1,9 @@
 //! Generates plans: random sequences of operations that are applied both to real PostgreSQL servers and to
-//! the simulator's model of them. To shorten a failing plan, the test removes operations. This module then
-//! also removes the later operations that depended on them.
+//! the simulator's model of them. When the test removes operations to shorten a failing plan, the later
+//! operations that depended on them are removed too.
 //!
-//! The most likely operations are commits, and those that make commits wait or interrupt streaming. A seed
-//! always gives the same plan.
+//! Plans favour commits, and operations that block a commit or interrupt streaming. A seed always gives the
+//! same plan.
 
 use std::collections::BTreeSet;
 

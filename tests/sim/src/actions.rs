@@ -1,7 +1,7 @@
 //! Models how the agent's driver executes each action. Some actions finish at once. Others run in steps, and
 //! the agent may crash between two steps. A long-running action blocks all other actions.
 //!
-//! `m` is the index of a member, and `life` identifies one run of its agent.
+//! The parameter `m` is the index of a member. `life` identifies one run of its agent, not of its supervisor.
 
 use ha::{
     Action, Bootstrap, Epoch, FenceToken, Gate, Names, Record, RouteAction, ServerAction, ServerActionKind,
@@ -229,7 +229,7 @@ impl World {
             return;
         }
         if let Some(data) = &mut member.data {
-            // Close the gate. Otherwise, sessions opened on the standby could write after promotion (P21).
+            // With an open gate, sessions opened on the standby could write after promotion (P21).
             data.gate_open = !close;
         }
         self.promote(m, timeline, names);
@@ -384,7 +384,7 @@ impl World {
             return;
         }
         member.promise.sealed_below = member.promise.sealed_below.max(Epoch(below));
-        // A primary that has stopped cleanly and sealed itself can never lead again in this life.
+        // A primary that has stopped cleanly and sealed itself cannot lead until its supervisor restarts.
         let ended = member.data.as_ref().is_some_and(|data| data.clean && !data.was_standby)
             && member.pod.as_ref().is_some_and(|pod| matches!(pod.state, PostgresState::Down));
         let boot = member.boot();

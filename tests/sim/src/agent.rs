@@ -33,8 +33,8 @@ impl World {
             return;
         }
         running.beat = now;
-        // In asynchronous mode, the supervisor tells a new agent when the leader's lease began. Omit
-        // `lease_from` in half of the cases, as if the previous agent had died before telling the supervisor.
+        // In asynchronous mode, the supervisor tells a new agent when the leader's lease began. Omit that
+        // time in half of the cases, as if the previous agent had died before passing it to the supervisor.
         let lease_from = running.lease_from.filter(|_| !Dice::new(self.seed ^ life).permille(500));
         // A running PostgreSQL may answer the new agent before or after the API server does.
         let runs = !matches!(running.state, PostgresState::Down);
@@ -166,8 +166,8 @@ impl World {
             PostgresState::Standby(standby) => Postgres::Standby(Standby {
                 timeline: data.wal.timeline(),
                 upstream: standby.upstream.clone(),
-                // A walreceiver can keep running after its upstream was removed. The agent overlooks such a
-                // walreceiver only if a mutation switches off the rule `seal_stops_stream`.
+                // A walreceiver can keep running after its upstream was removed. It still counts as
+                // streaming, unless a mutation switches off the rule `seal_stops_stream`.
                 streaming: standby.conn.is_some()
                     && (standby.upstream.is_some() || self.world_rules.seal_stops_stream),
                 received: standby.received.map(lsn),
@@ -258,8 +258,8 @@ impl World {
         }
     }
 
-    /// Sets `fence_xid`, the first transaction id that no earlier leader used, once per run as a primary. The
-    /// simulator uses a WAL position in place of a transaction id.
+    /// Sets the primary's `fence_xid` if it has none yet. This is the first transaction id that no earlier
+    /// leader used. The simulator uses a WAL position in place of a transaction id.
     fn read_fence_xid(&mut self, m: usize) {
         let now = self.now;
         let answers = |member: &&mut Member| member.pg_frozen.max(member.unanswered_until) <= now;
@@ -277,7 +277,6 @@ impl World {
         }
     }
 
-    /// Sends an announcement if the decision has changed or a heartbeat is due.
     fn announce(&mut self, m: usize, life: u64, changed: bool, clock: ha::Instant, view: &View) {
         let now = self.now;
         let Some(agent) = self.agent_mut(m, life) else { return };

@@ -19,7 +19,6 @@ use super::inspect::rejects_connections;
 use crate::http::{Findings, Readiness};
 use crate::peers::MemberNotes;
 
-/// How long a problem must last before it is reported.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
 /// The longest text that the schema of the PostgresCluster allows.
 const MAX_CHARS: usize = 1000;
@@ -35,14 +34,12 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) volume: Option<&'a str>,
 }
 
-/// This member's problem, and when it began.
 #[derive(Debug, Default)]
 pub(crate) struct LastingProblem {
     seen: Option<(String, Instant)>,
 }
 
 impl LastingProblem {
-    /// Returns the problem once it has lasted for [`REPORTED_AFTER`].
     pub(crate) fn observe(&mut self, seen: Symptoms<'_>, now: Instant) -> Option<String> {
         let text = describe(seen);
         let Some(text) = text.filter(|_| seen.failing.is_some() || !is_initialising(seen.decision)) else {
@@ -60,8 +57,8 @@ impl LastingProblem {
     }
 }
 
-/// Appends the cause to the problem text of each standby that rejects connections. The cause is an open
-/// transaction with more than 64 savepoints, which only the leader can see (P29).
+/// A standby may reject connections because the leader has an open transaction with more than 64 savepoints.
+/// Only the leader can see such transactions, so it adds them to that standby's problem text (P29).
 pub(crate) fn explain_rejected_connections(
     view: &View,
     found: &Findings,

@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, Notify, OwnedMutexGuard, watch};
 use crate::clock;
 
 const SWAP_RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// The maximum number of attempts while a swap's outcome stays unknown. Then the protocol must decide anew.
+/// How many times to try a swap whose outcome is unknown. After the last try, the protocol decides again.
 const SWAP_ATTEMPTS: usize = 4;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -55,8 +55,8 @@ impl KnownRecord {
 #[derive(Debug)]
 pub(crate) enum SwapOutcome {
     /// The caller must store both the token and the record ([`RecordClient::store_written`]) before the
-    /// protocol's next decision. Without the token, the protocol would assume that an earlier agent process
-    /// had won the swap.
+    /// protocol's next decision. If the protocol saw the record without the token, it would assume that an
+    /// earlier agent process had won the swap.
     Won { token: FenceToken, written: Box<WrittenRecord> },
     /// The swap did not take place, or its outcome is unknown. The next view shows the current record.
     NotWon { why: String },
@@ -68,7 +68,7 @@ pub(crate) struct WrittenRecord {
     pub(crate) snapshot: RecordSnapshot,
     /// The time just before the request was sent.
     asked_at: Instant,
-    /// Blocks reads until this record is stored. Otherwise it could overwrite the result of a later read.
+    /// Blocks reads until this record is stored, so that storing it cannot overwrite a later read's result.
     _request_lock: OwnedMutexGuard<()>,
 }
 
@@ -98,12 +98,10 @@ impl RecordClient {
         self.0.interval.send_if_modified(|old| std::mem::replace(old, interval) != interval);
     }
 
-    /// Requests a fresh read, for instance after a watch event or when a peer has seen a newer epoch.
     pub(crate) fn request_read(&self) {
         self.0.read_requested.notify_one();
     }
 
-    /// Reads the record at the set interval and on request. Never returns.
     pub(crate) async fn read_periodically(self) {
         let mut interval = self.0.interval.subscribe();
         loop {
@@ -117,7 +115,7 @@ impl RecordClient {
         }
     }
 
-    /// Reads the record now. Returns `None` after an error, or if there is no usable record.
+    /// Returns `None` after an error, or if there is no usable record.
     pub(crate) async fn read_now(&self) -> Option<Record> {
         let _lock = self.0.request_lock.lock().await;
         let asked_at = clock::now();
@@ -134,7 +132,6 @@ impl RecordClient {
         record
     }
 
-    /// Attempts this compare-and-swap, and finds out whether it took place.
     pub(crate) async fn swap(&self, swap: Swap) -> SwapOutcome {
         let lock = Arc::clone(&self.0.request_lock).lock_owned().await;
         let Some(snapshot) = self.get().snapshot.filter(|snapshot| *snapshot.version() == swap.expect) else {

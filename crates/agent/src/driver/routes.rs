@@ -64,7 +64,6 @@ pub(crate) struct RoutePublisher {
     notes: BTreeMap<MemberName, MemberNotes>,
 }
 
-/// What this leader has written in its epoch.
 #[derive(Debug, Default)]
 struct WrittenInEpoch {
     epoch: Epoch,
@@ -124,7 +123,7 @@ impl RoutePublisher {
         }
     }
 
-    /// Observes failovers, for the status that this member writes once it leads.
+    /// Takes note of failovers, so that this member can write `status.lastFailover` if it becomes the leader.
     pub(crate) fn observe_leader(&mut self, view: &View, decision: &Decision, now: Instant) {
         self.failovers.observe(view, decision, now, Time(jiff::Timestamp::now()));
         if let ha::RecordView::Known { record, .. } = &view.record
@@ -213,7 +212,7 @@ impl RoutePublisher {
                 self.spawn_call("pgwrite", async move {
                     let targets = [own_pod.target()];
                     let (route, boot) = (&routes.write, own_pod.boot);
-                    // Save a request by basing the write on the slice that was read ahead of time. Ignore a
+                    // The slice was read ahead of time, so this write needs no read of its own. Ignore a
                     // failure, because `publish` below writes the slice if it is still wrong.
                     if let Some(seen) = seen.await {
                         let _ = slices.publish_over(seen, route, family, epoch, boot, &targets).await;
@@ -383,7 +382,7 @@ async fn retract(
 ) -> anyhow::Result<()> {
     for family in &routes.families {
         let Some(there) = slices.read(&routes.write, *family).await? else { continue };
-        // A slice that points at another pod belongs to a successor, whatever epoch it carries.
+        // Do not touch a slice that points at another pod. Whatever its epoch, it belongs to a successor.
         if own_pod.is_only_target(&there) {
             slices.retract(&routes.write, *family, there.epoch.unwrap_or(epoch), own_pod.boot).await?;
         }

@@ -20,7 +20,6 @@ impl SidecarConnection {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Sends a request and returns the status code and the body.
     pub(crate) fn request(&mut self, method: &str, path: &str) -> Result<(u16, Vec<u8>)> {
         let text = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
         self.0.get_mut().write_all(text.as_bytes()).context("send the request")?;
@@ -45,7 +44,6 @@ impl SidecarConnection {
     }
 }
 
-/// Formats the median, the 90th and 99th percentile and the maximum, in milliseconds.
 pub(crate) fn percentiles(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let at = |percent: usize| {

@@ -23,7 +23,7 @@ use crate::{
 /// Deletes the claim with this name and UID. Returns false and keeps the claim in these cases:
 /// - The claim or the record has changed since `observed` was read.
 /// - The member's pod has been scheduled, deleted or replaced.
-/// - The volume's node was lost, and is no longer known to be lost.
+/// - `observed` shows the volume's node as gone or out of service, but a fresh read does not confirm that.
 pub async fn delete_claim(
     calls: &Calls,
     cluster: &ValidatedCluster,

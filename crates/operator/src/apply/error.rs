@@ -9,7 +9,7 @@ use crate::build::certificates::CertificateError;
 pub enum ApplyError {
     #[error("cannot empty an EndpointSlice whose pod is gone")]
     StaleSlice { source: CallError },
-    /// The API server did not answer whether it accepts the new pod template.
+    /// The dry run gave no verdict, so it is unknown whether the API server accepts the new pod template.
     #[error("cannot check the new pod template with the API server")]
     DryRun { source: CallError },
     #[error("cannot make certificates: {report}")]

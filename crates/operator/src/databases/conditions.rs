@@ -15,7 +15,6 @@ pub(super) enum ResourceOutcome<'a> {
     Refused(ResourceRefusal),
     /// The resource is in the list of roles and databases that the leader is asked to create.
     Requested {
-        /// Digest of the requested role or database.
         digest: String,
         /// The leader's last report on this resource. It may be about an older version of the resource.
         report: Option<&'a Applied>,
@@ -24,7 +23,7 @@ pub(super) enum ResourceOutcome<'a> {
     },
 }
 
-/// Computes the desired status. For a role, `secret` names the Secret with its login credentials.
+/// For a role, `secret` names the Secret with its login credentials.
 pub(super) fn status(
     resource: &Resource,
     cluster: &str,
@@ -40,7 +39,8 @@ pub(super) fn status(
         }
         ResourceOutcome::Requested { digest, report, old_agents } => {
             match report.filter(|report| report.digest == *digest) {
-                // Only an earlier leader has reported on this request so far. Keep the status.
+                // The status holds an earlier leader's report on this request. Keep it until the current
+                // leader reports.
                 None if before.reported.as_ref() == Some(digest) => {
                     return ObjectStatus { secret, ..before.clone() };
                 }

@@ -138,8 +138,7 @@ fn ordinary_side_cars_are_accepted() {
     validated(&with_spec(spec)).unwrap();
 }
 
-/// Whether the operator would still roll back to the pod template `remembered`, which is stored as
-/// `last_good`. The members currently run with the template `running`.
+/// Whether the operator keeps the pod template `remembered` for rollbacks while the members run `running`.
 fn is_trusted(running: &str, remembered: &str) -> bool {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let accepted =

@@ -22,7 +22,7 @@ each_major!(p05_a_value_that_show_displays_is_not_in_force_while_the_checkpointe
     let session = one.session().await;
     let short = Duration::from_millis(700);
     let result = apply_standby_names(&one.layout, &session, &one.settings, &Names::Alone, short).await;
-    // `short` may also expire during an SQL statement. Either error means that no commit was seen waiting.
+    // The timeout may also expire in an SQL statement. Either error means that no commit was seen waiting.
     assert!(
         matches!(result, Err(NamesError::NotInForce { .. } | NamesError::Sql(SqlError::Timeout { .. }))),
         "{result:?}"
@@ -47,7 +47,7 @@ each_major!(i7_real_names_follow_the_proof_and_release_the_right_commits, async 
     assert_eq!(ended, 1);
     let client = one.client().await;
     tokio::time::timeout(TIMEOUT, client.execute(INSERT, &[])).await.expect("acknowledged").unwrap();
-    // Name only a disconnected standby. A commit must wait, which proves that the setting is not empty.
+    // The only listed standby is not connected. A commit must wait, which proves the setting is not empty.
     let absent = PgMember::new(&lab, 9);
     one.set_names(any_of(&[&absent])).await;
     let waits = tokio::time::timeout(Duration::from_millis(500), client.execute(INSERT, &[])).await;

@@ -1,4 +1,4 @@
-//! Statistics of the test client's attempts in a time window. They come from one log, not from the database.
+//! Statistics of the test client's attempts in a time window, computed from one log of attempts alone.
 
 use std::collections::BTreeMap;
 
@@ -25,13 +25,11 @@ pub(crate) struct Summary {
     pub(crate) ok: u64,
     /// The number of refused attempts.
     pub(crate) error: u64,
-    /// The number of attempts with an unknown outcome.
     pub(crate) unknown: u64,
     /// The longest gap that overlaps the window.
     pub(crate) longest_gap: Gap,
     /// Acknowledged attempts that *began* within the window.
     pub(crate) ok_begun: u64,
-    /// The number of responses by server address.
     pub(crate) servers: BTreeMap<String, u64>,
     /// The number of failures by message.
     pub(crate) failures: BTreeMap<String, u64>,

@@ -16,7 +16,6 @@ pub(crate) struct Machine {
     pub(crate) kernel: Option<String>,
     /// The version of the API server.
     pub(crate) kubernetes: Option<String>,
-    /// The commit of the checkout.
     pub(crate) commit: Option<String>,
 }
 

@@ -1,7 +1,7 @@
 //! Runs `spec.bootstrap.restore.checks`: SQL conditions that restored data must meet before clients connect.
 //!
-//! The checks run during PostgreSQL's first start, while the gate is closed. They log in as the database's
-//! owner (see `postgres::checks`).
+//! The checks run during PostgreSQL's first start, while the gate is closed. Their session logs in as the
+//! database's owner (see `postgres::checks`).
 
 use std::time::Duration;
 

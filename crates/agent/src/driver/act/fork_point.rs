@@ -10,13 +10,13 @@ pub(super) fn fork_point(record: &Record, mine: Timeline) -> Option<Position> {
         Some((entry.parent?, entry.fork_lsn?))
     };
     let (mut own, mut limit) = (mine, Lsn(u64::MAX));
-    // `own` walks back through this member's timelines, and `leaders` through the leader's. Each step moves
-    // to an older timeline, so the length of the history limits both loops.
+    // The outer loop walks back through this member's timelines, and the inner loop through the leader's.
+    // Each step moves to an older timeline, so the length of the history limits both loops.
     for _ in 0..=record.history.len() {
         let mut leaders = record.timeline;
         for _ in 0..=record.history.len() {
             if leaders == own {
-                // The leader is on `own`. Unless `own` is `mine`, this member's WAL left `own` at `limit`.
+                // If the leader is on an ancestor of `mine`, this member's WAL left that timeline at `limit`.
                 return (own != mine).then_some(Position { timeline: own, lsn: limit });
             }
             let Some((older, at)) = parent(leaders) else { break };

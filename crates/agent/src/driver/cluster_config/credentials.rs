@@ -10,7 +10,7 @@ use super::{ClusterConfig, ClusterConfigWatch, secret_text, set_if_changed};
 use crate::config::AgentConfig;
 use crate::driver::object_changes::ObjectChanges;
 
-/// A role's name and password. `Debug` omits the password.
+/// `Debug` omits the password.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub(crate) user: String,

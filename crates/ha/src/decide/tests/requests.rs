@@ -12,7 +12,7 @@ fn asked(epoch: u64) -> View {
     view
 }
 
-/// The decision after `view` has held for ten seconds. Earlier, the leader had announced WAL position 90.
+/// The decision after ten seconds of an unchanged `view`. Before those, the leader announced WAL position 90.
 fn ten_seconds(view: &View) -> Decision {
     let mut memory = Memory::default();
     let mut before = view.clone();

@@ -1,5 +1,4 @@
-//! Tests under which conditions a former primary can follow a new leader, and what `pg_rewind` needs (P12,
-//! P20, P22, P30).
+//! Tests of when a former primary can follow a new leader, and what `pg_rewind` needs (P12, P20, P22, P30).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -156,14 +155,12 @@ fn plain_rewind(one: &PgMember, two: &PgMember) -> PgProgram {
         .arg("--progress")
 }
 
-/// Asserts that `pg_rewind` fails, and that its stderr contains `why`.
 async fn assert_rewind_fails(one: &PgMember, two: &PgMember, why: &str) {
     let refused = plain_rewind(one, two).run(COPY_TIMEOUT, |_| {}).await;
     let Err(ProgramError::Failed { stderr, .. }) = refused else { panic!("{refused:?}") };
     assert!(stderr.contains(why), "{stderr}");
 }
 
-/// Runs `pg_rewind`, and kills it as soon as the predicate `then` accepts the output so far.
 async fn kill_rewind_when(one: &PgMember, two: &PgMember, then: impl Fn(&str) -> bool) {
     let output = std::sync::Mutex::new(String::new());
     let program = plain_rewind(one, two);

@@ -15,8 +15,7 @@ use crate::cluster::HEAL_TIMEOUT;
 use crate::faults::exec;
 use crate::world::E2eWorld;
 
-/// One row is written per [`INTERVAL`], followed by a WAL switch. Each row thus uses a whole 4 MiB segment,
-/// which makes 800 MiB in total.
+/// A WAL switch follows each row, so each row uses a whole 4 MiB segment. That makes 800 MiB in total.
 const ROWS: u32 = 200;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// The most WAL that a member may keep on its 1 GiB volume. This is a fifth of the volume for unarchived WAL,
