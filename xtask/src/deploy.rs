@@ -13,10 +13,8 @@ pub(crate) const CHARTS: [&str; 2] = ["matriarch-crds", "matriarch-operator"];
 const OPERATOR: &str = "matriarch-operator";
 /// The name of the Helm release. The chart's README uses the same name.
 pub(crate) const RELEASE: &str = "matriarch";
-/// The operator's namespace.
 pub(crate) const NAMESPACE: &str = "matriarch";
 
-/// The Kubernetes cluster to install on.
 #[derive(Clone, Debug)]
 pub(crate) enum DeployTarget {
     /// The rig, with its own `kubectl` and `helm`.
@@ -93,7 +91,7 @@ pub(crate) fn run(target: &DeployTarget, options: &ImageNames) -> Result<()> {
     command::run("wait for the operator", status)
 }
 
-/// Fails if the CRDs exist but do not belong to our Helm release. The error lists all PostgresClusters.
+/// Fails if the CRDs exist but do not belong to our Helm release.
 fn refuse_foreign_definitions(target: &DeployTarget) -> Result<()> {
     const NAME: &str = "postgresclusters.matriarch.dev";
     let mut get =

@@ -1,8 +1,8 @@
 //! Parses the lines of PostgreSQL's log, so that the agent can forward them to its own log.
 //!
 //! A user cannot forge a log line with the text of an SQL statement. No field of `log_line_prefix` is under
-//! the user's control, and PostgreSQL indents every further line of a message with a tab. Also tested by
-//! `tests/servers/settings.rs`.
+//! the user's control, and PostgreSQL indents every further line of a message with a tab.
+//! `tests/servers/settings.rs` checks this against a real server.
 
 /// `log_line_prefix`: `pg`, time, process id, the session's log line number, backend type and SQLSTATE.
 pub const LINE_PREFIX: &str = "pg|%n|%p|%l|%b|%e|";

@@ -38,10 +38,10 @@ impl Child {
     }
 }
 
-/// Lists the children of `parent`, except those that are hidden or disappear during the listing.
+/// Lists the children of `parent`. Skips a process that exits meanwhile, or that this user may not inspect.
 ///
-/// Zombies are included and have no title. Callers must not treat a zombie as gone, because the postmaster
-/// may start a replacement after reaping it.
+/// Zombies are included and have no title. A zombie still counts, because the postmaster may start a
+/// replacement as soon as it has reaped the zombie.
 pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
@@ -58,8 +58,8 @@ pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>
     Ok(found)
 }
 
-/// Returns `None` if the process has exited or is hidden. Other errors, such as too many open files, are
-/// passed on, because the process may still exist.
+/// Returns `None` if the process has exited or access is denied. Other errors, such as too many open files,
+/// are passed on, because the process may still exist.
 fn unless_gone<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     let gone = |error: &io::Error| {
         matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)

@@ -64,7 +64,6 @@ pub(crate) async fn expect_condition(
     Ok(())
 }
 
-/// Creates or updates a Secret with this `stringData`.
 pub(crate) async fn set_secret(world: &E2eWorld, namespace: &str, name: &str, data: &Value) -> Result<()> {
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data});

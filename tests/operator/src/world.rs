@@ -19,7 +19,6 @@ use tokio::sync::OnceCell;
 
 use crate::wait;
 
-/// The environment variable with the path of the API server's kubeconfig.
 pub const KUBECONFIG: &str = "MATRIARCH_API_SERVER_KUBECONFIG";
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The user that the operator under test runs as. It has only the rights that the Helm chart grants.
@@ -28,7 +27,7 @@ pub const IDENTITY: &str = "system:serviceaccount:matriarch-system:matriarch-ope
 /// One test's view of the API server.
 #[derive(Clone)]
 pub struct OperatorWorld {
-    /// Makes API calls as the administrator. If [`Self::as_user`] created this view, it calls as that user.
+    /// Makes API calls as the administrator, or as the user given to [`Self::as_user`].
     pub calls: Calls,
     pub namespace: String,
 }
@@ -46,7 +45,6 @@ pub async fn operator_config() -> Config {
     config_of(IDENTITY).await
 }
 
-/// Returns a configuration that impersonates `user`.
 async fn config_of(user: &str) -> Config {
     let mut config = administrator_config().await;
     config.auth_info.impersonate = Some(user.to_owned());
@@ -251,7 +249,6 @@ impl OperatorWorld {
 /// A kind of object, for untyped access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResourceKind {
-    /// The API group, such as `apps`. It is empty for the core group.
     pub group: &'static str,
     pub version: &'static str,
     pub kind: &'static str,

@@ -28,7 +28,6 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// Returns the configuration as text, for use in a cache key.
     pub(crate) fn fingerprint(&self) -> String {
         format!("{self:?}")
     }
@@ -60,7 +59,6 @@ pub(crate) fn write(reference: &str, config: &Config, layer: &Path, archive: &Pa
     tar.into_inner().and_then(|file| file.sync_all()).context("finishing an image")
 }
 
-/// Writes an image with a single layer. `fill` adds the layer's files and directories.
 pub(crate) fn write_with_layer(
     cache: &Cache,
     reference: &str,
@@ -76,7 +74,6 @@ pub(crate) fn write_with_layer(
     write(reference, config, &layer, archive)
 }
 
-/// Writes the tar file of a layer entry by entry.
 pub(crate) struct LayerWriter(Builder<File>);
 
 impl LayerWriter {

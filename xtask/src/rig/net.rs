@@ -1,6 +1,6 @@
-//! The networks of the rig. The control plane has a namespace with a bridge. Each node has its own namespace,
-//! a veth pair (its "cable") to the bridge, and routes to the pods of the other nodes. No interface leads out
-//! of these namespaces.
+//! The networks of the rig. The control plane has a network namespace with a bridge. Each node has its own
+//! network namespace, a veth pair (its "cable") to the bridge, and routes to the pods of the other nodes. No
+//! interface leads out of these namespaces.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -19,7 +19,6 @@ pub(crate) fn exists(netns: &str) -> bool {
     Path::new("/run/netns").join(netns).exists()
 }
 
-/// Returns the existing network namespaces of this rig.
 pub(crate) fn ours() -> Vec<String> {
     let prefix = netns_prefix();
     let entries = fs::read_dir("/run/netns").into_iter().flatten().filter_map(Result::ok);

@@ -13,11 +13,10 @@ use serde_json::Value;
 use crate::cache::{Cache, Key};
 use crate::{checkout, command};
 
-/// The version of `cargo-deny` to install if it is missing.
 const VERSION: &str = "0.19.0";
 const FETCH_SECONDS: &str = "120";
 
-/// Returns the name of each rule with the dependencies that violate it.
+/// Runs the checks. Returns the name of each check with the dependencies that fail it.
 pub(crate) fn rules(tree: &Path) -> Vec<(&'static str, Result<Vec<String>>)> {
     let deny = program().map(|program| Deny { program, tree: tree.to_owned() });
     let judged = |rule: fn(&Deny) -> Result<Vec<String>>| match &deny {
@@ -36,7 +35,6 @@ struct Deny {
 }
 
 impl Deny {
-    /// Lists the dependencies whose license, source or name `deny.toml` does not allow.
     fn allowed(&self) -> Result<Vec<String>> {
         self.check(&["bans", "licenses", "sources"])
     }
@@ -121,7 +119,7 @@ fn finding(reported: &Value) -> Option<String> {
     let list = |name: &str| fields[name].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = &list("graphs").first()?["Krate"];
     let (name, version) = (name["name"].as_str()?, name["version"].as_str()?);
-    // Each of the error's `labels` quotes a license, a source or a reason. Skip labels that name the crate.
+    // A label's `span` is the offending text, such as a license. Skip spans that repeat the crate's name.
     let labels = list("labels").iter().filter_map(|label| label["span"].as_str());
     let labels = labels.filter(|span| !span.starts_with(name));
     let notes = list("notes").iter().filter_map(Value::as_str);

@@ -120,7 +120,7 @@ pub(crate) fn primary(gate: Gate) -> Postgres {
     }))
 }
 
-/// The peer `pg-n`, a standby. `change` can modify its announcement.
+/// The peer `pg-n`, a standby.
 pub(crate) fn peer(n: u64, change: impl FnOnce(&mut Announcement)) -> (MemberName, Peer) {
     let mut other = view(record(0, 1), standby(None));
     (other.member, other.boot, other.pod_uid) = (id(n), Boot(n), format!("uid-{n}"));

@@ -8,7 +8,6 @@ use crate::clock::LocalTime;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CandidateStep {
-    /// Send this request now.
     Send(LeaseRequest),
     /// Wait until the candidate's own boot-time clock shows this time.
     Wait(ha::Instant),
@@ -90,7 +89,6 @@ impl SimulatedCandidate {
         }
     }
 
-    /// Whether the candidate may act as the leader.
     pub fn leads(&self, now: LocalTime) -> bool {
         self.candidate.leads(self.clock(now))
     }

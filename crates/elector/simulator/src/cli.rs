@@ -94,7 +94,6 @@ fn show_seed(seed: u64, arguments: &Arguments) -> anyhow::Result<()> {
     }
 }
 
-/// Finds the first seed that violates an invariant.
 fn find_violation(count: u64, world: impl Fn(u64) -> ElectionOutcome + Sync) -> Option<(u64, String)> {
     let (outcomes, _) =
         parallel::all(parallel::cores(), count, |seed| world(seed).violation, Option::is_some);

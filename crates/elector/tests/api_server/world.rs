@@ -17,11 +17,9 @@ use serde_json::{Value, json};
 use crate::WAIT_TIMEOUT;
 use crate::process::{Sidecar, command};
 
-/// The environment variable with the path of the API server's kubeconfig.
 const KUBECONFIG: &str = "MATRIARCH_API_SERVER_KUBECONFIG";
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One test's namespace and temporary directory.
 pub(crate) struct ElectorWorld {
     pub(crate) calls: Calls,
     pub(crate) namespace: String,
@@ -52,17 +50,15 @@ impl ElectorWorld {
         Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: made.name_any(), directory }
     }
 
-    /// A path in the test's temporary directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// Writes an administrator's kubeconfig for this namespace.
     pub(crate) fn administrator(&self) -> PathBuf {
         self.kubeconfig("administrator", None)
     }
 
-    /// Writes a kubeconfig for this namespace. The credentials `user` default to the administrator's.
+    /// Writes a kubeconfig for this namespace. If `user` is `None`, it has the administrator's credentials.
     pub(crate) fn kubeconfig(&self, name: &str, user: Option<Value>) -> PathBuf {
         let mut kubeconfig = admin_kubeconfig();
         kubeconfig["contexts"][0]["context"]["namespace"] = self.namespace.as_str().into();
@@ -116,7 +112,6 @@ impl ElectorWorld {
         self.api::<K>().delete(name, &DeleteParams::default()).await.unwrap();
     }
 
-    /// Creates a service account with these RBAC rules.
     pub(crate) async fn account(&self, name: &str, rules: &Value) {
         self.apply(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}})).await;
         self.allow(name, rules).await;
@@ -151,7 +146,6 @@ impl ElectorWorld {
         answer["status"]["token"].as_str().unwrap().to_owned()
     }
 
-    /// A kubeconfig with a token of a service account.
     pub(crate) async fn kubeconfig_of(&self, account: &str) -> PathBuf {
         let token = self.token(account, None).await;
         self.kubeconfig(account, Some(json!({"token": token})))

@@ -1,7 +1,7 @@
 //! Changes the electorate, the set of standbys whose flush a commit waits for (§6).
 //!
-//! An election must satisfy every electorate in the record. A commit needs only the electorate that
-//! `synchronous_standby_names` ("the names") currently lists. So a change has three steps (I8, I9):
+//! An election must satisfy every electorate in the record, but a commit waits only for the electorate in
+//! `synchronous_standby_names` ("the names"). So a change has three steps (I8, I9):
 //!
 //! 1. Add the new electorate to the record. A standby may join it only while it streams.
 //! 2. Set the names to the new electorate.
@@ -30,7 +30,7 @@ const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
 /// How many bytes a standby may lag when it joins the electorate. A busy primary writes this much in seconds.
 const MAX_LAG_TO_JOIN: u64 = 16 << 20;
 
-/// Remembers the health of each standby's stream, and a WAL position read after the names took effect.
+/// Remembers the health of each standby's stream, and the primary's flush position under the current names.
 pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let now = ctx.now;
     for (incarnation, sender) in &primary.walsenders {
@@ -67,8 +67,8 @@ pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary)
     }
 }
 
-/// The members of the newest electorate that have flushed up to `at`. If a volume has moved from one member
-/// to another, the electorate may list the volume twice, but it counts only once (I10).
+/// The members of the newest electorate that have flushed up to `at`. Two members have the same incarnation
+/// if a volume has moved from one to the other. Only one of them counts (I10).
 pub(super) fn members_flushed_to(
     ctx: &DecisionContext<'_>,
     primary: &Primary,
@@ -90,9 +90,9 @@ pub(super) fn members_flushed_to(
         .collect()
 }
 
-/// Whether the older electorates can be removed. The standby names must list the newest electorate, and a
-/// quorum of its members must have flushed all WAL written before the names took effect. If the gate has not
-/// opened yet, the quorum only needs to have flushed this epoch's first WAL record (I8).
+/// Whether the older electorates can be removed. The names must list the newest electorate. A quorum of that
+/// electorate must have flushed this epoch's first WAL record. If the gate has been open, clients may have
+/// committed, so the quorum must also have flushed all WAL written before the names took effect (I8).
 fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> bool {
     let Some(newest) = ctx.record().current_electorate() else { return false };
     let names = names_for(newest);
@@ -133,9 +133,9 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // A change from electorate A to B is unfinished: B's names are not in effect yet. Suppose that
-            // the leader began to change back to A now. It would still see A's names and consider that change
-            // complete. It would then remove B from the record just as B's names take effect.
+            // A change from electorate A to B is unfinished: the names still list A. If the leader began to
+            // change back to A now, the names would make the change back look complete. The leader would then
+            // remove B from the record just as the names switch to B.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }

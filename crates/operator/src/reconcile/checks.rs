@@ -66,7 +66,7 @@ pub(super) async fn check_election(
     Ok(pause.map(Action::requeue))
 }
 
-/// Restores a lost record from the members' copies, if every member sends its copy. Returns:
+/// Restores a lost record. Each member keeps a duplicate of the record, and all must send theirs. Returns:
 /// - `Continue(None)` if the record is not lost,
 /// - `Continue(Some(why))` if it is lost and could not be restored (`why` goes into the status),
 /// - `Break` if the record is back, so that the reconciliation starts over.
@@ -79,7 +79,7 @@ pub(super) async fn check_record(
         return Ok(ControlFlow::Continue(None));
     }
     let calls = context.calls();
-    // A new cluster also has no record. Two requests detect that case, which is cheaper than `read_objects`.
+    // A new cluster has no record either. Rule that case out first, because `read_objects` is expensive.
     if !dereference::has_members(calls, cluster).await.map_err(Error::Dereference)? {
         return Ok(ControlFlow::Continue(None));
     }

@@ -1,6 +1,6 @@
 //! Chooses values for omitted fields: the version, the images, and where the superuser may log in from (K24).
 //!
-//! The operator stores its [`Choices`] in a ConfigMap. They are missing if an older operator created the
+//! The operator stores its [`Choices`] in a ConfigMap. No choices are stored if an older operator created the
 //! cluster, or if a user deleted the ConfigMap. The operator then derives the choices from the StatefulSet
 //! and the members' settings. These two sources are safe, because a compromised member cannot write them.
 
@@ -34,9 +34,9 @@ impl EarlierChoices {
         let has_data = !facts.uninitialised && !objects.is_new_cluster();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
-        // `choices.image` is the image that the operator chose before the user set `spec.image`. Removing
-        // `spec.image` brings that image back. Clear `choices.image` once every member has been ready with
-        // `spec.image`. From then on, removing `spec.image` selects the newest default image.
+        // A user can undo `spec.image` by removing it: the operator then returns to its earlier choice of
+        // image. Forget that choice once every member has been ready with `spec.image`. From then on,
+        // removing `spec.image` selects the newest default image.
         let proved = || image_of(&objects.last_good_pod()?.containers, names::CONTAINER);
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
@@ -86,9 +86,9 @@ pub fn choose(
     Ok((choices, active_image))
 }
 
-/// The lowest agent revision that supports this spec. The revision is a number that grows as the agent gains
-/// features. Members with an older agent are replaced. `postgres.superuserLogin` also needs a newer agent,
-/// but is left out here: a status condition asks the user to replace the members instead.
+/// The lowest agent revision (see [`AGENT_REVISION`]) that supports this spec. The operator replaces members
+/// whose agent is older. `postgres.superuserLogin` needs revision 1 too, but does not trigger a replacement.
+/// For that field, a status condition asks the user to replace the members.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }

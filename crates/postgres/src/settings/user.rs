@@ -42,7 +42,6 @@ const DEFAULTS: &[(&str, &str)] = &[
 const PLUGINS: &str = "output_plugin_libraries";
 
 impl UserParameters {
-    /// Checks the names and values of parameters and the names of libraries.
     pub fn new(
         parameters: impl IntoIterator<Item = (String, String)>,
         preload: impl IntoIterator<Item = String>,
@@ -91,13 +90,12 @@ impl UserParameters {
         all
     }
 
-    /// Renders the file for a server of this major version.
     pub fn render(&self, major: Major) -> Result<String, SettingError> {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
-        // Logical slots do not survive a failover, so an empty list of output plugins prevents them. The user
-        // can override the list. `REPACK (CONCURRENTLY)` still works with the empty list. Before PostgreSQL
-        // 19, `wal_level = replica` already prevents logical slots.
+        // Logical slots do not survive a failover, so they are off by default. Before PostgreSQL 19,
+        // `wal_level = replica` prevents them. From 19 on, an empty list of output plugins does.
+        // `REPACK (CONCURRENTLY)` still works with the empty list.
         if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
             line(&mut out, PLUGINS, "")?;
         }

@@ -82,9 +82,9 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // After the log message below, PostgreSQL fetches the history file of timeline 3 only once more. That
-    // fetch comes right before PostgreSQL writes the new timeline's history file. The `restore_command`
-    // sleeps during that fetch, which pauses the promotion.
+    // Pause the promotion right before it writes the new timeline's history file. At that point PostgreSQL
+    // fetches timeline 3's history file, so let `restore_command` sleep on that file. Recovery fetches the
+    // same file earlier, so first wait until recovery has found timeline 3.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

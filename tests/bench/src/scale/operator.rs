@@ -163,7 +163,6 @@ impl MeasuredOperator {
     }
 }
 
-/// The text of the operator's `/metrics` at one moment.
 pub(super) struct OperatorMetrics(String);
 
 impl OperatorMetrics {
@@ -192,7 +191,6 @@ fn number(line: &str) -> Result<u64> {
     number.with_context(|| format!("no whole number: {line}"))
 }
 
-/// Creates the Lease for the operator's leader election, and grants the operator access to that Lease.
 async fn allow_election(world: &OperatorWorld) -> Result<()> {
     let account = IDENTITY.rsplit(':').take(2).collect::<Vec<_>>();
     let [name, namespace] = account.as_slice() else { bail!("{IDENTITY} is no service account") };

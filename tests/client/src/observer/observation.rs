@@ -27,21 +27,18 @@ pub(crate) enum PortState {
     Unknown,
 }
 
-/// The role that a member reports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ObservedRole {
     /// Not in recovery. Older logs call this role `master`.
     #[serde(alias = "master")]
     Primary,
-    /// In recovery.
     Standby,
     /// The member did not answer.
     #[default]
     Unknown,
 }
 
-/// One observation of a member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberSample {
     pub(crate) listener: PortState,
@@ -79,7 +76,6 @@ pub(crate) struct SampleRun {
 }
 
 impl SampleRun {
-    /// Creates a run with a single observation, which has just ended.
     pub(crate) fn ended_now(began: u64, seen: MemberSample) -> Self {
         let ended = clock::now();
         Self { began, first_ended: ended, last_began: began, ended, wall: clock::wall(), looks: 1, seen }
@@ -123,7 +119,6 @@ struct ObserverHeader {
     clock: Anchor,
 }
 
-/// The log of one observer.
 pub(crate) struct Observations {
     pub(crate) host: String,
     pub(crate) path: PathBuf,
@@ -147,7 +142,6 @@ impl Observations {
         Ok(Self { host: host.to_owned(), path, state: Mutex::new(state) })
     }
 
-    /// Whether `head` is the first line of an observer's log.
     pub(crate) fn is_header(head: &str) -> bool {
         serde_json::from_str::<ObserverHeader>(head).is_ok()
     }
@@ -197,7 +191,6 @@ impl Observations {
         self.state.lock().is_ok_and(|state| state.ended)
     }
 
-    /// Returns the runs that overlap this time range.
     pub(crate) fn observed(&self, from: u64, to: u64) -> ObservedHost {
         let runs = self.state.lock().map_or_else(
             |_| Vec::new(),

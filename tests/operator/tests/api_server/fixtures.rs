@@ -39,7 +39,6 @@ pub(crate) async fn settled_cluster(
     (world, operator, agents)
 }
 
-/// Creates a cluster of one member, waits as [`settled_cluster`] does, and then stops the fake agents.
 pub(crate) async fn cluster_without_agents(topic: &str) -> (OperatorWorld, TestOperator) {
     let (world, operator, agents) = settled_cluster(topic, spec_with_instances(1), 500).await;
     drop(agents);

@@ -1,6 +1,4 @@
 //! The operator reads a cluster again before reconciling it, because the watch's cached object may be stale.
-//!
-//! Fails if the operator acts on the cached object.
 
 use std::sync::Arc;
 

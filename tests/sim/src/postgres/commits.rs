@@ -14,7 +14,6 @@ impl World {
         let stalled = self.dice.permille(150);
         let delay = if stalled { self.dice.millis(400, 4_000) } else { self.dice.millis(5, 300) };
         let Some(primary) = self.members.get(m).and_then(|member| member.primary()) else { return };
-        // Setting the same names again changes nothing.
         if *primary.next_names.as_ref().unwrap_or(&primary.names) == names {
             return;
         }

@@ -1,9 +1,9 @@
 //! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
-//! A rewind may begin only when the leader's control file shows the leader's new timeline (P22). A quorum
-//! must also have flushed the first WAL record of the leader's epoch, unless the quorum needs this member
-//! (I12). The directory is first marked as `rewinding` in the promise, so that PostgreSQL never starts on
-//! half-rewound data (§4 step 10).
+//! A rewind may begin only when the leader's control file shows the leader's new timeline (P22). The leader's
+//! epoch must also be committed. The exception is `whenShort: block`, where committing the epoch may be
+//! impossible until a member has rewound (I12). Before `pg_rewind` runs, the agent sets `rewinding` in the
+//! promise, so that PostgreSQL never starts on half-rewound data (§4 step 10).
 
 use std::sync::PoisonError;
 use std::time::Duration;

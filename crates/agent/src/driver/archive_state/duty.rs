@@ -7,14 +7,14 @@ use ha::{Epoch, Timeline};
 /// What this member does with finished segments.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::driver) enum Duty {
-    /// Segments may be removed, because the cluster has no repository that it writes to.
+    /// Segments may be removed, because the cluster writes to no repository.
     Nothing,
     /// This member leads and pushes the segments to the archive.
     Push { epoch: Epoch, timeline: Timeline },
     /// Keep all segments: the leader has not yet reported how far the archive reaches.
     #[default]
     Keep,
-    /// Keep the segments that follow `archived`. The leader has reported it as the last archived segment.
+    /// Keep the segments after `archived`, the last segment that the leader has reported as archived.
     KeepBeyond { archived: String },
 }
 

@@ -166,7 +166,7 @@ pub(super) fn crashed_primary(timeline: u32) -> Postgres {
 }
 
 /// The view of `pg-1`, which is sealed and whose log ends at `mine`. If `other` is set, `pg-2` suspects the
-/// leader and reports that seal and position.
+/// leader. `other` is then the epoch below which `pg-2` is sealed, and the end of its log.
 pub(super) fn candidate(record: Record, mine: Position, other: Option<(Epoch, Position)>) -> View {
     let mut view = view(1, record, standby(Some(mine), None));
     view.promise.sealed_below = Epoch(2);
