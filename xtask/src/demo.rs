@@ -120,8 +120,8 @@ fn run_steps(
     let since = client::now();
     kubectl(target, ["delete", "pod", &before.name, "--force", "--grace-period=0", "--wait=false"])?;
     let after = await_members(target, Some(&before)).context("three members again")?;
-    // `resumed` waits for writes that began after `since`. The deleted primary still accepts such writes
-    // until the kubelet kills it. So call `resumed` only now that the failover is complete.
+    // Call `resumed` only after the failover. It returns once writes that began after `since` have succeeded,
+    // and the deleted primary still accepts writes until the kubelet kills it.
     let gaps = client.resumed(since)?;
     print_done(&format!("writes go on; {gaps}"));
     println!("\nRoles after:\n{}", roles(target)?);
@@ -179,12 +179,10 @@ fn roles(target: &DeployTarget) -> Result<String> {
     kubectl(target, ["get", "pods", "--selector", MEMBER_SELECTOR, "--label-columns", "role"])
 }
 
-/// Runs `kubectl` in the demonstration's namespace and returns its output.
 fn kubectl<const N: usize>(target: &DeployTarget, arguments: [&str; N]) -> Result<String> {
     command::output(target.kubectl(arguments)?.args(["--namespace", NAMESPACE]))
 }
 
-/// Creates the namespace. If an earlier demonstration has left it behind, deletes it first.
 fn recreate_namespace(target: &DeployTarget, leftovers: &mut Leftovers) -> Result<()> {
     remove_namespace(target)?;
     let manifest = json!({
@@ -260,8 +258,7 @@ fn print_next_steps(target: &DeployTarget) {
     }
 }
 
-/// Calls `poll` until it returns `Ok(Ok(_))`. While not done, `poll` returns `Ok(Err(state))`. The last
-/// `state` goes into the timeout error.
+/// Calls `poll` until it returns `Ok(Ok(_))`. On a timeout, the error quotes the last inner or outer `Err`.
 fn until<T>(mut poll: impl FnMut() -> Result<std::result::Result<T, String>>) -> Result<T> {
     let started = Instant::now();
     loop {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::cache::{Cache, Key};
 use crate::{command, conda};
 
-/// The Kubernetes version whose Go module is checked in. Other versions are resolved at build time.
+/// The Kubernetes version whose Go module is checked in. For other versions, [`resolve`] generates one.
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
 /// Without inlining and debug information, Go compiles the rig in a third less time.
@@ -51,7 +51,7 @@ macro_rules! module {
 }
 
 impl RigPrograms {
-    /// Builds the missing programs. Modules are built one at a time, because each build uses all processors.
+    /// Modules are built one at a time, because each build uses all processors.
     pub(crate) fn ensure(cache: &Cache, kubernetes: &str) -> Result<Self> {
         let toolchain = toolchain()?;
         let build = |module: &GoModule| module.ensure(cache, &toolchain);
@@ -70,8 +70,7 @@ impl RigPrograms {
     }
 }
 
-/// Returns the module of Kubernetes, etcd, containerd, CoreDNS and Helm. They share one module, so that Go
-/// compiles their common libraries only once.
+/// Kubernetes, etcd, containerd, CoreDNS and Helm share a module, so that Go compiles common libraries once.
 fn cluster_files() -> Vec<(&'static str, String)> {
     module!(
         "cluster",
@@ -124,8 +123,7 @@ fn kube(version: &str) -> Result<GoModule> {
         files.push(("go.mod", format!("module rig.test/kube\n\n// Kubernetes {version}\n")));
     }
     let mut linker_flags = "-s -w".to_owned();
-    // Without these variables, the server reports v0.0.0, and Helm refuses charts because of their
-    // `kubeVersion`.
+    // Without these Go variables, the API server reports v0.0.0, which fails Helm's `kubeVersion` check.
     for package in ["k8s.io/component-base/version", "k8s.io/client-go/pkg/version"] {
         for (variable, value) in
             [("gitVersion", format!("v{version}")), ("gitMajor", major.into()), ("gitMinor", minor.into())]

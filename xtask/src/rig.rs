@@ -211,7 +211,6 @@ fn break_control(layout: &RigLayout, fault: ControlFault, part: ControlPart) -> 
     Ok(())
 }
 
-/// Loads image archives into every running node.
 pub(crate) fn load_images(cache: &Cache, archives: &[PathBuf]) -> Result<()> {
     let layout = RigLayout::new(cache.clone());
     let setup = layout.running()?;

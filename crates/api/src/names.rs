@@ -99,8 +99,8 @@ pub fn databases_secret(cluster: &str) -> String {
     format!("{cluster}-databases")
 }
 
-/// The Secret that applications use to log in as a PostgresRole. A role and a cluster may have the same name,
-/// because none of the cluster's own Secrets ends in `-login`.
+/// The Secret that applications use to log in as a PostgresRole. None of a cluster's own Secrets ends in
+/// `-login`, so the names do not collide even if a role is named like a cluster.
 pub fn login_secret(role: &str) -> String {
     format!("{role}-login")
 }

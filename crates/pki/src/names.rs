@@ -1,7 +1,7 @@
 //! The DNS names in the certificates of a cluster.
 //!
-//! A client's host name must match a name in the certificate exactly, so a certificate lists the short and
-//! long forms of each name. A wildcard covers the pods, so that a new member needs no new certificate. In
+//! A client compares the certificate with the host name as the user typed it. So certificates list the short
+//! and long forms of each name. A wildcard covers the pods, so that a new member needs no new certificate. In
 //! libpq, OpenSSL and rustls, a wildcard matches exactly one DNS label.
 
 /// The names of PostgreSQL's server certificate: every Service in `services`, the pods under the headless
@@ -13,8 +13,7 @@ pub fn server_names(cluster: &str, namespace: &str, services: &[&str]) -> Vec<St
     names
 }
 
-/// For each name that ends in `.svc`, adds `<name>.<domain>` unless it is already listed. `domain` is the
-/// Kubernetes cluster domain.
+/// `domain` is the Kubernetes cluster domain.
 pub fn add_domain(names: &mut Vec<String>, domain: &str) {
     let in_domain =
         names.iter().filter_map(|name| Some(format!("{}.svc.{domain}", name.strip_suffix(".svc")?)));

@@ -1,10 +1,11 @@
-//! Creates, changes and drops the roles and databases that resources (PostgresRole and PostgresDatabase) ask
-//! for. Every function is idempotent.
+//! Creates, changes and drops the roles and databases that PostgresRole and PostgresDatabase resources
+//! describe. Every function is idempotent.
 //!
-//! A name can be reused, so it does not show which resource a role or database belongs to. The [`registry`]
-//! records that. If a registered role or database no longer exists, a user has dropped it, and it is not
-//! created again. Only [`contents`] runs statements inside users' databases, where a database owner could
-//! have planted malicious objects. Tested by `tests/servers/databases.rs`.
+//! The [`registry`] records which resource a role or database belongs to, because a name can be reused. If a
+//! registered role or database no longer exists, a user has dropped it, and it is not created again.
+//!
+//! A database's owner can put malicious objects into it, so only [`contents`] runs statements inside users'
+//! databases. Tested by `tests/servers/databases.rs`.
 
 mod contents;
 mod registry;
@@ -46,7 +47,6 @@ pub struct Claim {
     pub adopt: bool,
 }
 
-/// The role that a resource asks for.
 #[derive(Debug, Clone)]
 pub struct RoleSpec {
     pub claim: Claim,
@@ -56,7 +56,6 @@ pub struct RoleSpec {
     pub member_of: BTreeSet<String>,
 }
 
-/// The password that a resource asks for.
 #[derive(Debug, Clone)]
 pub struct PasswordSpec {
     pub verifier: Verifier,
@@ -65,7 +64,6 @@ pub struct PasswordSpec {
     pub generated: bool,
 }
 
-/// The database that a resource asks for.
 #[derive(Debug, Clone)]
 pub struct DatabaseSpec {
     pub claim: Claim,
@@ -75,7 +73,6 @@ pub struct DatabaseSpec {
     pub owner_uid: Option<String>,
 }
 
-/// Why a role or database could not be made to match its resource.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabasesError {
     #[error("not a usable name: {0}")]
@@ -108,7 +105,7 @@ pub enum DatabasesError {
          spec.extensions, and add it again once its cause is gone, such as too little memory"
     )]
     CrashingExtension(String),
-    /// A role other than the superuser owns the extension's schema. That role could plant malicious objects
+    /// A role other than the superuser owns the extension's schema. That role could create malicious objects
     /// there, and the extension's script would use them.
     #[error(
         "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; drop or \
@@ -119,7 +116,6 @@ pub enum DatabasesError {
     Sql(#[from] SqlError),
 }
 
-/// Describes an error with PostgreSQL's own message, detail and hint, if there are any.
 fn describe_sql_error(error: &SqlError) -> String {
     let SqlError::Failed { source, .. } = error else { return error.to_string() };
     let Some(reported) = source.as_db_error() else { return format!("{error}: {source}") };
@@ -127,8 +123,8 @@ fn describe_sql_error(error: &SqlError) -> String {
     format!("{error}: PostgreSQL says: {}{}", reported.message(), more.collect::<String>())
 }
 
-/// Creates a role, or applies what has changed in its resource. Returns true if a user has set the role's
-/// password by SQL. The password may then differ from the one in the role's Secret.
+/// Creates a role, or applies what has changed in its resource. Returns true if the role may log in, but a
+/// user has set its password by SQL. That password may differ from the one in the role's Secret.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
     in_transaction(session, ensure_role_in_transaction(session, role)).await
 }
@@ -232,9 +228,8 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // Grants include default privileges for tables that the owner creates later. Revoking default privileges
-    // requires the name of the owner at the time of the grant. So the registry keeps that name even if the
-    // database gets a new owner.
+    // A grant also sets default privileges for tables that the owner creates later. Revoking them requires
+    // the name of that owner, so the registry keeps the name even if the database gets a new owner.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())
@@ -328,8 +323,7 @@ impl ExistingDatabase {
             .transpose()
     }
 
-    /// Whether `entry` describes this database. Compares the OIDs. If a crash kept the OID from being
-    /// recorded, compares the owners instead.
+    /// If a crash kept the OID from being recorded in `entry`, compares the owners instead.
     fn matches(&self, entry: &RegistryEntry) -> bool {
         entry.oid.map_or_else(|| entry.owner.as_ref() == Some(&self.owner), |oid| oid == self.oid)
     }
@@ -366,8 +360,7 @@ impl ExistingRole {
     }
 }
 
-/// Runs `work` in a transaction. If this future is dropped, the session is discarded, and PostgreSQL rolls
-/// the transaction back.
+/// If this future is dropped, `session` is no longer reusable. Closing it rolls the transaction back.
 async fn in_transaction<T>(
     session: &Session,
     work: impl Future<Output = Result<T, DatabasesError>>,

@@ -1,9 +1,8 @@
 //! Waits for work of any duration, until it finishes or stalls.
 //!
 //! A fixed timeout would abort healthy work on a large database or a slow disk. So this module samples a
-//! progress counter, and gives up only when the counter has not changed for a time called the *patience*. A
-//! long gap between two samples may mean that the whole machine was suspended. So each gap uses up at most
-//! two seconds of the patience.
+//! progress counter, and gives up only when the counter has not changed for a time called the *patience*.
+//! A pause between two samples counts as at most two seconds, because the machine may have been suspended.
 
 use std::time::Duration;
 
@@ -11,10 +10,8 @@ use tokio::time::Instant;
 
 use crate::process_work::ProcessWork;
 
-/// The longest time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The progress of the work at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
     /// Any number that changes while the work makes progress. `None` means that the progress is unknown, and
@@ -41,12 +38,11 @@ impl Sample {
     }
 }
 
-/// The error for stalled work. It holds the time for which the work has made no progress.
+/// Holds the time for which the work has made no progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no progress for {0:?}")]
 pub struct Stalled(pub Duration);
 
-/// Compares each sample with the previous one.
 #[derive(Debug, Default)]
 pub struct StallDetector {
     position: Option<u64>,
@@ -88,8 +84,8 @@ pub async fn run_unless_stalled<T>(
     }
 }
 
-/// How long to sleep between polls after the caller has already waited for `waited`: 1% of that time, but at
-/// least `shortest`. Polling at this rate barely slows the work down, and lengthens the wait by at most 1%.
+/// How long to sleep before the next poll: 1% of `waited`, capped at a second, but at least `shortest`.
+/// Polling at this rate barely slows the work down, and adds little to a long wait.
 pub fn poll_interval(waited: Duration, shortest: Duration) -> Duration {
     (waited / 100).clamp(shortest, SAMPLE_INTERVAL.max(shortest))
 }

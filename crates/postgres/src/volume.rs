@@ -17,7 +17,6 @@ pub struct VolumeSpace {
 }
 
 impl VolumeSpace {
-    /// Measures the file system of this path.
     pub fn of(path: &Path) -> Result<Self, DurableError> {
         let failed = DurableError::at("ask for free space at", path);
         let seen = rustix::fs::statvfs(path).map_err(|error| failed(error.into()))?;
@@ -30,7 +29,7 @@ pub fn wal_bytes(layout: &Layout) -> Result<u64, DurableError> {
     bytes_below(&layout.wal())
 }
 
-/// Adds up the sizes of all files below a directory. Ignores files that a running server deletes meanwhile.
+/// Ignores files that a running server deletes meanwhile.
 pub(crate) fn bytes_below(path: &Path) -> Result<u64, DurableError> {
     let mut sum = 0;
     for (_, path) in list_entries(path, |_| true)? {

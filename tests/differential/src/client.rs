@@ -21,7 +21,7 @@ struct CommitReply {
 
 #[derive(Debug)]
 pub(crate) struct TransactionClient {
-    /// The index of the server.
+    /// The index of the server that runs the transaction.
     pub on: usize,
     /// The PID of the client's backend.
     pub pid: i32,
@@ -32,7 +32,7 @@ pub(crate) struct TransactionClient {
     commit_sent: bool,
 }
 
-/// Opens a session over the socket in the directory `run`, and passes each server notice to `notice`.
+/// `run` is the directory of the server's socket.
 pub(crate) async fn connect(
     run: &Path,
     name: &str,
@@ -87,8 +87,7 @@ impl TransactionClient {
         Ok(())
     }
 
-    /// The transaction's outcome, or `None` if it is not yet known. The caller sets `waits` if this client's
-    /// backend is waiting for standbys.
+    /// `None` if the outcome is not yet known. `waits` says whether the backend is waiting for standbys.
     pub(crate) fn outcome(&self, waits: bool) -> Option<Outcome> {
         let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
         match reply.answer {

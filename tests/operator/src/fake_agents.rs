@@ -34,7 +34,6 @@ pub const MISSING_IMAGE: &str = "no-such";
 /// The scheduler's message for a pod that fits no node.
 pub const NO_NODE: &str = "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector.";
 
-/// A running simulation. Dropping it stops the simulation.
 pub struct FakeAgents(JoinHandle<()>);
 
 impl Drop for FakeAgents {
@@ -57,8 +56,7 @@ impl FakeAgents {
     }
 }
 
-/// Runs one step of the simulated kubelets and agents. Returns `None` if the step ends early, for example
-/// because an object is missing or the record had to be changed first.
+/// Runs one step of the simulation. `None` if the step ends early, for example after a write of the record.
 pub async fn take_turn(world: &OperatorWorld, name: &str) -> Option<()> {
     let set = world.calls.get::<StatefulSet>(&world.namespace, &names::stateful_set(name)).await.ok()??;
     let cluster = world.calls.get::<PostgresCluster>(&world.namespace, name).await.ok()??;
@@ -228,7 +226,6 @@ pub fn target(pod: &PodFacts) -> EndpointTarget {
     }
 }
 
-/// Describes the EndpointSlices of one of the cluster's Services, as its agents would write them.
 pub fn route(cluster: &PostgresCluster, service: &str) -> SliceRoute {
     SliceRoute {
         namespace: cluster.namespace().unwrap(),

@@ -12,17 +12,15 @@ use anyhow::{Context, Result};
 use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, control_netns, instance};
 use super::net;
 
-/// Expires only if the API server is unreachable. If it is only suspended, the kernel accepts the connection.
+/// Expires only if the API server is unreachable. The kernel still accepts connections for a suspended one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Accepts and relays connections until the process is killed.
 pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .with_context(|| format!("listening on port {port}"))?;
     serve(&listener, |near| relay_connection(&near))
 }
 
-/// Handles each connection in its own thread, forever.
 pub(crate) fn serve(
     listener: &TcpListener,
     handle: impl Fn(TcpStream) -> Result<()> + Send + Sync + 'static,
@@ -47,7 +45,7 @@ pub(crate) fn serve(
     }
 }
 
-/// Chooses the relay's port. The default rig prefers `RELAY_PORT`. Otherwise any free port is used.
+/// The default rig gets `RELAY_PORT` if that port is free. In all other cases, any free port is chosen.
 pub(crate) fn choose_port() -> Result<u16> {
     let wanted = if instance() == DEFAULT_RIG { RELAY_PORT } else { 0 };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted))
@@ -72,7 +70,6 @@ fn relay_connection(near: &TcpStream) -> Result<()> {
     Ok(())
 }
 
-/// Copies bytes from `from` to `to` until the sender closes the stream or an error occurs.
 fn forward(mut from: &TcpStream, mut to: &TcpStream) {
     if io::copy(&mut from, &mut to).is_ok() {
         let _ = to.shutdown(Shutdown::Write);

@@ -3,8 +3,7 @@
 //!
 //! The agent keeps the settings that the protocol relies on in `postgresql.auto.conf`. Up to PostgreSQL 16, a
 //! superuser can change that file with `ALTER SYSTEM`. The agent then restores the file and reloads
-//! PostgreSQL. It also compares the values in effect with the expected values. Messages must never quote
-//! values from the file, because some are secrets.
+//! PostgreSQL. Messages must never quote values from the file, because some are secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +23,7 @@ use super::context::Context;
 use super::findings::{list_diverged_wal, update_findings};
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Without these settings, acknowledged commits are not durable.
+/// The protocol relies on these values, so they are also checked in the running server.
 const ESSENTIAL_SETTINGS: [(&str, &str); 4] =
     [("fsync", "on"), ("full_page_writes", "on"), ("hot_standby", "on"), ("restart_after_crash", "off")];
 
@@ -34,8 +33,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let is_standby = in_recovery(&session).await?;
     let mut foreign_settings = Vec::new();
-    // The expected `postgresql.auto.conf` contains a standby's upstream or a primary's
-    // `synchronous_standby_names`. A restarted agent does not know these values at first.
+    // Skip the check of `postgresql.auto.conf` until its expected content is known. A restarted agent does
+    // not know a standby's upstream or a primary's `synchronous_standby_names` at first.
     let known = if is_standby { facts.upstream.is_some() } else { facts.names != Names::Unknown };
     if known {
         let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
@@ -67,9 +66,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         }
     }
     if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
-        // Some parameters must not be lower on a standby than on its primary. `floors` holds the primary's
-        // values, and the primary has now lowered them. Clearing `given` makes the agent rewrite this
-        // standby's configuration. The lower values apply after the standby's next restart (P19).
+        // This standby had raised parameters such as `max_connections` to its primary's values, and those
+        // minimums have changed. Forget which configuration the server has loaded, so that the agent writes
+        // it again. Lower values apply after the standby's next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
     let lowered_durability = if is_standby {
@@ -99,7 +98,6 @@ pub(crate) fn rejects_connections(announced: &Announcement) -> bool {
     announced.condition == Condition::Starting && announced.timeline.is_some()
 }
 
-/// Returns the names of the parameters whose lines differ between the file and the rendered text.
 fn changed_parameters(actual: &str, rendered: &str) -> Vec<String> {
     fn lines(text: &str) -> BTreeSet<&str> {
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect()
@@ -112,8 +110,7 @@ fn changed_parameters(actual: &str, rendered: &str) -> Vec<String> {
     keys.into_iter().map(str::to_owned).collect()
 }
 
-/// Describes each parameter whose value in the running server differs from the expected value. Parameters
-/// that are missing from `found` are skipped, because their values are unknown.
+/// Parameters that are missing from `found` are skipped, because their values are unknown.
 fn differing_values(expected: &BTreeMap<&str, String>, found: &BTreeMap<String, String>) -> Vec<String> {
     expected
         .iter()

@@ -105,7 +105,7 @@ impl Backup {
         self.written().find(|repository| name.is_none_or(|name| repository.name == name))
     }
 
-    /// The repository volume that the operator provides for this cluster, as opposed to another cluster's.
+    /// The repository volume that belongs to this cluster. Volumes of other clusters are skipped.
     pub fn own_volume(&self) -> Option<&Volume> {
         self.repositories.iter().filter_map(|it| it.volume.as_ref()).find(|volume| volume.cluster.is_none())
     }
@@ -222,8 +222,8 @@ impl Repository {
             .or(self.volume.as_ref().map(Store::Volume))
     }
 
-    /// Returns a read-only version of this repository entry, which belongs to the cluster `owner`. Another
-    /// cluster in the same namespace uses the result to restore the backups of `owner`.
+    /// Turns a repository of the cluster `owner` into a read-only entry for another cluster in the same
+    /// namespace. With that entry, the other cluster can restore the backups of `owner`.
     #[must_use]
     pub fn for_reader(&self, owner: &str) -> Self {
         let of_owner = Volume { size: None, storage_class: None, cluster: Some(owner.to_owned()) };

@@ -1,7 +1,7 @@
-//! Finds records and the end of local WAL with `pg_waldump`.
+//! Finds WAL records and the end of local WAL with `pg_waldump`.
 //!
 //! PostgreSQL's SQL functions do not reliably show where local WAL ends, so the files have to be read (P8). A
-//! failure of `pg_waldump` must never be mistaken for the end of WAL. Also tested by `tests/servers/seal.rs`.
+//! failure of `pg_waldump` must never be mistaken for the end of WAL. More tests: `tests/servers/seal.rs`.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -58,7 +58,6 @@ struct SegmentFiles {
     end: Lsn,
 }
 
-/// Reads the WAL of one data directory.
 #[derive(Debug, Clone)]
 pub struct WalReader {
     program: PathBuf,
@@ -329,7 +328,6 @@ impl WalReader {
     }
 }
 
-/// Whether the error output means that `pg_waldump` has read all valid records.
 fn is_end_of_log(stderr_text: &str) -> bool {
     [
         "could not find a valid record after",

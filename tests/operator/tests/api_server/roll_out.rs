@@ -1,11 +1,8 @@
 //! Tests roll-outs of a new pod template, and upgrades of the operator.
 //! - If a bad template halts a roll-out, the operator uses the last good template until the spec changes
 //!   (K12).
-//! - A newer operator does not apply its new defaults to an existing cluster. The exception is the PostgreSQL
-//!   image, which is updated when the maintenance windows allow it (K24).
-//!
-//! Fails if a halted roll-out keeps the bad template, or if merely upgrading the operator changes a cluster's
-//! major version or agent image.
+//! - An existing cluster keeps its major version and agent image under a newer operator. But a new default
+//!   PostgreSQL image is rolled out in a maintenance window, together with the new agent image (K24).
 
 use std::time::Duration;
 
@@ -27,7 +24,6 @@ fn image_of(pod: &Pod) -> String {
     pod.spec.as_ref().unwrap().containers[0].image.clone().unwrap_or_default()
 }
 
-/// Returns the PostgreSQL image in the StatefulSet's pod template.
 async fn template_image(world: &OperatorWorld) -> String {
     let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     set["spec"]["template"]["spec"]["containers"][0]["image"].as_str().unwrap().to_owned()
@@ -172,7 +168,7 @@ async fn k24_another_operator_changes_no_cluster_at_rest() {
     wait_for_template_image(&world, GOOD_IMAGE).await;
 }
 
-/// Members may write the status. Fails if the operator takes the pods' images from `status.pinned`.
+/// Members have write access to the status, so the pods' images must not come from `status.pinned`.
 #[tokio::test]
 async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     let (world, operator, _agents) = settled_cluster("status", minimal_spec(), 700).await;

@@ -17,7 +17,6 @@ use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, OperatorWorld};
 
-/// Creates a storage class for this namespace, without a working provisioner.
 async fn create_class(world: &OperatorWorld, expands: bool) -> String {
     let name = format!("{}-{}", world.namespace, if expands { "grows" } else { "stays" });
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
@@ -92,8 +91,8 @@ async fn a_class_that_does_not_allow_growth_is_reported() {
     world.wait_for_condition("pg", "SpecValid", "False", &refusal).await;
     assert_eq!(world.condition("pg", "Ready").await.0, "True", "the cluster goes on");
     assert_eq!(world.pod_uids("pg").await, before);
-    // The operator must still reconcile this cluster, so it must recreate a deleted StatefulSet. Before
-    // deleting the StatefulSet, wait until the operator has replaced it to update the claim template.
+    // Despite the refusal, the operator must recreate a StatefulSet that the test deletes. The operator also
+    // replaces the StatefulSet itself, to update the claim template. Wait for that replacement first.
     let set = wait::until("a claim template of the new size", async || {
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
         let size = requested(&set["spec"]["volumeClaimTemplates"][0]).clone();

@@ -1,8 +1,8 @@
 //! Makes a standby stream from the leader that the record names.
 //!
-//! The standby must never follow a leader whose epoch is below the standby's seal. It must store the leader's
-//! epoch in its promise before it acknowledges any WAL. It must not stream from a leader that has restarted
-//! since the decision to follow. So the leader's boot is checked again once the stream has started (I11).
+//! The standby must never follow a leader whose epoch is below the standby's seal. The standby must store the
+//! leader's epoch in its promise before it acknowledges any WAL. Once the stream has started, the leader's
+//! boot is checked again, because a leader that has restarted meanwhile must not be followed (I11).
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! While there is no leader, writes the members' problems and rejected parameters to the status (K19).
+//! While there is no leader, writes the members' problems and refused parameters to the status (K19).
 //!
-//! One member writes for all: the one with the lowest name among those that were heard recently. It changes
-//! only each member's `ReportedProblem`, and keeps the rest of the status that the last leader wrote.
+//! One member writes for all: the one with the lowest name among those that were heard recently. The rest of
+//! the status stays as the last leader wrote it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,6 @@ pub(in crate::driver) struct ReportedProblem {
     recovering: bool,
 }
 
-/// Remembers when this member noticed that there is no leader, and which problems it last wrote.
 #[derive(Debug, Default)]
 pub(super) struct LeaderlessStatus {
     since: Option<Instant>,
@@ -146,7 +145,6 @@ mod tests {
         ReportedProblem { problem: Some(text.to_owned()), ..ReportedProblem::default() }
     }
 
-    /// The announcement of the member that `view` belongs to.
     fn own(view: &View) -> Announcement {
         Announcement::compose(view, &ha::Decision::default(), "10.0.0.1", Instant(0))
     }

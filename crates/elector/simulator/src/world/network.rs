@@ -11,7 +11,6 @@ impl LeaseWorld {
         self.serial += 1;
         let number = self.serial;
         let gentle = matches!(self.kind, WorldKind::Gentle | WorldKind::Calm);
-        // Most requests are fast and some are slow. A few arrive after the sender's timeout, or are lost.
         let (delay, lost) = if gentle || !self.faults {
             (self.dice.millis(1, 5), false)
         } else {
@@ -59,8 +58,8 @@ impl LeaseWorld {
             self.trace_event(|| format!("n{index}'s write lands: {lease:?}"));
             self.notify_watches();
         }
-        // `WorldKind::Gentle` loses at most one answer in 12 s, which is longer than the TTL of 10 s. More
-        // frequent losses would amount to an outage, which may legitimately end a leader's term.
+        // `WorldKind::Gentle` keeps lost answers 12 s apart, longer than the TTL of 10 s. More frequent
+        // losses would amount to an outage, which may legitimately end a leader's term.
         let lost = match self.kind {
             WorldKind::Gentle => {
                 noisy && self.now > self.last_lost_answer + 12 * SECOND && self.dice.permille(60)

@@ -76,7 +76,7 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
 each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |lab| {
     let (_one, two) = PgMember::pair(&lab).await;
     // Freeze the startup process, so that the promotion cannot finish before all clients are waiting.
-    // `pg_promote` polls every 100 ms. Start 8 clients 13 ms apart, so that their polls cover that interval.
+    // `pg_promote` polls every 100 ms. Start 8 clients 13 ms apart, to spread their polls over those 100 ms.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let session = two.session().await;
@@ -97,9 +97,9 @@ each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |l
     for waiter in waiters {
         noticed.push(tokio::time::timeout(TIMEOUT, waiter).await.expect("an answer").unwrap());
     }
-    // If the end of recovery woke `pg_promote`, all clients would return at once. So a delay proves polling.
-    // Measure the delay from the end of recovery, because the clients may return together even if they poll.
-    // On PostgreSQL 19, a signal early in the promotion wakes all clients, and then they poll in step.
+    // Without polling, every client would return as soon as recovery ends. So a late client proves polling.
+    // Comparing the clients with each other would not work on PostgreSQL 19. There, a signal early in the
+    // promotion wakes all clients, so they poll in step and return together.
     let log = two.log();
     let complete = log.lines().find(|line| line.contains("archive recovery complete")).expect("it says so");
     let ended: f64 = complete.split('|').nth(1).unwrap().parse().unwrap();

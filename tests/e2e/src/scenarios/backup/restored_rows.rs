@@ -43,7 +43,6 @@ pub(super) fn compare(log: &str, restored: &BTreeSet<Row>, moment: u64) -> Resul
     Ok((acknowledged, wrong))
 }
 
-/// Reads rows as psql prints them.
 pub(super) fn parse(rows: &str) -> Result<BTreeSet<Row>> {
     let row = |line: &str| {
         let (writer, n) = line.split_once('|').with_context(|| format!("no row: {line}"))?;
