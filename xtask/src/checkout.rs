@@ -13,15 +13,14 @@ pub(crate) fn root() -> PathBuf {
     package.join("..")
 }
 
-/// Returns the path of the xtask binary. If a build has replaced the binary, the kernel reports the path with
-/// " (deleted)" appended. This function then returns the path of the new binary.
+/// Returns the path of the xtask binary. If a build has replaced the binary, the kernel appends " (deleted)"
+/// to the path. Without that suffix, the path names the new binary.
 pub(crate) fn own_program() -> Result<PathBuf> {
     let named = std::env::current_exe().context("finding this program")?;
     let newer = named.to_str().and_then(|name| name.strip_suffix(" (deleted)")).map(PathBuf::from);
     Ok(newer.filter(|newer| newer.exists()).unwrap_or(named))
 }
 
-/// A command that runs another subcommand of this program.
 pub(crate) fn xtask<const N: usize>(arguments: [&str; N]) -> Result<Command> {
     let named = own_program()?;
     // A build may have deleted the binary. `/proc/self/exe` still works then, so clean-up commands can run.
@@ -33,8 +32,8 @@ pub(crate) fn xtask<const N: usize>(arguments: [&str; N]) -> Result<Command> {
 
 /// Returns a cargo command. It uses the cargo that started xtask, or else the cargo in `PATH`.
 ///
-/// The command does not inherit the environment variables that describe the xtask package. They differ
-/// between checkouts, and a change reruns the build script of `ring`, which recompiles every crate with TLS.
+/// The command does not inherit the environment variables that describe the xtask package, because they
+/// differ between checkouts. When they change, cargo rebuilds `ring` and every crate that uses TLS.
 pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(arguments).current_dir(root());

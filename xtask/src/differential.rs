@@ -21,7 +21,6 @@ pub(crate) struct Arguments {
     arguments: Vec<String>,
 }
 
-/// The command that runs the test on the servers of one major version.
 pub(crate) fn command(servers: &ServerRoot, arguments: &[String]) -> Result<Command> {
     let programs = workspace::tests(&["--test", "faithful"])?;
     let mut test = programs.first().context("cargo built no test `faithful`")?.command_inside(servers)?;

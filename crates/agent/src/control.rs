@@ -36,11 +36,10 @@ pub struct PostmasterCommand {
 pub enum PostmasterSignal {
     /// Reload the configuration (SIGHUP).
     Reload,
-    /// Fast shutdown (SIGINT). Fencing never uses this signal, but kills every PostgreSQL process (§5).
+    /// Fast shutdown (SIGINT). To fence a primary, the agent sends [`ToSupervisor::Kill`] instead (§5).
     Fast,
 }
 
-/// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Exit {
@@ -77,9 +76,9 @@ pub enum ToSupervisor {
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// Reports when the leader's lease began, which is just before the agent sent its last renewal. With
-    /// asynchronous replication, the leader may run a primary only while this time-limited lease lasts. The
-    /// supervisor passes the time to a restarted agent, because PostgreSQL may still be running as primary.
+    /// The leader's lease began at this time, just before the agent sent its last renewal. In asynchronous
+    /// mode, a primary may run only while the lease lasts. The primary may outlive the agent process, so the
+    /// supervisor keeps the time for the next agent.
     LeaseFrom {
         /// A time on `CLOCK_BOOTTIME`, so that it stays valid for a restarted agent.
         at: Instant,

@@ -16,7 +16,6 @@ pub struct DurationError {
     text: String,
 }
 
-/// Returns a CEL condition that is true if `field` has the syntax of a duration.
 pub(crate) fn cel_is_duration(field: &str) -> String {
     format!("{field}.matches('^([0-9]{{1,7}}(ms|s|m|h)){{1,4}}$')")
 }

@@ -1,4 +1,4 @@
-//! The actions that `decide` can order. They change the record, client routing, or the local PostgreSQL.
+//! The actions that `decide` returns. They change the record, client routing, or the local PostgreSQL.
 //!
 //! Each of these three groups has its own type. The agent's driver matches each type exhaustively, so a new
 //! action does not compile until the driver handles it. Just before the driver executes an action, it checks
@@ -47,8 +47,8 @@ pub struct Swap {
 }
 
 impl Swap {
-    /// Turns this swap into a fence token. Call it only after the API server has confirmed the swap. A
-    /// confirmation is a successful response, or a fresh read that returns exactly `self.record`.
+    /// Turns this swap into a fence token. Call it only when the swap is known to have succeeded: the API
+    /// server has accepted the write, or a fresh read has returned exactly `self.record`.
     #[must_use]
     pub fn won(self, version: Version) -> FenceToken {
         FenceToken { epoch: self.record.epoch, timeline: self.record.timeline, version }
@@ -105,7 +105,6 @@ pub enum Action {
     Swap(Swap),
     /// Change where clients are routed; at most one in a decision.
     Route(RouteAction),
-    /// Act on the local PostgreSQL or its data directory.
     Server(ServerAction),
 }
 
@@ -143,10 +142,10 @@ impl From<ServerAction> for Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum RouteAction {
-    /// Point the Service `pgwrite` at this pod, unless a leader of a newer epoch wrote its EndpointSlices.
+    /// Point the Service `pgwrite` at this pod, unless a leader of a newer epoch has written that route.
     /// Then update the Service `pgread`, the pod labels and the status, in this order (§4 step 8, K4).
     Publish { epoch: Epoch },
-    /// Empty the slices if they still point at this pod (K3).
+    /// Empty the EndpointSlices of `pgwrite` if they still point at this pod (K3).
     Retract,
 }
 

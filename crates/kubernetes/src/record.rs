@@ -45,7 +45,6 @@ impl RecordSnapshot {
         &self.version
     }
 
-    /// The Lease that holds the record.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
@@ -55,8 +54,8 @@ impl RecordSnapshot {
     }
 }
 
-/// An empty Lease that stands in for a lost record until the record is restored. The restoring write requires
-/// the resourceVersion that was read here, so that a delayed request cannot overwrite a newer record.
+/// An empty Lease that stands in for a lost record. The write that restores the record requires this version
+/// of the Lease, so that a delayed request cannot overwrite a newer record.
 #[derive(Debug, Clone)]
 pub struct Placeholder {
     lease: Arc<Lease>,
@@ -137,7 +136,6 @@ pub enum Swapped {
 /// The result of creating or restoring the record.
 #[derive(Debug, Clone)]
 pub enum Created {
-    /// The record was written.
     Made(RecordSnapshot),
     /// Another Lease already existed. Contains the result of reading it.
     Existed(RecordRead),
@@ -275,15 +273,15 @@ impl RecordStore {
         self.replace(on, &wanted).await
     }
 
-    /// Writes the same record with a newer `renewTime`. Other swaps that are based on `on` fail afterwards.
-    /// In quorum mode the leader calls this every 10 s, only to show that it is alive.
+    /// Writes the same record with a newer `renewTime`. The Lease gets a new version, so a swap that expects
+    /// the old version fails. In quorum mode the leader calls this every 10 s, only to show that it is alive.
     pub async fn renew(&self, on: &RecordSnapshot) -> Swapped {
         self.swap(on, &on.record).await
     }
 
-    /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. `Lost` is not final
-    /// while the Lease still has the version that the swap was based on. The swap's request may still arrive,
-    /// and will succeed unless another write comes first.
+    /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. A delayed request
+    /// can still succeed while the Lease has the version that the swap expects. So `Lost` is final only after
+    /// that version has changed.
     pub async fn resolve_swap(&self, wanted: &Record) -> Swapped {
         match self.read().await {
             RecordRead::Known(now) if has_same_content(&now.record, wanted) => Swapped::Won(now),

@@ -44,7 +44,6 @@ impl ConnectionLimit {
         Self(Arc::new(LimitState { limit, connections: Mutex::default() }))
     }
 
-    /// Counts a new connection, and evicts the oldest one if there are too many.
     pub fn take_slot(&self) -> ConnectionSlot {
         let evicted = Arc::default();
         let entry = Mutex::new(self.add_entry(&evicted));

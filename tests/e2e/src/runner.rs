@@ -76,7 +76,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
     Ok(if outcome? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns whether all scenarios passed. With `keep`, stops at the first failure.
+/// Returns whether all scenarios passed.
 async fn run_scenarios(world: &E2eWorld, scenarios: Vec<&Scenario>, keep: bool) -> Result<bool> {
     let (mut passed, mut failed, mut skipped) = (0, 0, 0);
     for scenario in scenarios {
@@ -123,7 +123,6 @@ async fn run_scenarios(world: &E2eWorld, scenarios: Vec<&Scenario>, keep: bool) 
     Ok(failed == 0)
 }
 
-/// Runs a benchmark, and cleans up after it.
 async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
     if let Benchmark::Failover(what) = task
         && what.table

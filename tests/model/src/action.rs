@@ -23,7 +23,6 @@ pub enum ModelAction {
         names: Quorum,
     },
     StartStandby,
-    /// Stream from this leader.
     Follow(ModelUpstream),
     /// Stop PostgreSQL. If `fast` is set, the shutdown is clean.
     Stop {
@@ -31,7 +30,6 @@ pub enum ModelAction {
     },
     Rewind(ModelUpstream),
     Reclone(ModelUpstream),
-    /// Change `synchronous_standby_names`.
     SetNames(Quorum),
     /// Admit clients.
     OpenGate,
@@ -49,7 +47,7 @@ pub enum SwapKind {
 }
 
 impl ModelAction {
-    /// Converts an action of `ha::decide`. Returns `None` if the action has no effect in the model.
+    /// Returns `None` if the action has no effect in the model.
     pub fn of(action: &Action) -> Option<Self> {
         Some(match action {
             Action::Swap(swap) => {

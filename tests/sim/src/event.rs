@@ -101,7 +101,7 @@ pub enum Event {
     Heal(Heal),
     /// A supervisor checks its agent.
     Supervise { m: usize, pod: u64 },
-    /// The last liveness probe before the kubelet gives up. If PID 1 still hangs, the container is restarted.
+    /// The kubelet runs its last liveness probe, and restarts the container if the supervisor still hangs.
     Probed { m: usize, pod: u64 },
     /// A pod starts.
     PodStart { m: usize },
@@ -151,7 +151,6 @@ impl Queue {
         self.heap.push(Scheduled { at, seq: self.seq, event });
     }
 
-    /// The next event and its time.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
         self.heap.pop().map(|next| (next.at, next.event))
     }

@@ -46,7 +46,6 @@ use crate::postmaster::Postmaster;
 const CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Context {
-    /// The agent's command line.
     pub(crate) config: AgentConfig,
     /// Paths on the volume.
     pub(crate) layout: Layout,
@@ -55,18 +54,16 @@ pub(crate) struct Context {
     pub(crate) record: RecordClient,
     pub(crate) cluster_config: ClusterConfigWatch,
     pub(crate) postmaster: Postmaster,
-    /// The connections to the peers.
     pub(crate) channel: Channel,
     /// Notify this to probe PostgreSQL at once.
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// Describes the last time that the roles' passwords were compared with their Secrets. Holds the run of
-    /// PostgreSQL at that time (`ServerFacts::run`) and the contents of the Secrets.
+    /// The Secrets with which the roles' passwords were last compared. The number tells in which run of
+    /// PostgreSQL that was; it grows with each start and stop (`ServerFacts::run`).
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,
-    /// For calls to the API server.
     pub(crate) calls: Calls,
     /// The leader to stream from after a rewind. The rewound directory needs that leader's WAL to become
     /// consistent.
@@ -120,9 +117,8 @@ impl Context {
         matches!(self.session().await, Err(ConnectError::Starting(_)))
     }
 
-    /// Returns a function for `run_unless_stalled` that samples the progress of PostgreSQL's recovery and
-    /// checkpoint processes. The wait counts as stalled when these processes have done nothing for
-    /// `patience`.
+    /// Returns a function that samples the progress of PostgreSQL's recovery and checkpoint processes. With
+    /// it, `run_unless_stalled` gives up when these processes have done nothing for `patience`.
     pub(crate) fn sample_server_work(
         &self,
         what: &'static str,
@@ -131,9 +127,9 @@ impl Context {
         self.sample_work(what, patience, ProcessWork::of_server)
     }
 
-    /// Like [`Self::sample_server_work`], but the function `of` selects and measures the processes. It
-    /// receives the postmaster's PID. The first sample measures nothing, to save time: clients may be
-    /// waiting, and most waits end before the second sample.
+    /// Like [`Self::sample_server_work`], but the caller chooses the processes: `of` measures them, given the
+    /// postmaster's PID. The first sample measures nothing, to save time: clients may be waiting, and most
+    /// waits end before the second sample.
     pub(crate) fn sample_work<'a>(
         &'a self,
         what: &'static str,
@@ -164,7 +160,6 @@ impl Context {
         compared.as_ref().is_some_and(|(of, with)| *of == run && with == secrets)
     }
 
-    /// Hold the guard for as long as the act runs.
     pub(crate) fn begin_act(&self) -> ActGuard<'_> {
         self.acts.began.fetch_add(1, Ordering::AcqRel);
         ActGuard(self)
@@ -232,7 +227,6 @@ impl Context {
         self.record.get().record().cloned().or_else(|| self.promise.get().last_record)
     }
 
-    /// Returns the WAL segment size. The first call reads it from the control file.
     pub(crate) async fn segment_size(&self) -> anyhow::Result<SegmentSize> {
         if let Some(segment) = self.known_segment_size.get() {
             return Ok(*segment);
@@ -326,7 +320,6 @@ impl Context {
     }
 }
 
-/// Explains why the image has no suitable PostgreSQL, and what to correct.
 fn explain_unsuitable_image(error: BinariesError, has_data: bool) -> anyhow::Error {
     let BinariesError::NotFound { wanted: Some(wanted), found, .. } = &error else { return error.into() };
     let Some(newest) = found.iter().filter(|found| SUPPORTED.contains(found)).max() else {

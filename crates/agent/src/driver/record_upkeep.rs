@@ -12,9 +12,9 @@ use super::context::Context;
 /// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
 /// alive. The leader's authority does not depend on it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// The slow interval applies to a leader for which `is_confirmed` holds, and to a standby that streams from
-/// the leader and suspects no failure. Otherwise the fast interval applies.
 const FAST_READ_INTERVAL: Duration = Duration::from_millis(900);
+/// Applies while no failover is in sight: on a leader for which `is_confirmed` holds, and on a standby that
+/// streams from the leader and suspects no failure.
 const SLOW_READ_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ impl RecordUpkeep {
     }
 }
 
-/// Sets how often the record is read. Also requests a read at once if a peer has seen a newer record.
+/// Also requests a read at once if a peer has seen a newer record.
 fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: Instant) {
     let settled = match (&view.record, &view.postgres) {
         (RecordView::Known { record, .. }, Postgres::Standby(standby)) => {
@@ -102,12 +102,12 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
     }
 }
 
-/// Whether this leader knows, without reading the record, that it still leads. That is so if every standby of
-/// the electorate has recently echoed the leader's heartbeat, and none is sealed against the leader's epoch.
-/// No election can succeed without seals from these standbys.
+/// Whether this leader knows, without reading the record, that it still leads. That is so when every standby
+/// of the electorate has recently confirmed it, and none has promised to reject its epoch. No election can
+/// succeed without such promises (seals) from these standbys.
 ///
-/// If a standby falls silent, this returns false and the record is read at once. That is long before the
-/// leader would have to stop itself after `failover.fence` (I14).
+/// If a standby falls silent, this returns false. The read interval then changes, which triggers a read at
+/// once. That is long before the leader would have to stop itself after `failover.fence` (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };
     let lately = |member: &MemberId| {

@@ -2,8 +2,7 @@
 //!
 //! A slot retains WAL for its member. With `hot_standby_feedback`, the slot's `xmin` also keeps VACUUM from
 //! removing rows that the member's queries need. An unused slot must not fill the volume or hold back VACUUM,
-//! so it is dropped or its `xmin` is cleared. A peer gets a slot only if it has recently sent a message. The
-//! slot then stays for as long as the peer may come back and stream.
+//! so it is dropped or its `xmin` is cleared.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,9 +24,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// A standby creates a slot for a peer only if the peer's last message is more recent than this.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
-/// Maintains all slots. A standby may become the next primary, so it creates a slot for each peer and
-/// advances the slot to the position that the peer has flushed. Every server drops the slots of removed
-/// members. The primary also drops their replication roles.
+/// A standby may become the next primary, so it creates a slot for each peer and advances the slot to the
+/// position that the peer has flushed. Every server keeps a slot for as long as its member may come back, and
+/// drops the slots of removed members. The primary also drops their replication roles.
 pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let is_standby = in_recovery(&session).await?;

@@ -7,7 +7,7 @@
 //!   within 10 % of the true rate. Wall clocks may jump by any amount.
 //! - **E2** Each term has a higher epoch than every earlier term, even after the Lease was deleted.
 //! - **E3** Some time after the faults have ended, there is a stable leader.
-//! - **E4** No term ends as long as every request reaches the API server, even if some answers get lost.
+//! - **E4** If every request reaches the API server, the leader keeps its term, even if answers get lost.
 //! - **E5** Without faults, the Lease is written once for each renewal and rarely read.
 //!
 //! E1 has one exception. If the Lease is deleted and no candidate remembers the holder's TTL, each candidate

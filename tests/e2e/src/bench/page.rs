@@ -8,7 +8,7 @@ use super::line::ResultLine;
 use super::machine::Machine;
 use super::table;
 
-/// Renders the report without the pictures.
+/// The report has only tables. `picture.rs` draws the charts.
 pub(crate) fn page(lines: &[ResultLine]) -> String {
     let mut out = format!("## Longest time without an acknowledged write\n\n{}", table::table(lines));
     if let Some(table) = table::isolated(lines) {

@@ -1,5 +1,5 @@
 //! Measures the current speed of the machine. When a shared machine is busy, a core may run at half speed,
-//! which doubles every time that a benchmark measures.
+//! which doubles the durations that a benchmark measures.
 
 use std::hint::black_box;
 use std::time::Instant;

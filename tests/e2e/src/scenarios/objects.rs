@@ -93,7 +93,6 @@ pub(crate) async fn paused(world: &E2eWorld) -> Result<()> {
     wait_for_next_epoch(world, &cluster, &before).await?;
     client.wait_until_resumed(world, now()).await?;
     client.report_gap(world, "gap of a failover while paused", since, Duration::from_secs(3)).await?;
-    // The operator must not recreate the PodDisruptionBudget. Wait long enough to notice if it does.
     tokio::time::sleep(OBSERVATION_TIME).await;
     ensure!(budgets.get_opt(&budget).await?.is_none(), "a paused cluster's {budget} came back");
     cluster.patch(world, &json!({"spec": {"paused": false}})).await?;
@@ -105,7 +104,6 @@ pub(crate) async fn paused(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Deletes an object and waits for a new one with the same name.
 async fn delete_and_wait<K>(world: &E2eWorld, cluster: &Cluster, name: &str) -> Result<()>
 where
     K: kube::Resource<Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,

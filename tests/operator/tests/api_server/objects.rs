@@ -30,7 +30,6 @@ fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
             .contains(&name.to_owned())
 }
 
-/// Asserts that each object with the cluster's label is owned by the cluster, or by nobody if `is_kept`.
 async fn assert_owners(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     for kind in world::KINDS {
@@ -57,7 +56,6 @@ async fn assert_owners(world: &OperatorWorld, cluster: &PostgresCluster) {
     }
 }
 
-/// Asserts the properties that the objects of every cluster must have.
 async fn assert_all_objects(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let (write, read) = services_of(cluster);

@@ -10,7 +10,6 @@ use postgres::{Binaries, Layout};
 use super::COPY_TIMEOUT;
 use super::runner::SERVERS_VARIABLE;
 
-/// The server programs, temporary directory and certificates of one test.
 pub(crate) struct PgLab {
     pub(crate) binaries: Binaries,
     root: tempfile::TempDir,
