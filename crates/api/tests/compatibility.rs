@@ -26,9 +26,9 @@ const SHOWN_TO_BE_WIDER: [&str; 9] = [
     "!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
 ];
 
-/// Upper limits. Raising a limit makes the schema accept more.
+/// Upper limits, which may be raised.
 const MOST: [&str; 4] = ["maximum", "maxLength", "maxItems", "maxProperties"];
-/// Lower limits. Lowering a limit makes the schema accept more.
+/// Lower limits, which may be lowered.
 const LEAST: [&str; 4] = ["minimum", "minLength", "minItems", "minProperties"];
 /// Constraints that may be removed, but neither added nor changed.
 const EXACT: [&str; 10] = [
@@ -54,9 +54,8 @@ const FIXED: [&str; 7] = [
     "x-kubernetes-map-type",
 ];
 
-/// Converts a schema that accepts any scalar to int-or-string, and returns other schemas unchanged. A field
-/// that was released as int-or-string may now accept any scalar. That is compatible, but without this
-/// conversion `narrowed` would report it as a change.
+/// A field that was released as int-or-string may now accept any scalar, which is compatible. This function
+/// turns such a schema back into int-or-string, so that `narrowed` reports no change.
 fn without_other_scalars(schema: &Value) -> Value {
     let mut schema = schema.clone();
     // The schema for any scalar has these contradictory limits, which exclude lists and objects.
@@ -131,7 +130,6 @@ fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
     found
 }
 
-/// Returns the schema of one API version of a CRD.
 fn schema<'a>(definition: &'a Value, version: &Value) -> &'a Value {
     let versions = definition["spec"]["versions"].as_array().expect("versions");
     let served = versions.iter().find(|there| there["name"] == *version && there["served"] == true);

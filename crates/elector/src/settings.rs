@@ -23,8 +23,9 @@ pub struct Settings {
     pub ttl: Duration,
     /// The candidate with the highest priority acquires a free Lease first. Priority 0 means never to lead.
     pub priority: u32,
-    /// Acquires a Lease that was never held at once, instead of waiting for one TTL. Set this only if the
-    /// Lease is created once, before the candidates start, and if two simultaneous leaders would do no harm.
+    /// If true, the candidate does not wait one TTL before it acquires a Lease that nobody has ever held. Set
+    /// this only if the Lease is created once, before the candidates start, and if two simultaneous leaders
+    /// would do no harm.
     pub fresh_is_free: bool,
 }
 

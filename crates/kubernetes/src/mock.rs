@@ -39,7 +39,6 @@ pub(crate) struct MockRequest {
 
 pub(crate) type RequestLog = Arc<Mutex<Vec<MockRequest>>>;
 
-/// Returns a client whose requests are handled by `answer`, and a log of these requests.
 pub(crate) fn api_server(
     answer: impl Fn(&MockRequest) -> MockResponse + Send + Sync + 'static,
 ) -> (Client, RequestLog) {
@@ -70,7 +69,6 @@ pub(crate) fn api_server(
     (Client::new(service, "shop"), log)
 }
 
-/// Like [`api_server`], but returns [`Calls`] with a timeout of one second.
 pub(crate) fn mock_calls(
     answer: impl Fn(&MockRequest) -> MockResponse + Send + Sync + 'static,
 ) -> (Calls, RequestLog) {

@@ -2,8 +2,8 @@
 //!
 //! The *fork* is the last position that this member's WAL shares with the leader's. This module copies the
 //! segments from the fork onward, and the segments and history files of later timelines. Each set of copied
-//! files gets its own directory, with a size limit so that it never fills the volume. A manifest in the
-//! directory lists the files that did not fit. The directory gets its final name only after all files are
+//! files gets its own directory. All sets share one size limit, so that they never fill the volume. A set's
+//! manifest lists the files that did not fit. The directory gets its final name only after all files are
 //! written, so `keep_aside` can be repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
 
 mod copy;
@@ -34,11 +34,10 @@ pub struct LogFile {
 pub struct Manifest {
     /// The last position that the member's WAL shared with the leader's; `None` if it was unknown.
     pub fork: Option<Position>,
-    /// The files that were copied.
     pub files: Vec<LogFile>,
     /// Diverged files that were not copied because of the size limit.
     pub left_out: Vec<LogFile>,
-    /// The limit for the total size of all copies, in bytes. This is the value that applied at `kept_at`.
+    /// The limit for the total size of all copies that applied at `kept_at`, in bytes.
     pub limit: u64,
     /// When the files were copied, as Unix time in seconds.
     pub kept_at: u64,

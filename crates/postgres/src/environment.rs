@@ -4,14 +4,13 @@
 //! what the image and the pod template set. Three kinds of variables are removed:
 //! - the agent's own variables
 //! - libpq variables, which could redirect the replication connection
-//! - locale variables, which would change the language of messages that the agent parses
+//! - variables that would translate or color the messages that the agent parses
 //!
 //! Tested by `tests/servers/stock.rs`.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// The default for `PATH`, used if the container does not set that variable.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The environment for a server, or for a program that has to behave as the server would. `container` holds
@@ -50,10 +49,8 @@ pub(crate) fn tool_environment(
 
 fn is_left_out(name: &OsStr) -> bool {
     let Some(name) = name.to_str() else { return false };
-    // The agent's own variables.
     name.starts_with("MATRIARCH_")
-        // These would translate or color messages that the agent parses. PostgreSQL itself also removes
-        // `LC_ALL` from its environment.
+        // These would translate or color messages that the agent parses.
         || ["LC_ALL", "LC_MESSAGES", "PG_COLOR"].contains(&name)
         || redirects_libpq(name)
 }
@@ -68,7 +65,6 @@ fn redirects_libpq(name: &str) -> bool {
     (is_one_word || rest == "CONNECT_TIMEOUT") && !["PASSFILE", "SERVICEFILE"].contains(&rest)
 }
 
-/// Appends `directory` to the search path `path`, unless it is already listed.
 fn with_directory(path: OsString, directory: Option<&Path>) -> OsString {
     let Some(directory) = directory else { return path };
     if std::env::split_paths(&path).any(|there| there == directory) {

@@ -1,11 +1,10 @@
 //! Creates the members' roles, and the application's role and database. Every function is idempotent.
 //!
-//! If a user drops the application's role or database, it is not created again. A member's role may only
-//! replicate and call the functions that `pg_rewind` needs.
+//! A member's role may only replicate and call the functions that `pg_rewind` needs.
 //!
 //! The statements do not wait for standbys (`synchronous_commit = local`). So the caller must create the
-//! application's role and database while the gate is closed. The gate may open only after a quorum has
-//! flushed the WAL of these statements (I13). Tested by `tests/servers/roles.rs`.
+//! application's role and database while the gate is closed, and may open it only after a quorum has flushed
+//! the WAL of these statements (I13). Tested by `tests/servers/roles.rs`.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +30,6 @@ pub enum RolesError {
     Sql(#[from] SqlError),
 }
 
-/// The application's role and database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Application {
     /// The role that owns the database.
@@ -90,7 +88,6 @@ pub async fn ensure_member_roles(
     Ok(made)
 }
 
-/// Lists the members that have a role.
 pub async fn member_roles(session: &Session) -> Result<BTreeSet<Incarnation>, RolesError> {
     const WHAT: &str = "list the members' roles";
     let rows = session
@@ -142,9 +139,9 @@ pub async fn drop_roles_except(
 
 /// Creates the application's role, password and database in a new cluster. True if anything has changed.
 ///
-/// The password is applied last, so a password that was applied proves that the role and the database were
-/// created. From then on this function does nothing, and a user may drop, rename or reassign these objects.
-/// [`passwords::apply`] applies later passwords.
+/// The password is set last, so it proves that the role and the database were created. Once it has been set,
+/// this function does nothing, even if a user drops, renames or reassigns these objects. Later passwords are
+/// set by [`passwords::apply`].
 ///
 /// The database `postgres` always exists, and most tools use it by default. If `application.database` is
 /// `postgres`, the application's role becomes the owner of that database. This is safe although the agent

@@ -5,8 +5,8 @@
 
 use crate::session::{Session, SqlError, column};
 
-/// Describes up to four transactions that have too many subtransactions: PID, role and start time. PostgreSQL
-/// 15 does not show subtransactions, so there the result is the oldest transaction that writes.
+/// Describes up to four transactions that have too many subtransactions: PID, role and start time. On
+/// PostgreSQL 15, which does not show subtransactions, it describes the oldest writing transaction instead.
 pub async fn find_overflowed(session: &Session) -> Result<Vec<String>, SqlError> {
     const WHAT: &str = "find transactions with many savepoints";
     const SHOWN: &str = "\

@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 pub(crate) struct ResultsFile(File);
 
 impl ResultsFile {
-    /// Opens the file, and creates it if it is missing.
     pub(crate) fn open(file: &Path) -> Result<Self> {
         file.parent().map_or(Ok(()), std::fs::create_dir_all).context("make a directory for the lines")?;
         let opened = OpenOptions::new().create(true).read(true).append(true).open(file);

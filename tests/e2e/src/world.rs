@@ -22,8 +22,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::cluster::Cluster;
 use crate::faults::ActiveFaults;
 
-/// Timeout of one API call. It is long because the API server also proxies requests to the test client's pod.
-/// That client may have to count many rows before it answers.
+/// Timeout of one API call. It is long because some calls are proxied to the test client in its pod, which
+/// may have to count many rows before it answers.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -48,7 +48,6 @@ pub(crate) struct E2eWorld {
 }
 
 impl E2eWorld {
-    /// Connects to the API server and checks that it answers.
     pub(crate) async fn open(kubeconfig: Option<&PathBuf>, client_image: String) -> Result<Self> {
         let file = match kubeconfig {
             Some(file) => file.clone(),
@@ -100,7 +99,6 @@ impl E2eWorld {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// Sends a GET request to the API server and returns the body.
     pub(crate) async fn get(&self, path: &str) -> Result<String> {
         let request = http::Request::get(path).body(Vec::new())?;
         tokio::time::timeout(CALL_TIMEOUT, self.client.request_text(request))
@@ -141,7 +139,6 @@ impl E2eWorld {
         deleted.map(drop).with_context(|| format!("delete pod {pod}"))
     }
 
-    /// Runs a shell script on a node of the rig.
     pub(crate) async fn shell(&self, node: &str, script: &str) -> Result<String> {
         self.rig(&["shell", node, "sh", "-c", script]).await
     }
@@ -231,7 +228,6 @@ impl E2eWorld {
         }
         let namespace = self.namespace("shared").await?;
         let cluster = Rc::new(Cluster::minimal(self, &namespace, &json!({})).await?);
-        // Store the cluster before it is ready, so that the test runner can remove it if the scenario fails.
         *self.shared.borrow_mut() = Some(cluster.clone());
         Ok(cluster)
     }
@@ -265,7 +261,6 @@ pub(crate) fn kib_to_mib(kib: u64) -> f64 {
     kib as f64 / 1024.0
 }
 
-/// Formats a map as `key=value, ...`.
 pub(crate) fn show<K: Display, V: Display>(map: &BTreeMap<K, V>) -> String {
     map.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ")
 }

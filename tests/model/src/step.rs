@@ -29,11 +29,9 @@ pub enum ModelStep {
     Disconnect(MemberIndex),
     /// All processes of the primary have picked up the new `synchronous_standby_names`.
     NamesInForce(MemberIndex),
-    /// A promotion completes.
     Promoted(MemberIndex),
     /// A client begins a commit.
     Write(MemberIndex),
-    /// A member's PostgreSQL server crashes.
     PostgresDies(MemberIndex),
     /// The server crashes during a promotion, after writing the first record of the new timeline (P24).
     PromotionDies(MemberIndex),
@@ -44,7 +42,6 @@ pub enum ModelStep {
 }
 
 impl ModelStep {
-    /// The member that takes the step.
     pub const fn who(&self) -> MemberIndex {
         match self {
             Self::Does(who, _)
@@ -84,7 +81,6 @@ impl ProtocolModel {
         MemberIndex::first(self.bound.members)
     }
 
-    /// Adds every step that is possible in this state.
     pub(crate) fn steps(&self, state: &ModelState, steps: &mut Vec<ModelStep>) {
         for who in self.members() {
             for act in self.decider.acts(state, who, self.bound.members) {
@@ -201,9 +197,8 @@ impl ProtocolModel {
 
     pub fn after(&self, state: &ModelState, step: &ModelStep) -> ModelState {
         let mut next = state.clone();
-        // A seal report announces a member's seal and the end of its log. If the step changes the report,
-        // keep the old one in `outlived`, because peers may still rely on it. Only the acting member's report
-        // can change, because a report depends only on its own member's volume.
+        // A sealed member announces the end of its log in a report. If the step changes the report, peers may
+        // still rely on the old one, so keep it in `outlived`. A step cannot change another member's report.
         let (who, before) = (step.who(), self.decider.announcement(state, step.who()).report);
         next.apply_step(self, step);
         if next.broken.is_none() {

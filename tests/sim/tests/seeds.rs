@@ -17,10 +17,10 @@ fn faults_break_no_invariant() {
     }
 }
 
-/// Seeds that once exposed a bug. What happened in each, in order:
+/// Seeds that once exposed a bug. A change to the simulator changes what a seed does, so the first case is
+/// also kept as the scenario `former-leader-acknowledges-late`. What happened with each seed:
 ///
-/// 1. A former leader acknowledged a commit late. The scenario `former-leader-acknowledges-late` preserves
-///    this case, because a change to the simulator changes what a seed does.
+/// 1. A former leader acknowledged a commit late.
 /// 2. A leader raised its epoch while its pod was force-deleted.
 /// 3. A leader removed the WAL that a rewound member needed.
 /// 4. A user restored an old record while the leader's node was gone.

@@ -1,4 +1,4 @@
-//! Builds the Patroni image that `cargo xtask bench failover --peer patroni` compares us with. It is the
+//! Builds the Patroni image for the comparison in `cargo xtask bench failover --peer patroni`. It is the
 //! default PostgreSQL image plus Debian's Python and a virtual environment with Patroni.
 //!
 //! The manifests of the end-to-end tests supply Patroni's configuration. Every Python wheel must be pinned by
@@ -17,7 +17,6 @@ use crate::cache::{Cache, Key};
 
 /// The tag must be the version that `patroni.txt` pins.
 pub(crate) const REFERENCE: &str = "rig.test/patroni:4.1.5";
-/// Where the virtual environment is.
 const HOME: &str = "/opt/patroni";
 const REQUIREMENTS: &str = include_str!("../../rig/images/patroni.txt");
 

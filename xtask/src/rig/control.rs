@@ -18,10 +18,10 @@ use crate::{checkout, command};
 
 /// How long etcd or the API server may take to become ready. The API server usually needs four seconds.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// All components, in the order in which they start.
+/// All components, in the order in which they start. The relay forwards a host port to the API server.
 const COMPONENTS: [&str; 7] =
     ["relay", "etcd", "apiserver", "controller-manager", "scheduler", "coredns", "provisioner"];
-/// A rig without nodes runs only this many of the [`COMPONENTS`], from the start. Only pods need the rest.
+/// A rig without nodes runs only the first four [`COMPONENTS`]. Only pods need the rest.
 const WITHOUT_NODES: usize = 4;
 
 pub(crate) fn components(setup: &Setup) -> &'static [&'static str] {
@@ -54,7 +54,6 @@ pub(crate) fn ensure(layout: &RigLayout, setup: &Setup) -> Result<()> {
     start(layout, "provisioner", provisioner(layout, programs))
 }
 
-/// Fails if a component has died.
 pub(crate) fn all_alive(layout: &RigLayout, setup: &Setup) -> Result<()> {
     for component in components(setup) {
         let alive = process::running(layout, component).is_some();
@@ -63,8 +62,6 @@ pub(crate) fn all_alive(layout: &RigLayout, setup: &Setup) -> Result<()> {
     Ok(())
 }
 
-/// Waits until `check` succeeds. If the component dies or time runs out, the error includes the last failure
-/// of `check` and the end of the component's log.
 fn wait(layout: &RigLayout, component: &str, mut check: impl FnMut() -> Result<()>) -> Result<()> {
     let started = Instant::now();
     loop {
@@ -85,8 +82,7 @@ pub(crate) fn end_of_log(layout: &RigLayout, component: &str) -> String {
     }
 }
 
-/// Returns a `kubectl` command that runs as the administrator. It reaches the API server through the relay,
-/// a process that forwards a port of the host.
+/// Returns a `kubectl` command that runs as the administrator and connects through the relay.
 pub(crate) fn kubectl(layout: &RigLayout, programs: &RigPrograms) -> std::process::Command {
     let mut kubectl = command::command(&programs.kube, ["kubectl"]);
     kubectl.env("KUBECONFIG", layout.kubeconfig());

@@ -14,8 +14,8 @@ pub struct Restore {
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
     pub cluster: Option<String>,
 
-    /// Name of the repository. If `cluster` is set, this is one of that cluster's repositories, by default
-    /// the first. Otherwise `spec.backup.repositories` must list the repository with its `encryptionSecret`.
+    /// Name of the repository. With `cluster`, it is one of that cluster's repositories, by default the
+    /// first. Without `cluster`, `spec.backup.repositories` must list it with its `encryptionSecret`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,

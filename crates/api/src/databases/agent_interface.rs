@@ -4,8 +4,8 @@
 //! describes a desired state, so applying it again changes nothing. It contains SCRAM verifiers instead of
 //! passwords. The leader's agent reports on each request in the status of the PostgresCluster.
 //!
-//! The ConfigMap `<cluster>-settings` holds a digest of `databases.json`. The digest tells agents whether the
-//! Secret exists and has changed, and they read the Secret only then.
+//! The ConfigMap `<cluster>-settings` holds a digest of `databases.json`, so that an agent notices changes
+//! without polling the Secret. If there is no digest, the agent does not read the Secret.
 
 use std::fmt;
 
@@ -40,8 +40,8 @@ pub struct Mark {
     pub uid: String,
     /// Digest of the requested state. The agent copies it into its report, [`Applied`].
     pub digest: String,
-    /// Whether the resource may take over an existing role or database. Also allows extensions that only a
-    /// superuser can create. True only if the resource is in the cluster's namespace.
+    /// If true, the resource may take over an existing role or database, and may request extensions that only
+    /// a superuser can create. Always false for a resource outside the cluster's namespace.
     #[serde(default)]
     pub adopt: bool,
     /// Whether to drop the role or database, because the resource is being deleted.

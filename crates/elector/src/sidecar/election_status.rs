@@ -54,8 +54,8 @@ pub struct ElectionStatus {
 pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> ElectionStatus {
     let is_leader = view.leadership.leads_at(now);
     let age = view.age(now);
-    // A leader's view is never stale, because a leader stops leading before its view is one TTL old.
     let ttl = view.ttl.unwrap_or_default().max(ttl);
+    // A leader's view is never stale, because a leader stops leading before its view is one TTL old.
     let stale = !is_leader && age.is_none_or(|age| age > ttl);
     let own = match view.leadership {
         Leadership::Leading { until, epoch } if is_leader => Some((until, epoch)),

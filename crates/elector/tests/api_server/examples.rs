@@ -1,8 +1,5 @@
-//! Tests the manifests in `examples/elector`. The API server must accept every field. The Roles must grant
-//! what the elector needs and nothing else.
-//!
-//! These tests fail if a Role lacks a rule, or if a rule is not limited to named objects. They also fail if
-//! an example passes an option that the elector does not know.
+//! Tests the manifests in `examples/elector`. The API server must accept every field, and the elector must
+//! know every option. The Roles must grant what the elector needs and nothing else.
 
 use std::path::PathBuf;
 
@@ -106,7 +103,6 @@ async fn the_singletons_rights_are_enough() {
     assert!(lease.spec.unwrap().holder_identity.is_some());
 }
 
-/// Waits until one of the sidecars leads. Returns the leader and the other one.
 fn leader_and_other<'a>(one: &'a Sidecar, two: &'a Sidecar) -> (&'a Sidecar, &'a Sidecar) {
     one.until("one of them leads", |one| one.leads() || two.leads());
     if one.leads() { (one, two) } else { (two, one) }

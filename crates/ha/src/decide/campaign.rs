@@ -33,9 +33,9 @@ const RANK_DELAY: Duration = Duration::from_millis(300);
 /// member as the successor.
 const UNWANTED_DELAY: Duration = Duration::from_millis(700);
 
-/// Runs a standby's part of an election: suspect that the leader has failed, seal, and try to win. If
-/// `certain` is `Some`, the standby suspects the leader at once, without waiting for a timeout. The caller
-/// sets `certain` when the record names this member as the leader but its PostgreSQL is still in recovery.
+/// Runs a standby's part of an election: suspect that the leader has failed, seal, and try to win.
+/// `certain` is a reason to suspect the leader without waiting for a timeout. It is set when the record names
+/// this member itself as the leader, but its PostgreSQL is still in recovery.
 ///
 /// Returns true if this member is sealed or is sealing itself, and so must not follow the leader.
 pub(super) fn run_campaign(
@@ -54,8 +54,8 @@ pub(super) fn run_campaign(
     }
     let sealed = ctx.view.promise.sealed_below > epoch;
     if !sealed {
-        // A voter is a member that an electorate names. In quorum mode, a voter seals itself even if it is
-        // not electable. Otherwise an election could lack a quorum (patroni#3662).
+        // A voter is a member that an electorate names. In quorum mode, even a voter that is not electable
+        // seals itself, because the election may need its seal for a quorum (patroni#3662).
         let needed = voter && !ctx.record().has_lease();
         let stands = (voter || forced) && (needed || ctx.is_electable());
         if suspects && !stands {

@@ -14,7 +14,7 @@ use crate::types::{Epoch, Instant, MemberId, Version};
 use crate::view::{Names, Peer, View};
 use crate::wait_reasons::Awaited;
 
-/// An announcement (a peer's periodic message) counts as fresh up to this age, which is five heartbeats.
+/// A peer's announcement counts as fresh up to this age. A peer sends five announcements in that time.
 pub(super) const MAX_ANNOUNCEMENT_AGE: Duration = Duration::from_secs(1);
 
 /// A snapshot of the record. `version` is `None` if the snapshot may be outdated; then no swap is allowed.
@@ -82,7 +82,6 @@ impl<'a> DecisionContext<'a> {
         is_due
     }
 
-    /// A swap is allowed if the snapshot has a version and no other swap is running or already ordered.
     pub(super) fn may_swap(&self) -> bool {
         self.snapshot.version.is_some()
             && !self.view.swapping
@@ -147,7 +146,6 @@ impl<'a> DecisionContext<'a> {
         self.now.since(peer.heard_at) <= MAX_ANNOUNCEMENT_AGE
     }
 
-    /// The latest announcement of each peer that was heard within [`MAX_ANNOUNCEMENT_AGE`].
     pub(super) fn fresh_peers(&self) -> impl Iterator<Item = &'a Announcement> + use<'a> {
         let now = self.now;
         self.view
@@ -169,10 +167,10 @@ impl<'a> DecisionContext<'a> {
 
     /// Whether these sealed members satisfy every electorate (I4).
     ///
-    /// An electorate needs the seals of enough of its standbys. Alternatively, the seal of the electorate's
-    /// own leader suffices, but only if no older life of that leader can still be running:
-    /// - `leader_counts` is true if the record's current leader meets this condition.
-    /// - `doubtful` lists the members that do not meet it, and is used for all earlier leaders.
+    /// An electorate is satisfied by the seals of enough of its standbys. The seal of the electorate's own
+    /// leader is also enough, unless an older life of that leader may still be running. `leader_counts` says
+    /// whether the seal of the current leader is enough. `doubtful` lists the members that may have such an
+    /// older life, and is consulted only for earlier leaders.
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,

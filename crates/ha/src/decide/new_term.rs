@@ -46,7 +46,7 @@ pub(super) fn next_term(
     next
 }
 
-/// A timeline above every one in the record, at peers, in the local WAL or in history files (I11, P11).
+/// A timeline higher than any that the record, a peer or this member knows of (I11, P11).
 fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, standby: &Standby) -> Timeline {
     if !ctx.holds(Rule::UniqueTimelines) {
         return Timeline(standby.timeline.0 + 1);
@@ -63,8 +63,8 @@ fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, sta
 }
 
 /// The standbys that must flush the new leader's commits (§4 step 5). Usually these are the live peers, so
-/// that clients do not wait for dead ones. If `everybody` is set (for `whenShort: block`), the result keeps
-/// every electable member of the old electorate, including its leader, and at least as many `acks`.
+/// that clients do not wait for dead ones. With `everybody` (for `whenShort: block`), they are all electable
+/// members of the old electorate, including its leader, and `acks` does not decrease.
 pub(super) fn new_electorate(
     ctx: &DecisionContext<'_>,
     next: &Record,
@@ -92,10 +92,10 @@ pub(super) fn new_electorate(
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
         .filter(|said| settings.electable.contains(&said.member.name))
-        // Leave out a peer whose vote (its reported end of WAL) shows that it must rewind. It cannot
-        // acknowledge anything until the epoch is committed, because rewinds wait for that (I12).
-        // In a switchover, a peer may not have sealed and voted yet. Accept that peer if it suspects the old
-        // leader, and so is about to seal, and if its log is not longer than the new leader's.
+        // A vote reports where a peer's WAL ends. Leave the peer out if it needs a rewind: it could not help
+        // to commit the epoch, because rewinds wait until the epoch is committed (I12).
+        // In a switchover, a peer may not have voted yet. If it suspects the old leader, it is about to seal.
+        // Include it then, unless its log is longer than the new leader's.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {

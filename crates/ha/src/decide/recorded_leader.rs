@@ -1,9 +1,9 @@
 //! The decisions of the member that the record names as the leader (§4 "every start as primary").
 //!
-//! The member starts as a primary only with the fence token of a swap that it has just won. Its control file
-//! must also show the recorded timeline. The member may get a token without an election, by raising the
-//! epoch, but only if no older process on its volume can still lead. In every other case the member starts as
-//! a standby and needs an election and a new timeline.
+//! To start as a primary, the member needs the fence token of a swap that it has just won, and its control
+//! file must show the recorded timeline. If no older life of the member can still lead, a swap that raises
+//! the epoch is enough to get a token. If the member cannot start in this way, it starts as a standby and
+//! needs an election and a new timeline.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,10 +63,10 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
 /// The token is void in two cases:
-/// - The member sealed itself against that epoch while it waited for the swap's response. The next election
-///   may count that seal (I2).
+/// - While it waited for the swap's response, the member sealed itself, and so promised to acknowledge
+///   nothing of that epoch. The next election may count that seal (I2).
 /// - The member has already led in that epoch. When its PostgreSQL went down, it told its peers to elect a
-///   successor. This case covers every token from a lease renewal, because only a running leader renews.
+///   successor. Tokens from lease renewals are void for this reason, because only a running leader renews.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
@@ -77,8 +77,8 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
 }
 
 /// Whether the fence token may still arrive. A watch can show this member as the leader before the response
-/// to its swap arrives, and the member must then wait. If it sealed itself, it would void the token and force
-/// another election. If it told its peers to elect a successor, the late token could result in two leaders.
+/// to its swap arrives, and the member must then wait. Sealing itself would void the token and force another
+/// election. Telling its peers to elect a successor could result in two leaders when the token arrives.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()
@@ -119,8 +119,7 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         return;
     }
     let leaving = view.terminating || record.handover.is_some();
-    // A clean stop without a switchover or pod termination is a restart. It takes a moment and does not start
-    // an election.
+    // A clean stop without a switchover or pod termination is a brief restart, which needs no election.
     let restarting = !leaving && stopped.clean && stopped.end.is_some() && ctx.names_this_life();
     ctx.out.released = ctx.excludes_older_lives() && !restarting;
     if leaving && stopped.clean && stopped.end.is_some() && ctx.excludes_older_lives() {

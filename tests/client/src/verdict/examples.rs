@@ -23,7 +23,6 @@ pub(crate) fn attempt(n: i64, outcome: AttemptOutcome, at: u64) -> LoggedAttempt
     }
 }
 
-/// An attempt that `member` acknowledged on `timeline`.
 pub(crate) fn acknowledged(n: i64, at: u64, member: u8, timeline: u32) -> LoggedAttempt {
     LoggedAttempt {
         server: Some([10, 0, 0, member].into()),

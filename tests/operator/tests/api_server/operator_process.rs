@@ -1,4 +1,4 @@
-//! Runs an operator inside the test process, on its own Tokio runtime, so that a kill stops all its tasks.
+//! Runs an operator inside the test process. It has its own Tokio runtime, so a test can stop all its tasks.
 //!
 //! The operator uses the real watches, reconciliation and error policy. Only the leader election among
 //! operator processes is left out; [`crate::election`] tests it with real processes.
@@ -23,7 +23,6 @@ use crate::traffic::Traffic;
 use crate::wait;
 use crate::world::{CALL_TIMEOUT, OperatorWorld, operator_config};
 
-/// Returns the operator's configuration for tests, including the default images.
 pub(crate) fn defaults() -> Defaults {
     let images = [(17, "registry.test/postgres:17.6"), (18, "registry.test/postgres:18.1")];
     Defaults {
@@ -97,7 +96,6 @@ impl Drop for TestOperator {
     }
 }
 
-/// Builds the context that `reconcile` takes. Tests that call `reconcile` directly also use this function.
 pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext> {
     Arc::new(ReconcileContext {
         reconcile_slots: tokio::sync::Semaphore::new(4),

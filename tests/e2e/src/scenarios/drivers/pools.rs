@@ -66,7 +66,7 @@ struct PoolResult<'a> {
     longest: &'a str,
 }
 
-/// Returns the pools that recovered and lost no write: their row count equals their acknowledged writes.
+/// Returns the pools that recovered and have exactly one row for each acknowledged write.
 fn recovered_pools(lines: &str) -> BTreeMap<&str, PoolResult<'_>> {
     let fields: Vec<Vec<_>> = lines.lines().map(|line| line.split('\t').collect()).collect();
     let counted = |pool: &str, acknowledged: &str| {
