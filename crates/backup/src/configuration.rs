@@ -53,7 +53,6 @@ pub struct S3 {
     pub key_secret: Secret,
 }
 
-/// A container of Azure Blob Storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Azure {
     pub account: String,
@@ -73,7 +72,6 @@ pub enum AzureKey {
     Signature(Secret),
 }
 
-/// A bucket of Google Cloud Storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gcs {
     pub bucket: String,

@@ -1,8 +1,8 @@
 //! Runs real PostgreSQL servers and applies operations to them, so that they can be compared with the
 //! simulator's model of PostgreSQL.
 //!
-//! An operation returns once PostgreSQL has certainly received it. The module `observation` checks its effect
-//! later. The test must treat the servers as an agent would, without taking extra care.
+//! An operation returns once PostgreSQL has received it, and the module `observation` checks its effect
+//! later. An operation must not be more careful with a server than an agent is.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -302,7 +302,7 @@ impl RealServers {
         Ok(self.server(m)?.layout.socket_directory().to_owned())
     }
 
-    /// Returns the end of every server's log.
+    /// Returns the last lines of every server's log file.
     pub fn logs(&self) -> String {
         let one = |(m, server): (usize, &RealServer)| format!("--- log of {m}\n{}\n", server.log());
         self.servers.iter().enumerate().map(one).collect()

@@ -43,7 +43,6 @@ impl ModelWal {
         self.entries().nth(usize::from(end))
     }
 
-    /// The timeline of the last record.
     pub fn timeline(&self) -> u8 {
         self.entries().last().map_or(0, |entry| entry.timeline)
     }
@@ -61,7 +60,6 @@ impl ModelWal {
         true
     }
 
-    /// The first `end` records.
     #[must_use]
     pub fn prefix(&self, end: u8) -> Self {
         let mut prefix = Self::default();

@@ -84,7 +84,6 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// The command that replays this seed with the same options.
     fn command_for(&self, seed: u64) -> String {
         let mut command = format!("cargo xtask sim --seed {seed}");
         for (flag, given) in [("--calm", self.calm), ("--asynchronous", self.asynchronous)] {
@@ -123,8 +122,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
             let names: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name).collect();
             format!("no mutation {name:?}; there are: {}", names.join(", "))
         })?;
-        // `focus` lists the faults to inject more often. The loop runs backwards, so the `focus` of the first
-        // mutation on the command line wins.
+        // The loop runs backwards, so that the first mutation on the command line decides `focus`.
         kind.focus = mutation.focus;
         kind.asynchronous |= mutation.asynchronous;
         mutation.switch_off(&mut rules, &mut world_rules);
@@ -213,7 +211,6 @@ fn shrink(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind) -> a
         while first <= whole.fault_count {
             let mut tried = skip.clone();
             tried.extend(first..(first + size).min(whole.fault_count + 1));
-            // Run the seed only if this batch leaves out at least one more fault.
             if tried.len() > skip.len()
                 && run_without(seed, rules, world_rules, kind, &tried, false).violation.is_some()
             {

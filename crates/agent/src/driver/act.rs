@@ -39,7 +39,6 @@ use ha::ServerAction;
 
 use super::context::Context;
 
-/// Runs the actions in order and stops at the first failure.
 pub(crate) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {
     let _acting = context.begin_act();
     for action in actions {

@@ -41,7 +41,6 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The newest usable configuration.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ClusterConfig {
-    /// The last usable settings.
     pub(crate) settings: Option<Arc<MemberSettings>>,
     /// A digest of the roles and databases that the agent must manage. `None` if the cluster has none.
     pub(crate) databases: Option<String>,
@@ -53,8 +52,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) server_ready: bool,
     /// Whether the client certificate and key for connections to an upstream are installed.
     pub(crate) client_ready: bool,
-    /// The host name in the server certificate, if the user supplied the certificate. Such a certificate does
-    /// not contain the members' host names.
+    /// The host name that a standby must expect in a server certificate that the user supplied. Such a
+    /// certificate does not contain the members' host names. `None` if the operator issued the certificate.
     pub(crate) foreign_server_name: Option<String>,
     /// Incremented whenever one of PostgreSQL's TLS files changes. PostgreSQL must then reload.
     pub(crate) tls_generation: u64,
@@ -69,7 +68,6 @@ pub(crate) struct ClusterConfig {
     pub(crate) hba_secret: Option<HbaSecretContents>,
 }
 
-/// Watches the ConfigMap and the Secrets, and holds their latest usable contents.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterConfigWatch {
     known: watch::Sender<ClusterConfig>,
@@ -91,7 +89,6 @@ impl ConfigPaths {
 }
 
 impl ClusterConfigWatch {
-    /// Loads the local copies, then spawns the tasks that watch for newer versions.
     pub(crate) async fn start(
         config: &AgentConfig,
         client: kube::Client,
@@ -135,12 +132,11 @@ impl ClusterConfigWatch {
         self.known.subscribe()
     }
 
-    /// The directory of the files that `pg_hba.conf` includes. These files hold its secret options.
+    /// The directory of the files that hold secret `pg_hba.conf` options, such as an LDAP password.
     pub(crate) fn hba_options_directory(&self) -> PathBuf {
         self.places.memory.join("hba")
     }
 
-    /// Returns the Secret with this name. Waits briefly if it has not been read yet.
     pub(crate) async fn hba_secret(&self, name: &str) -> anyhow::Result<HbaSecretContents> {
         let mut known = self.subscribe();
         let read = known.wait_for(|known| known.hba_secret.as_ref().is_some_and(|it| it.name == name));

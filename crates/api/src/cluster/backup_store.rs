@@ -42,7 +42,8 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// The store's host, bucket and directory. Repositories with the same location hold the same files.
+    /// Identifies the place of a repository's files: an object store's host, bucket and directory. For a
+    /// volume it is the field `cluster`, or empty for the cluster's own volume.
     pub fn location(self) -> String {
         let prefix = self.access().and_then(|access| access.prefix.as_deref()).unwrap_or_default();
         match self {
@@ -174,15 +175,15 @@ pub struct Volume {
     #[schemars(length(min = 1, max = 253))]
     pub storage_class: Option<String>,
 
-    /// Name of another PostgresCluster in this namespace, whose backup volume is read. Requires `readOnly`
-    /// and cannot be combined with `size`.
+    /// Name of another PostgresCluster in this namespace. The repository is then that cluster's backup
+    /// volume. Requires `readOnly` and cannot be combined with `size`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
     pub cluster: Option<String>,
 }
 
 impl Volume {
-    /// The name that the volume's Service and Secret share. Members of `own_cluster` use both to reach it.
+    /// The name of both the Service and the Secret through which members of `own_cluster` reach the volume.
     pub fn server(&self, own_cluster: &str) -> String {
         names::repository(self.cluster.as_deref().unwrap_or(own_cluster))
     }

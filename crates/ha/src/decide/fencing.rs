@@ -1,14 +1,13 @@
 //! Decides when a running leader must stop itself, which is called fencing (§5, I14, I15).
 //!
-//! A leader may run only while it has *authority*. In quorum mode, authority comes from a recent confirmation
-//! that it still leads, either by enough standbys or by a read of the record. In asynchronous mode, authority
-//! comes from a time-limited lease.
+//! A leader may run only while it has *authority*. In quorum mode, authority comes from recent confirmations
+//! by enough standbys or from a recent read of the record. In asynchronous mode, it comes from a lease.
 //!
 //! In quorum mode, fencing only limits how long clients can read from a deposed leader. Commits are safe
 //! without it, because a deposed leader cannot get enough acknowledgements.
 //!
-//! A leader that is cut off only from the API server keeps running. If its newest electorate is empty, the
-//! leader does not even need to reach its peers, because no other member can be elected.
+//! A leader that is cut off only from the API server keeps running. In quorum mode, a leader whose newest
+//! electorate is empty need not even reach its peers, because no other member can be elected.
 
 use crate::action::{ServerAction, StopMode};
 use crate::decision::Reason;
@@ -41,7 +40,7 @@ pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
 /// Whether PostgreSQL does not answer and was a primary when it last answered.
 ///
 /// A newly started agent may never have had an answer. If the promise says that this life has led, the agent
-/// waits for the `fence` timeout and then assumes that the server is a primary.
+/// waits for the duration `settings.fence` and then assumes that the server is a primary.
 fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     let unknown = matches!(ctx.view.postgres, Postgres::Unknown { .. });
     if !unknown && ctx.view.postgres != Postgres::Starting {
@@ -122,8 +121,8 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
     false
 }
 
-/// The latest instant at which a commit quorum of standbys had heard from this leader without being sealed
-/// against its epoch. No election was won before that instant: the remaining standbys are too few to win.
+/// The latest instant at which `acks` standbys had heard from this leader and had not sealed against its
+/// epoch. No successor was elected before that instant, because the other standbys are too few to elect one.
 fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> Option<Instant> {
     let newest = ctx.record().current_electorate()?;
     let (members, acks): (BTreeSet<Incarnation>, u32) = match primary.map(|primary| &primary.names) {

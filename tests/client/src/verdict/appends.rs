@@ -24,8 +24,7 @@ pub(crate) struct StoredAppend {
     pub(crate) n: i64,
 }
 
-/// Compares the writers' logs with the database. `entries` holds the stored appends, and `lengths` maps each
-/// list's ID to its stored length.
+/// Compares the writers' logs with the database. `lengths` maps each list's ID to its stored length.
 ///
 /// The writers' clocks may differ by `skew` microseconds, so times that are closer than that prove no order.
 pub(crate) fn compare(
@@ -84,8 +83,7 @@ fn count_holes(lengths: &BTreeMap<i32, i64>, entries: &[StoredAppend]) -> u64 {
     u64::try_from(wrong).unwrap_or(u64::MAX) + empty.sum::<u64>()
 }
 
-/// Finds each append B that precedes an append A, although A was acknowledged before B began. Walks each list
-/// backward. For each writer, `later` holds the earliest acknowledgment time of the entries already visited.
+/// Finds each append that began after another one was acknowledged, and yet precedes it in the list.
 fn find_reordered(logs: &[&WriterLog], entries: &[StoredAppend], skew: u64, verdicts: &mut [Verdict]) {
     let times: Vec<BTreeMap<i64, (u64, Option<u64>)>> = logs
         .iter()

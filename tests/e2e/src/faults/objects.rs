@@ -23,7 +23,6 @@ pub(super) async fn set_label(world: &E2eWorld, victim: &Victim, role: Option<&s
     merge_patch(&pods, &victim.pod, &change).await.map(drop).context("change the label")
 }
 
-/// Points the write Service to an address that no host has.
 pub(super) async fn edit_slice(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let slice = &victim.objects()?.slice;
     let change = json!({"endpoints": [{"addresses": [UNUSED_ADDRESS], "conditions": {"ready": true}}]});
@@ -38,7 +37,7 @@ pub(super) async fn delete_slice(world: &E2eWorld, victim: &Victim) -> Result<()
     slices.delete(slice, &DeleteParams::default()).await.map(drop).with_context(|| format!("delete {slice}"))
 }
 
-/// Adds a selector to the write Service, which has none by design. A user might do this by mistake (K1).
+/// Adds a selector to the write Service, which has none by design (K1).
 pub(super) async fn add_selector(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let objects = victim.objects()?;
     let change = json!({"spec": {"selector": {labels::CLUSTER: objects.cluster}}});

@@ -77,7 +77,6 @@ async fn assert_allowed(user: &OperatorWorld, kind: &ResourceKind, request: DryR
     request.send(user, kind).await.unwrap_or_else(|error| panic!("{what}: {error}"));
 }
 
-/// Returns an EndpointSlice as a user would write it by hand.
 fn slice(name: &str, service: &str, owner: &Value) -> Value {
     json!({
         "metadata": {"name": name, "labels": {"kubernetes.io/service-name": service}, "ownerReferences": [owner]},
@@ -188,7 +187,6 @@ async fn an_unrelated_account_named_like_a_member_is_not_restricted() {
         world.create_object(&world::ROLE_BINDING, binding).await;
     };
     grant("foo-member", "discovery.k8s.io", "endpointslices").await;
-    // This account has all rights in the namespace.
     grant("team-member", "*", "*").await;
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "shop", "uid": "u"});
     for name in ["foo-member", "team-member"] {
@@ -253,7 +251,7 @@ async fn the_operator_writes_only_what_belongs_to_a_cluster() {
     let account = json!({"spec": {"template": {"spec": {"serviceAccountName": "shop"}}}});
     assert_refused(&operator, &world::STATEFUL_SET, DryRun::Merge("pg", account), "no pods but members")
         .await;
-    // The operator may delete any Endpoints object: a stray one could misroute our Services' clients (K1).
+    // The operator may delete Endpoints that it does not own, because they could misroute clients (K1).
     world.create_object(&ENDPOINTS, json!({"metadata": {"name": "by-hand"}})).await;
     assert_allowed(&operator, &ENDPOINTS, DryRun::Delete("by-hand")).await;
 }

@@ -5,7 +5,7 @@
 //! - replaces a slice without sending its `resourceVersion`,
 //! - identifies a pod by name instead of UID,
 //! - empties a correct slice, or
-//! - does not delay its writes while the members elect a leader.
+//! - writes while the members may still be electing a leader.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,6 @@ use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, OperatorWorld};
 
-/// Returns the addresses in the EndpointSlice of `pgwrite`.
 async fn addresses(world: &OperatorWorld) -> Vec<String> {
     let slice = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
     let endpoints = slice["endpoints"].as_array().cloned().unwrap_or_default();

@@ -16,7 +16,6 @@ use tower::{BoxError, Layer, Service};
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedWrite {
     pub(crate) method: Method,
-    /// The path of the request's URL.
     pub(crate) path: String,
     pub(crate) at: Instant,
 }
@@ -60,7 +59,6 @@ impl Traffic {
         self.state.lock().unwrap().writes.clone()
     }
 
-    /// Returns the summaries of the writes since `then`.
     pub(crate) fn since(&self, then: Instant) -> Vec<String> {
         self.writes().iter().filter(|write| write.at >= then).map(RecordedWrite::summary).collect()
     }
@@ -86,7 +84,7 @@ impl Traffic {
         if fits { state.hook.take().map(|(_, hook)| hook) } else { None }
     }
 
-    /// Records a write. Returns true if the operator must now crash.
+    /// Returns true if the operator must now crash.
     fn record_write(&self, method: Method, path: String) -> bool {
         let mut state = self.state.lock().unwrap();
         state.writes.push(RecordedWrite { method, path, at: Instant::now() });
@@ -107,7 +105,6 @@ impl<S> Layer<S> for Traffic {
     }
 }
 
-/// The Tower service that passes a client's requests through [`Traffic`].
 pub(crate) struct RecordingService<S> {
     inner: Arc<AsyncMutex<S>>,
     traffic: Traffic,

@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Ends a freeze. For a paused virtual machine, sets the clock to `clock`, the value at which it stopped.
-    /// Does nothing if `pod` has been replaced meanwhile, because the new pod's clock must never go back.
+    /// Does nothing if the life `pod` has ended meanwhile, because the next life's clock must never go back.
     pub(crate) fn thaw(&mut self, m: usize, pod: Boot, clock: Option<Instant>) {
         let now = self.now;
         let Some(member) = self.members.get_mut(m) else { return };

@@ -1,15 +1,10 @@
 //! Faults that wait for a rare event, such as a step of a promotion or a swap that has just taken effect.
 //!
-//! Some safety rules matter only for a few milliseconds after such an event; `mutation.rs` lists the rules. A
-//! random fault hits that window in one seed of a thousand, but a triggered fault hits it in most seeds. A
-//! triggered fault does only what could also happen by chance: a crash, a cut connection, or a lost or late
-//! response.
+//! Some safety rules matter only for a few milliseconds after such an event. A random fault hits that window
+//! in one seed of a thousand, but a triggered fault hits it in most seeds. A triggered fault does only what
+//! could also happen by chance: a crash, a cut connection, or a lost or late response.
 //!
-//! Terms in this file:
-//! - A *win* is the swap by which an elected member becomes the leader.
-//! - The *lease* is the time for which a leader in asynchronous mode may serve after renewing the record.
-//! - To *widen* is to add an electorate to the record. To *narrow* is to remove the older electorates.
-//! - *acks* is the number of standbys that must acknowledge a commit.
+//! A *win* is the swap by which an elected member becomes the leader.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -20,7 +15,7 @@ use crate::faults::Heal;
 use crate::member::Member;
 use crate::world::World;
 
-/// The event that triggers a fault. In the comments below, "will" introduces the fault itself.
+/// The event that triggers a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Moment {
     /// A promotion has finished one of its steps: writing history files, signaling PostgreSQL, removing
@@ -38,11 +33,11 @@ pub(crate) enum Moment {
     Prolonged,
     /// A lease was renewed, and its holder's agent will die before the next renewal.
     Forgotten,
-    /// An electorate was added to the record ("widened").
+    /// An electorate was added to the record, and the leader will be slow to store the record on disk.
     Widened,
     /// An electorate was added because a user changed the number of acks. The user will undo the change.
     Turned,
-    /// An electorate gained a member that will lose its node.
+    /// A member joined an electorate, and will lose its node.
     Joined,
     /// The record was written, and will be deleted before its writer gets the response.
     Deleted,
@@ -50,11 +45,10 @@ pub(crate) enum Moment {
     Narrowed,
     /// An electorate was added. Only the leader will see the new record, and its disk will be slow.
     Unkept,
-    /// A deleted record was restored, and the only two members with the latest commits will lose power.
+    /// A deleted record was restored. Only these two members have the latest commits; both will lose power.
     Restored(usize, usize),
 }
 
-/// A fault that waits for its event: how many more times it may fire, and its own random generator.
 #[derive(Debug)]
 pub(crate) struct Trigger {
     left: u64,
@@ -134,7 +128,7 @@ impl World {
         self.arm_trigger(Moment::Prolonged, 1);
     }
 
-    /// The leader's agent restarts, forgets when it renewed its lease, reads the record, and is cut off.
+    /// The leader's agent restarts, and so no longer knows the age of its lease. It is then cut off.
     pub(super) fn forget_renewal(&mut self) {
         if self.settings.mode == DurabilityMode::Async {
             self.arm_trigger(Moment::Forgotten, 1);
@@ -276,7 +270,6 @@ impl World {
         self.later(until, Event::Heal(Heal::ApiLink(m)));
     }
 
-    /// Cuts a member's power for 12 to 25 seconds.
     fn cut_power(&mut self, m: usize) {
         self.say(|| format!("FAULT pg-{m}: power cut"));
         let delay = self.dice.millis(12_000, 25_000);
@@ -297,7 +290,7 @@ impl World {
             self.cut_power(m);
             self.restore_dice(Moment::Elected);
         } else if self.fires_trigger(Moment::Won, 800) {
-            // Resume responses after about 2 s, when the agent's request times out and it reads the record.
+            // Answer again after about 2 s. That is when the agent gives up its request and reads the record.
             let back = self.dice.millis(1_980, 2_150);
             self.say(|| format!("FAULT pg-{m}: its questions to the API server are not answered"));
             self.api.deaf.insert(m, self.now + back);
@@ -444,8 +437,7 @@ impl World {
                 self.wake_agent(m);
             }
             FollowUp::Forgets(m) => {
-                // The agent restarts before the supervisor would kill PostgreSQL for lack of an agent. In
-                // half of the cases, the fault itself kills PostgreSQL.
+                // Restart the agent before the supervisor kills PostgreSQL for lack of an agent.
                 let (delay, gone) = (self.dice.millis(1_000, 1_900), self.dice.permille(500));
                 self.forgetful = Some(m);
                 self.kill_agent_for(m, delay);
@@ -508,8 +500,8 @@ impl World {
 
     /// Called when member `m` has sealed itself. Continues two faults:
     /// - If the lease renewals were hidden from `m`, the leader is cut off now.
-    /// - If `m` still awaits the response to its win, the API server goes down until `m` stops waiting. This
-    ///   keeps other members from winning meanwhile.
+    /// - If `m` still awaits the response to its win, the API server goes down until `FollowUp::ApiBack`, so
+    ///   that no other member can win meanwhile.
     pub(crate) fn on_seal(&mut self, m: usize) {
         if self.blind == Some(m) && !self.calm {
             self.blind = None;

@@ -8,17 +8,16 @@ use ha::{Handover, Record};
 use crate::dice::SECOND;
 use crate::world::World;
 
-/// `maxLag` for this seed, in WAL records. Clients write 40 records within about two seconds, so that limit
-/// can bar a member from winning. The other limit is too large ever to matter.
+/// `maxLag` for this seed, in WAL records. A limit of 40 can bar a member from winning, because clients write
+/// that many records in about two seconds. A limit of 2^20 never bars one.
 pub(crate) fn max_lag(seed: u64) -> u64 {
     if seed.is_multiple_of(3) { 1 << 20 } else { 40 }
 }
 
 /// How many WAL records the leader may write between two of its heartbeats.
 const RECORDS_PER_HEARTBEAT: u64 = 20;
-/// A member that wins within this time after the announcement of a switchover must have all WAL. A member
-/// that lacks WAL must wait ten seconds after it learns of the switchover. The window is shorter than that,
-/// because the member's clock may run fast.
+/// A member that wins within this time after the start of a switchover must have all WAL. The protocol makes
+/// a member that lacks WAL wait ten seconds. This window is shorter, because the member's clock may run fast.
 const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
@@ -31,8 +30,8 @@ impl World {
         let Some((_, written)) = self.api.record.lease_millis.zip(self.api.record.written) else {
             return false;
         };
-        // The record has the leader's WAL position as of the last lease renewal. The standbys may know a
-        // later position from the leader's heartbeats.
+        // The record has the leader's WAL position as of the last lease renewal. Standbys also compare their
+        // WAL with the position in the leader's heartbeats, which may be later.
         let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
         let left = self.members.iter().filter(|member| !member.zombie).filter_map(|it| it.data.as_ref());
         let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();
@@ -45,9 +44,8 @@ impl World {
             return;
         };
         let Some(winner) = self.data(m) else { return };
-        // Find the old leader by incarnation, because its volume may belong to another member by now. A
-        // zombie (an old server that still runs) can have the same incarnation. In that case, use the log
-        // that has the longest common prefix with the winner's log.
+        // Find the old leader's log by the incarnation of its volume. A zombie (an old server that still
+        // runs) can have the same incarnation. If so, use the log that shares most with the winner's log.
         let same = self.members.iter().filter(|member| member.promise.incarnation == leader.incarnation);
         let logs = same.filter_map(|member| Some(&member.data.as_ref()?.wal));
         let Some((held, all)) = logs.map(|log| (winner.wal.common(log), log.flushed)).max() else { return };

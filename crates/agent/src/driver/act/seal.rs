@@ -33,7 +33,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
     if context.rejects_connections().await {
         return rejecting_standby::seal(context, below).await;
     }
-    // `measure_end_of_log` reads the timeline from this connection. To save time, connect in parallel.
+    // `measure_end_of_log` needs this connection. To save time, connect while the stream is being stopped.
     let mut connection = ReplicationConnection::new(&context.layout);
     let (stopped, _) = tokio::join!(stop_stream(context), connection.identify_system(STREAM_STOP_TIMEOUT));
     if let Err(error) = stopped {
@@ -56,7 +56,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Finds and stores the end of the WAL of a standby that has no upstream.
+/// Finds the end of the WAL of a standby that has no upstream, and stores it in `server_facts`.
 pub(in crate::driver) async fn find_end_of_log(context: &Context) -> anyhow::Result<Position> {
     if context.rejects_connections().await {
         return rejecting_standby::find_end_of_log(context).await;
@@ -89,8 +89,8 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Whether this life was the leader and has stopped PostgreSQL cleanly. If in doubt, `false` is safe: the
-/// only effect is that the member's next life has to wait for its peers (§2).
+/// Whether this life was the leader and has stopped PostgreSQL cleanly. A wrong `false` is safe: at worst,
+/// the member's next life cannot rule out that this life still leads, and needs its peers' seals (§2).
 async fn has_stopped_leading(context: &Context) -> bool {
     let led = context.promise.get().led;
     led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped)
