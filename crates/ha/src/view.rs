@@ -173,11 +173,15 @@ pub struct Primary {
 #[serde(rename_all = "camelCase", tag = "is")]
 pub enum Postgres {
     /// PostgreSQL may or may not be running, in any role.
-    Unknown { why: String },
+    Unknown {
+        why: String,
+    },
     /// There is no usable data directory.
     Absent,
     /// A long-running action (initdb, clone or rewind) is using the data directory.
-    Busy { with: String },
+    Busy {
+        with: String,
+    },
     Stopped(Stopped),
     /// PostgreSQL is running but does not accept connections yet.
     Starting,

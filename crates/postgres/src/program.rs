@@ -26,11 +26,7 @@ pub enum ProgramError {
         source: io::Error,
     },
     #[error("{program} made no progress for {timeout:?} and was killed: {stderr}")]
-    Timeout {
-        program: String,
-        timeout: Duration,
-        stderr: String,
-    },
+    Timeout { program: String, timeout: Duration, stderr: String },
     #[error("{program} failed ({status}): {stderr}")]
     Failed { program: String, status: ExitStatus, stderr: String },
 }
