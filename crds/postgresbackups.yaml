@@ -81,12 +81,12 @@ spec:
                 - name
                 type: object
               existing:
-                description: Name of the backup in the repository that this object represents. Set by the operator.
+                description: Name of the existing backup that this object represents, as in the repository. Set by the operator.
                 maxLength: 63
                 minLength: 1
                 type: string
               repository:
-                description: Name of the repository. By default the first one that the cluster writes to.
+                description: Name of the repository. Defaults to the first repository that the cluster writes to.
                 maxLength: 63
                 minLength: 1
                 type: string
@@ -108,7 +108,7 @@ spec:
             description: The observed state of a backup.
             properties:
               backup:
-                description: The backup, once it is complete.
+                description: Details of the backup. Set once the backup is complete.
                 properties:
                   damaged:
                     description: Whether pages of the database had wrong checksums.
@@ -135,7 +135,7 @@ spec:
                     maxLength: 64
                     type: string
                   restorableFrom:
-                    description: 'The earliest time that can be restored from this backup: the second after its end.'
+                    description: 'The earliest time that can be restored from this backup: the first full second after the backup ended.'
                     format: date-time
                     type: string
                   size:
@@ -190,7 +190,7 @@ spec:
                 - Expired
                 type: string
               repository:
-                description: The repository that holds the backup, once it is complete.
+                description: The repository that holds the backup. Set once the backup is complete.
                 maxLength: 63
                 type: string
             type: object

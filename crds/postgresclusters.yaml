@@ -64,7 +64,7 @@ spec:
             description: 'The desired state of one PostgreSQL cluster: a primary, its standbys, and how they fail over.'
             properties:
               backup:
-                description: Archives the write-ahead log and makes backups. Adding or removing this field replaces all pods once.
+                description: Enables WAL archiving and backups. Adding or removing this field replaces all pods once.
                 properties:
                   cloneFromSize:
                     description: |-
@@ -85,7 +85,7 @@ spec:
                   repositories:
                     description: Where WAL and backups are stored. Each repository gets the whole WAL archive and its own backups.
                     items:
-                      description: A location for the WAL archive and backups. Clusters can share it, because each has its own directory.
+                      description: 'A location for the WAL archive and backups. Clusters can share a repository: each has its own directory.'
                       properties:
                         azure:
                           description: A container of Azure Blob Storage.
@@ -98,8 +98,8 @@ spec:
                               type: string
                             caSecret:
                               description: |-
-                                Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
-                                When left out, public authorities are trusted.
+                                Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
+                                left out, public authorities are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -111,8 +111,8 @@ spec:
                               type: string
                             credentialsSecret:
                               description: |-
-                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
+                                needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -126,7 +126,7 @@ spec:
                               - message: 'backup.repositories.azure.endpoint: write the host without https://, such as blob.core.windows.net'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             pathStyle:
-                              description: Puts the account name into the path of each request instead of the host name. Emulators need this.
+                              description: Puts the account name into the path of each request, not into the host name. Needed for emulators.
                               type: boolean
                             prefix:
                               description: Directory within the bucket or container. Defaults to the root.
@@ -141,9 +141,9 @@ spec:
                           type: object
                         encryptionSecret:
                           description: |-
-                            Secret whose key `passphrase` encrypts all data before it leaves the members. When left out, the
-                            operator generates the Secret `<cluster>-backup-key` once. Keep a copy outside this Kubernetes
-                            cluster: no backup can be read without it.
+                            Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. When
+                            left out, the operator generates the Secret `<cluster>-backup-key` once. Keep a copy of the passphrase
+                            outside this Kubernetes cluster, because every restore needs it.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -158,15 +158,15 @@ spec:
                               type: string
                             caSecret:
                               description: |-
-                                Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
-                                When left out, public authorities are trusted.
+                                Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
+                                left out, public authorities are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
                             credentialsSecret:
                               description: |-
-                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
+                                needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -204,12 +204,12 @@ spec:
                           description: 'How long backups and their WAL are kept. Defaults to `{full: 4, days: 30}`.'
                           properties:
                             days:
-                              description: Number of past days within which any point in time can be restored.
+                              description: Keeps enough backups and WAL to restore any point in time within this many past days.
                               maximum: 36500.0
                               minimum: 1.0
                               type: integer
                             full:
-                              description: Number of full backups to keep, together with all backups made since the oldest of them.
+                              description: Number of full backups to keep. Every backup made after the oldest kept full backup is kept too.
                               maximum: 10000.0
                               minimum: 1.0
                               type: integer
@@ -228,15 +228,15 @@ spec:
                               type: string
                             caSecret:
                               description: |-
-                                Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
-                                When left out, public authorities are trusted.
+                                Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
+                                left out, public authorities are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
                             credentialsSecret:
                               description: |-
-                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
+                                needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -250,8 +250,8 @@ spec:
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             pathStyle:
                               description: |-
-                                Puts the bucket name into the path of each request instead of the host name. Most stores other than
-                                AWS need this.
+                                Puts the bucket name into the path of each request, not into the host name. Most stores other than AWS
+                                need this option.
                               type: boolean
                             prefix:
                               description: Directory within the bucket or container. Defaults to the root.
@@ -273,17 +273,19 @@ spec:
                           type: object
                         volume:
                           description: |-
-                            A volume in this Kubernetes cluster, for installations without an object store. If its disk is lost,
-                            so are the backups.
+                            A volume in this Kubernetes cluster, for installations without an object store. If the volume's disk
+                            is lost, the backups are lost too.
                           properties:
                             cluster:
-                              description: Reads the volume of another PostgresCluster in this namespace. Excludes `size` and needs `readOnly`.
+                              description: |-
+                                Name of another PostgresCluster in this namespace. The repository is then that cluster's backup
+                                volume. Requires `readOnly` and cannot be combined with `size`.
                               maxLength: 40
                               minLength: 1
                               pattern: ^[a-z][-a-z0-9]*$
                               type: string
                             size:
-                              description: Size of the volume. Can grow where the storage class allows it.
+                              description: Size of the volume. Can be increased if the storage class allows volume expansion.
                               maxLength: 24
                               minLength: 1
                               type: string
@@ -319,14 +321,14 @@ spec:
                         minLength: 1
                         type: string
                       repository:
-                        description: Name of the repository. By default the first one that the cluster writes to.
+                        description: Name of the repository. Defaults to the first repository that the cluster writes to.
                         maxLength: 63
                         minLength: 1
                         type: string
                       sql:
                         description: |-
                           Queries that must return true in the restored database, such as `select count(*) > 0 from orders`.
-                          They run like `bootstrap.restore.checks`.
+                          They are run in the same way as the queries in `bootstrap.restore.checks`.
                         items:
                           maxLength: 4096
                           minLength: 1
@@ -338,11 +340,11 @@ spec:
                     type: object
                   schedules:
                     description: |-
-                      When backups are made. The first backup starts without waiting for a schedule. When left out, there is
-                      a full backup on Sundays and an incremental one on all other days, at a time between 00:00 and 04:00
-                      UTC that is derived from the cluster's UID.
+                      When backups are made. The first backup starts without waiting for a schedule. The default is a full
+                      backup on Sundays and an incremental backup on all other days. The default time of day is derived from
+                      the cluster's UID and lies between 00:00 and 04:00 UTC.
                     items:
-                      description: A recurring backup. If runs were missed, one backup is made as soon as the cluster has a leader again.
+                      description: A recurring backup. If scheduled runs were missed, a single backup is made once the cluster has a leader.
                       properties:
                         cron:
                           description: A cron expression with five fields in UTC, such as `0 1 * * 0` (Sundays at 01:00), or `@daily`.
@@ -416,7 +418,7 @@ spec:
                         type: boolean
                       database:
                         default: app
-                        description: Name of the application's database. It may be `postgres`, which most tools use by default.
+                        description: Name of the application's database. May be `postgres`, the database that most tools use by default.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[a-z_][a-z0-9_-]*$
@@ -433,8 +435,8 @@ spec:
                         type: string
                       icuLocale:
                         description: |-
-                          Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Required with
-                          version 15; later versions default to `locale`.
+                          Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. PostgreSQL 15
+                          requires this field for `icu`. With later versions, it defaults to the value of `locale`.
                         maxLength: 128
                         minLength: 1
                         pattern: ^[A-Za-z0-9_@=;-]+$
@@ -455,7 +457,7 @@ spec:
                         type: string
                       owner:
                         default: app
-                        description: Role that owns the database; its password is in the Secret `<cluster>-app`.
+                        description: Role that owns the database. The role's password is in the Secret `<cluster>-app`.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[a-z_][a-z0-9_-]*$
@@ -513,9 +515,9 @@ spec:
                       walSegmentSize:
                         default: 4Mi
                         description: |-
-                          Size of WAL segments: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new
-                          primary has copied the last segment and its standbys have fetched it. Larger segments prolong that
-                          wait; smaller ones mean more files.
+                          Size of WAL segments: a power of two from 1Mi to 32Mi. During a failover, the new primary copies the
+                          last segment to its new timeline, and the standbys fetch that segment. Clients wait meanwhile, so
+                          larger segments prolong a failover. Smaller segments mean more files.
                         maxLength: 24
                         minLength: 1
                         type: string
@@ -530,8 +532,8 @@ spec:
                       rule: '!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == ''builtin'')'
                   restore:
                     description: |-
-                      Restores the data of another cluster from its backups. If set, `init` only names the role and the
-                      database for the Secret `<cluster>-app`.
+                      Restores the data of another cluster from its backups. If `restore` is set, `init` only provides the
+                      role name and the database name for the Secret `<cluster>-app`.
                     properties:
                       backup:
                         description: The backup to start from, such as `20261224-150150F`. Defaults to the last backup before the target.
@@ -542,8 +544,8 @@ spec:
                       checks:
                         description: |-
                           Queries that must succeed before clients can connect, such as `select count(*) > 0 from orders`. Each
-                          runs in the application's database as the database owner, in a read-only transaction, and must return
-                          one row whose first column is true.
+                          query must return one row whose first column is true. The queries run in the application's database,
+                          as the database owner, in a read-only transaction.
                         items:
                           maxLength: 4096
                           minLength: 1
@@ -551,23 +553,25 @@ spec:
                         maxItems: 32
                         type: array
                       cluster:
-                        description: The PostgresCluster in this namespace whose backups are restored. Its spec provides the repositories.
+                        description: |-
+                          The PostgresCluster in this namespace whose backups are restored. The repositories are taken from that
+                          cluster's spec.
                         maxLength: 40
                         minLength: 1
                         pattern: ^[a-z][-a-z0-9]*$
                         type: string
                       clusterUid:
                         description: |-
-                          The `status.backup.clusterUid` of the cluster to restore, which is also the name of its directory in
-                          the repository. Optional if the repository holds only one cluster.
+                          The `status.backup.clusterUid` of the cluster to restore. This UID is also the name of that cluster's
+                          directory in the repository. Optional if the repository holds only one cluster.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[A-Za-z0-9-]+$
                         type: string
                       repository:
                         description: |-
-                          Name of the repository. With `cluster`, it names one of that cluster's repositories, by default the
-                          first. Without `cluster`, it must be listed in `spec.backup.repositories` with its `encryptionSecret`.
+                          Name of the repository. With `cluster`, it is one of that cluster's repositories, by default the
+                          first. Without `cluster`, `spec.backup.repositories` must list it with its `encryptionSecret`.
                         maxLength: 63
                         minLength: 1
                         type: string
@@ -578,10 +582,10 @@ spec:
                         description: Where recovery stops. Defaults to the end of the WAL archive.
                         properties:
                           exclusive:
-                            description: Stops just before the target, without the transaction at `time`, `lsn` or `xid` itself.
+                            description: Stops recovery just before the target, so that the transaction at `time`, `lsn` or `xid` is not kept.
                             type: boolean
                           immediate:
-                            description: Stops as soon as the backup is consistent.
+                            description: Stops recovery as soon as the restored data is consistent.
                             type: boolean
                           lsn:
                             description: The last position of the write-ahead log that is kept, such as `0/5000060`.
@@ -594,13 +598,13 @@ spec:
                             minLength: 1
                             type: string
                           time:
-                            description: 'The last moment whose commits are kept, with its time zone: `2026-12-24T15:30:00Z`.'
+                            description: Keeps the commits up to this time. Must include a time zone, as in `2026-12-24T15:30:00Z`.
                             format: date-time
                             type: string
                           timeline:
                             description: |-
-                              The timeline to follow. Defaults to the one on which the source cluster continued. Choose an earlier
-                              one to recover transactions that a failover or a restore abandoned.
+                              The timeline to follow. Defaults to the timeline on which the source cluster continued. Choose an
+                              earlier timeline to recover transactions that were left behind by a failover or a restore.
                             minimum: 1.0
                             type: integer
                           xid:
@@ -660,8 +664,9 @@ spec:
                   mode:
                     default: quorum
                     description: |-
-                      `quorum`: a failover loses no acknowledged write. `async`: the new primary may be up to `maxLag`
-                      behind the old primary's last known WAL position, and writes beyond that position may be lost, too.
+                      With `quorum`, a failover loses no acknowledged write. With `async`, the new primary may be up to
+                      `maxLag` behind the old primary's last known WAL position. Writes after that position may also be
+                      lost.
                     enum:
                     - quorum
                     - async
@@ -692,7 +697,7 @@ spec:
                       rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('500ms') && duration(self) <= duration('60s')
                   fence:
                     default: 3s
-                    description: How long a leader may keep serving without hearing from any other member.
+                    description: How long a leader may keep serving while it hears from neither enough standbys nor the API server.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -705,15 +710,17 @@ spec:
                       maximum: 1000.0
                       minimum: -1000.0
                       type: integer
-                    description: Preference among equally good standbys, by pod name. The highest number wins; unlisted pods have 0.
+                    description: |-
+                      Priorities by pod name, for choosing among standbys that are equally fit to become leader. The highest
+                      number wins; unlisted pods have priority 0.
                     maxProperties: 64
                     type: object
                   replaceAfter:
                     description: |-
-                      How long a member's pod may be unschedulable before the operator gives up its volume and clones the
-                      member on another node. When left out, the operator waits forever. A member whose Node is gone or
-                      tainted `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up
-                      while its data may be needed.
+                      How long a member's pod may be unschedulable before the operator abandons the member's volume and
+                      clones the member on another node. When left out, the operator waits forever. The operator does not
+                      wait if the member's Node is gone or has the taint `node.kubernetes.io/out-of-service`. A volume is
+                      never abandoned while its data may be needed.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -722,7 +729,9 @@ spec:
                       rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('1m') && duration(self) <= duration('720h')
                   shrinkAfter:
                     default: 5s
-                    description: 'With `durability.whenShort: continue`, how long writes wait for missing standbys.'
+                    description: |-
+                      How long writes wait for missing standbys before the primary continues without them. Applies with
+                      `durability.whenShort: continue`.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -735,8 +744,8 @@ spec:
                   rule: '!(self.shrinkAfter.matches(''^([0-9]{1,7}(ms|s|m|h)){1,4}$'') && self.detection.matches(''^([0-9]{1,7}(ms|s|m|h)){1,4}$'')) || duration(self.shrinkAfter) > duration(self.detection)'
               image:
                 description: |-
-                  Image of PostgreSQL; stock images work. When left out, the operator's default image for the version is
-                  used and updated to new minor versions as `update` allows.
+                  Image of PostgreSQL; stock images work. When left out, the operator uses its default image for
+                  `version` and rolls out new minor versions according to `spec.update`.
                 maxLength: 512
                 minLength: 1
                 type: string
@@ -766,9 +775,10 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Whether to create the policy: only members and the operator reach port 8009 (and 8010, if standbys
-                      make backups), no pod reaches port 8007, and all other ports stay open. It is not created while
-                      another NetworkPolicy selects members.
+                      Whether to create the policy. It admits only members and the operator to the agents' port 8009. If
+                      standbys make backups, the same holds for pgBackRest's port 8010. The liveness port 8007 is closed to
+                      all pods, and all other ports stay open. The policy is not created while another NetworkPolicy selects
+                      the members.
                     type: boolean
                 type: object
               paused:
@@ -776,7 +786,7 @@ spec:
                 description: Stops the operator from changing the cluster. Elections continue.
                 type: boolean
               podTemplate:
-                description: A pod template that is merged over the generated one. It can add and replace values, not remove them.
+                description: A pod template that is merged over the generated one. It can add or replace values, not remove them.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               postgres:
@@ -785,10 +795,11 @@ spec:
                 properties:
                   hba:
                     description: |-
-                      Lines of `pg_hba.conf`. They come after the operator's own lines and before the default, which accepts
-                      password logins over TLS from anywhere. The first matching line applies. References to other files
-                      (`@file`) are refused. So are `local` lines, because the Unix socket is reserved for the agent. An
-                      option can take its value from a Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
+                      Lines of `pg_hba.conf`. They come after the operator's own lines and before the default line, which
+                      accepts password logins over TLS from anywhere. The first matching line applies. References to other
+                      files (`@file`) are refused. `local` lines are also refused, because the Unix socket is reserved for
+                      the agent. An option can take its value from the Secret `hbaSecret`, as in
+                      `ldapbindpasswd=$(bind-password)`.
                     items:
                       maxLength: 512
                       minLength: 1
@@ -799,7 +810,7 @@ spec:
                     - message: 'postgres.hba: each item is one line that begins with host, hostssl, hostnossl, hostgssenc or hostnogssenc, ends without a backslash and reads no @file, such as hostssl all all 10.0.0.0/8 scram-sha-256'
                       rule: self.all(line, line.matches('^(host|hostssl|hostnossl|hostgssenc|hostnogssenc)[ \\t][^\\x00-\\x08\\x0a-\\x1f]*$') && !line.matches('\\\\[ \\t]*$') && !line.matches('[ \\t,]"*@'))
                   hbaSecret:
-                    description: The Secret with the values for `$(key)` in options of `hba`.
+                    description: The Secret whose values replace the `$(key)` placeholders in the options of `hba` lines.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -833,8 +844,8 @@ spec:
                   superuserLogin:
                     description: |-
                       Where the superuser `postgres` may log in from: `local` (only a member's own pod) or `network` (anywhere).
-                      When left out, new clusters use `local`. Clusters that are older than this field keep `network` and report
-                      that in the condition `SuperuserOverNetwork`.
+                      When left out, new clusters use `local`. Clusters that were created before this field existed keep
+                      `network` and have the condition `SuperuserOverNetwork`.
                     enum:
                     - local
                     - network
@@ -842,8 +853,8 @@ spec:
                 type: object
               resources:
                 description: |-
-                  Resources of the PostgreSQL container. When left out, the container has no limits and requests 100m of
-                  CPU and as much memory as the parameters need, at least 512Mi.
+                  Resources of the PostgreSQL container. When left out, the container has no limits. It then requests
+                  100m of CPU and the memory that PostgreSQL's parameters need, but at least 512Mi.
                 properties:
                   limits:
                     additionalProperties:
@@ -871,7 +882,7 @@ spec:
                     type: object
                 type: object
               scheduling:
-                description: Where members may run. Without any constraint, they are spread over the available nodes and zones.
+                description: Where members may run. By default, members are spread over the available nodes and zones.
                 properties:
                   affinity:
                     description: Node affinity, pod affinity and pod anti-affinity of the members.
@@ -1475,7 +1486,7 @@ spec:
                   fsGroup: 26
                   runAsGroup: 26
                   runAsUser: 26
-                description: User and group of the members' processes. Write `{}` where the platform assigns them.
+                description: User and group of the members' processes. Write `{}` if the platform assigns the IDs itself.
                 properties:
                   fsGroup:
                     description: Group of the volume.
@@ -1490,7 +1501,7 @@ spec:
                     minimum: 1.0
                     type: integer
                   runAsUser:
-                    description: UID of the processes. Any number but 0 works, even without an entry in the image's `/etc/passwd`.
+                    description: UID of the processes. May be any number except 0, and needs no entry in the image's `/etc/passwd`.
                     format: int64
                     maximum: 4294967294.0
                     minimum: 1.0
@@ -1524,7 +1535,7 @@ spec:
                         additionalProperties:
                           maxLength: 1024
                           type: string
-                        description: Annotations of the Service, such as those of load balancers.
+                        description: Annotations of the Service, for example to configure a load balancer.
                         maxProperties: 64
                         type: object
                       includeMaster:
@@ -1566,7 +1577,7 @@ spec:
                         additionalProperties:
                           maxLength: 1024
                           type: string
-                        description: Annotations of the Service, such as those of load balancers.
+                        description: Annotations of the Service, for example to configure a load balancer.
                         maxProperties: 64
                         type: object
                       name:
@@ -1594,7 +1605,7 @@ spec:
                 description: Volumes of the members.
                 properties:
                   size:
-                    description: Size of each volume. Can grow where the storage class allows it, never shrink.
+                    description: Size of each volume. Can be increased if the storage class allows volume expansion, but never reduced.
                     maxLength: 24
                     minLength: 1
                     type: string
@@ -1602,7 +1613,7 @@ spec:
                     - message: 'storage.size: write a size of 256Mi or more, such as 10Gi'
                       rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
                   storageClass:
-                    description: Storage class of the volumes. When left out, the default storage class of the Kubernetes cluster.
+                    description: Storage class of the volumes. When left out, the Kubernetes cluster's default storage class is used.
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
@@ -1612,8 +1623,8 @@ spec:
                 type: object
               tls:
                 description: |-
-                  The certificate that PostgreSQL presents to clients. By default the cluster's own certificate
-                  authority issues it.
+                  The certificate that PostgreSQL presents to clients. By default, it is issued by the cluster's own
+                  certificate authority.
                 properties:
                   caSecret:
                     description: |-
@@ -1629,7 +1640,9 @@ spec:
                     - name
                     type: object
                   secret:
-                    description: Secret with `tls.crt`, `tls.key` and `ca.crt`. Renewals take effect within a minute, without restart.
+                    description: |-
+                      Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate takes effect within a minute,
+                      without a restart.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -1645,13 +1658,13 @@ spec:
               update:
                 default:
                   strategy: automatic
-                description: When members are updated to a newer default image of the operator.
+                description: When members are updated after the operator's default PostgreSQL image has changed.
                 properties:
                   maintenanceWindows:
                     description: |-
-                      When such a roll-out may begin, such as `Sun 02:00-04:00 UTC` or `Mon-Fri 22:00-01:30 Europe/Berlin`;
-                      any time if empty. Days default to every day, the time zone to UTC. Changes of the spec do not wait
-                      for a window.
+                      When the roll-out of a new default image may begin, such as `Sun 02:00-04:00 UTC` or
+                      `Mon-Fri 22:00-01:30 Europe/Berlin`. An empty list allows any time. A window without days applies
+                      every day, and the time zone defaults to UTC. Changes of the spec do not wait for a window.
                     items:
                       maxLength: 128
                       minLength: 1
@@ -1664,15 +1677,17 @@ spec:
                   strategy:
                     default: automatic
                     description: |-
-                      `automatic`: a new default image of the operator is rolled out, standbys first. `manual`: only when
-                      the annotation `matriarch.dev/restarted-at` changes.
+                      With `automatic`, the operator rolls out a new default image by itself, standbys first. With `manual`,
+                      the roll-out starts only when the user changes the annotation `matriarch.dev/restarted-at`.
                     enum:
                     - automatic
                     - manual
                     type: string
                 type: object
               version:
-                description: Major version of PostgreSQL, 15 to 19. When left out, the operator picks its default and keeps it.
+                description: |-
+                  Major version of PostgreSQL, 15 to 19. When left out, the operator picks its current default version,
+                  and the cluster stays on that version.
                 format: int32
                 maximum: 19.0
                 type: integer
@@ -1691,10 +1706,12 @@ spec:
             description: The observed state of the cluster.
             properties:
               backup:
-                description: The state of the WAL archive and of the backups. Written by the leading agent.
+                description: The state of the WAL archive and of the backups. Written by the leader's agent.
                 properties:
                   clusterUid:
-                    description: This cluster's directory in its repositories. A restore names it in `bootstrap.restore.clusterUid`.
+                    description: |-
+                      Name of this cluster's directory in each repository. To restore from that directory, write this value
+                      in `bootstrap.restore.clusterUid`.
                     maxLength: 63
                     type: string
                   repositories:
@@ -1704,7 +1721,7 @@ spec:
                       description: The state of the WAL archive and of the backups in one repository.
                       properties:
                         backups:
-                          description: The repository's newest 200 backups, oldest first. Missing until the leader has read the repository.
+                          description: The repository's newest 200 backups, oldest first. Absent until the leader has read the repository.
                           items:
                             description: A backup in a repository.
                             properties:
@@ -1733,7 +1750,7 @@ spec:
                                 maxLength: 64
                                 type: string
                               restorableFrom:
-                                description: 'The earliest time that can be restored from this backup: the second after its end.'
+                                description: 'The earliest time that can be restored from this backup: the first full second after the backup ended.'
                                 format: date-time
                                 type: string
                               size:
@@ -1833,7 +1850,7 @@ spec:
                           - size
                           type: object
                         lastSegment:
-                          description: The last archived segment of the write-ahead log, updated with `restorableUntil`.
+                          description: The last archived segment of the write-ahead log. Updated at the same time as `restorableUntil`.
                           maxLength: 24
                           type: string
                         name:
@@ -1841,7 +1858,7 @@ spec:
                           maxLength: 63
                           type: string
                         problem:
-                          description: Why archiving or backups fail, and what to do.
+                          description: Why archiving or backups are failing, and what to do.
                           maxLength: 1024
                           type: string
                         restorableFrom:
@@ -1921,7 +1938,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               databases:
-                description: The result for each PostgresRole and PostgresDatabase. Written by the leading agent.
+                description: The result of applying each PostgresRole and PostgresDatabase. Written by the leader's agent.
                 items:
                   description: The leader's report on one role or database.
                   properties:
@@ -1934,7 +1951,7 @@ spec:
                       maxLength: 512
                       type: string
                     otherPassword:
-                      description: Whether the role keeps a password that may differ from the one in its Secret.
+                      description: Whether the role's password in PostgreSQL may differ from the password in its Secret.
                       type: boolean
                     uid:
                       description: UID of the PostgresRole or PostgresDatabase.
@@ -1959,7 +1976,7 @@ spec:
                       format: int32
                       type: integer
                     leader:
-                      description: The leader in whose term the set was made.
+                      description: The member that was leader when this set was created.
                       maxLength: 63
                       type: string
                     members:
@@ -1976,7 +1993,7 @@ spec:
                 maxItems: 16
                 type: array
               epoch:
-                description: The leader's term. Written by the leading agent.
+                description: The leader's term. Written by the leader's agent.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -1985,10 +2002,10 @@ spec:
                 format: int32
                 type: integer
               lastDataLoss:
-                description: The last promotion that a user forced, and the data that was lost by it. Never cleared.
+                description: The last promotion that a user forced, and the known loss of data that it caused. Never cleared.
                 properties:
                   epoch:
-                    description: The epoch that was forced.
+                    description: The epoch that the forced promotion started.
                     format: int64
                     type: integer
                   former:
@@ -1996,7 +2013,7 @@ spec:
                     maxLength: 63
                     type: string
                   knownBytes:
-                    description: How many bytes of WAL other members were known to have beyond `lsn`. At least this much was lost.
+                    description: Bytes of WAL beyond `lsn` that other members were known to have. At least this much was lost.
                     format: int64
                     type: integer
                   lsn:
@@ -2018,7 +2035,7 @@ spec:
                 - timeline
                 type: object
               lastFailover:
-                description: The last change of leader. Written by the leading agent.
+                description: The last change of leader. Written by the leader's agent.
                 properties:
                   at:
                     description: When the new leader began to serve.
@@ -2034,8 +2051,8 @@ spec:
                     type: string
                   lostBytes:
                     description: |-
-                      Bytes of acknowledged WAL that were lost. In mode `quorum` none are lost. In mode `async` and after a
-                      forced promotion, this is the amount that is known to be lost.
+                      Bytes of acknowledged WAL that were lost. In mode `quorum`, this is 0 unless the promotion was forced.
+                      In mode `async` and after a forced promotion, only the known loss is counted.
                     format: int64
                     type: integer
                   reason:
@@ -2052,22 +2069,24 @@ spec:
                 - to
                 type: object
               master:
-                description: The pod that accepts writes. Written by the leading agent.
+                description: The pod that accepts writes. Written by the leader's agent.
                 maxLength: 63
                 type: string
               members:
-                description: The members as of the last change of a role or of the membership. Written by the leading agent.
+                description: The members, as they were when a role or the membership last changed. Written by the leader's agent.
                 items:
                   description: One member as the leader sees it.
                   properties:
                     certificates:
                       description: |-
-                        Digest of the certificates and trusted authorities that the member uses. During a rotation of the
-                        authority, the operator waits until each member's digest matches the published certificates.
+                        Digest of the certificates and trusted CAs that the member uses. While the operator rotates the CA, it
+                        waits until every member reports the digest of the current certificates.
                       maxLength: 64
                       type: string
                     divergedWal:
-                      description: Diverged WAL that the member has set aside on its volume. It stays until its directory is deleted.
+                      description: |-
+                        Directories on the member's volume with diverged WAL, which is WAL that the leader's history lacks. An
+                        entry stays until its directory is deleted.
                       items:
                         description: One directory of diverged WAL.
                         properties:
@@ -2102,7 +2121,7 @@ spec:
                       maxLength: 1024
                       type: string
                     passwordsDiffer:
-                      description: Each Secret whose password does not work, with the cause and the remedy. Only the leader reports it.
+                      description: The Secrets whose passwords PostgreSQL rejects, with cause and remedy. Reported only by the leader.
                       maxLength: 1024
                       type: string
                     pendingRestart:
@@ -2117,7 +2136,7 @@ spec:
                       maxLength: 1024
                       type: string
                     recovering:
-                      description: Whether a long replay, rewind or clone has advanced in the last minute. If so, a roll-out waits.
+                      description: Whether a long WAL replay, rewind or clone made progress in the last minute. If so, roll-outs wait.
                       type: boolean
                     role:
                       description: The role of a member.
@@ -2126,7 +2145,7 @@ spec:
                       - replica
                       type: string
                     sealedBelow:
-                      description: The member has promised to acknowledge no WAL of an epoch below this one.
+                      description: The member has promised not to acknowledge WAL from any epoch lower than this number.
                       format: int64
                       type: integer
                     streaming:
@@ -2170,11 +2189,11 @@ spec:
                 type: string
               pinned:
                 description: |-
-                  The defaults that the operator chose for fields that were left out. Informational only: the operator
-                  does not rely on it, because members can write the status (K24).
+                  The defaults that the operator chose for omitted fields of the spec. For information only: members can
+                  write to the status, so the operator does not rely on this field (K24).
                 properties:
                   agentImage:
-                    description: Image of the agent. It is updated only when the members' pods are replaced for another reason (K12).
+                    description: Image of the agent. A newer image is used only once the pods are replaced for some other reason (K12).
                     maxLength: 512
                     type: string
                   image:
@@ -2251,10 +2270,12 @@ spec:
                     type: object
                 type: object
               restored:
-                description: Where the restore that created this cluster ended. Written once, by the member that ran it.
+                description: |-
+                  Where recovery ended, if the cluster was restored from a backup. Written once, by the member that ran
+                  the restore.
                 properties:
                   lastCommit:
-                    description: When the last transaction committed. Missing if there was none after the backup.
+                    description: When the last restored transaction committed. Absent if no commit after the backup was replayed.
                     format: date-time
                     type: string
                   lsn:
@@ -2273,7 +2294,7 @@ spec:
                 maxLength: 20
                 type: string
               timeline:
-                description: The timeline of PostgreSQL. Written by the leading agent.
+                description: The timeline of PostgreSQL. Written by the leader's agent.
                 format: int64
                 minimum: 0.0
                 type: integer

@@ -60,8 +60,8 @@ spec:
                     type: string
                   namespace:
                     description: |-
-                      Namespace of the PostgresCluster. Defaults to the namespace of this object. A cluster in another
-                      namespace must list this object's namespace in `spec.databaseNamespaces`.
+                      Namespace of the PostgresCluster. Defaults to the namespace of this object. If the namespaces differ,
+                      the cluster must list this object's namespace in `spec.databaseNamespaces`.
                     maxLength: 63
                     minLength: 1
                     type: string
@@ -87,8 +87,8 @@ spec:
                       type: string
                     schema:
                       description: |-
-                        The schema for the extension's functions and types, which must exist. Defaults to `public`, or to
-                        `extensions` for an extension that only a superuser can create.
+                        An existing schema for the extension's functions and types. Defaults to `extensions` if only a
+                        superuser can create the extension, and to `public` otherwise.
                       maxLength: 63
                       minLength: 1
                       type: string
@@ -98,7 +98,9 @@ spec:
                 maxItems: 64
                 type: array
               grants:
-                description: Privileges of other roles on the tables in the schema `public`, including the owner's future tables.
+                description: |-
+                  Privileges of roles other than the owner. They apply to the tables in the schema `public`, including
+                  tables that the owner creates later.
                 items:
                   description: The rights of one role on the tables of a database.
                   properties:
@@ -148,7 +150,9 @@ spec:
             description: Whether the role or database exists in PostgreSQL as specified. Written by the operator.
             properties:
               conditions:
-                description: 'Conditions: `Ready`, and `PasswordsDiffer` if a role''s password may differ from that in its Secret.'
+                description: |-
+                  Conditions: `Ready` and `PasswordsDiffer`. `PasswordsDiffer` means that the role's password in
+                  PostgreSQL may differ from the password in its Secret.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -186,12 +190,12 @@ spec:
                 x-kubernetes-list-type: map
               reported:
                 description: |-
-                  Digest of the desired state that the conditions refer to. After a failover, the operator keeps the
-                  conditions until the new leader reports, unless the desired state has changed.
+                  Digest of the desired state that the conditions refer to. As long as the desired state has this
+                  digest, the operator keeps the conditions while it waits for a new leader's report.
                 maxLength: 64
                 type: string
               secret:
-                description: The Secret that the role's applications connect with.
+                description: The Secret that applications use to connect as this role.
                 maxLength: 253
                 type: string
             type: object

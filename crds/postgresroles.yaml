@@ -50,7 +50,7 @@ spec:
             type: object
           spec:
             description: |-
-              A role in PostgreSQL. If it may log in, it gets a Secret `<name>-login`, which has the same keys as the
+              A role in PostgreSQL. A role that may log in gets a Secret `<name>-login`, with the same keys as the
               Secret `<cluster>-app`.
             properties:
               cluster:
@@ -63,8 +63,8 @@ spec:
                     type: string
                   namespace:
                     description: |-
-                      Namespace of the PostgresCluster. Defaults to the namespace of this object. A cluster in another
-                      namespace must list this object's namespace in `spec.databaseNamespaces`.
+                      Namespace of the PostgresCluster. Defaults to the namespace of this object. If the namespaces differ,
+                      the cluster must list this object's namespace in `spec.databaseNamespaces`.
                     maxLength: 63
                     minLength: 1
                     type: string
@@ -72,7 +72,7 @@ spec:
                 - name
                 type: object
               database:
-                description: The database in the URIs of the role's Secret. Defaults to the name of the role.
+                description: The database that the URIs in the role's Secret connect to. Defaults to the name of the role.
                 maxLength: 63
                 minLength: 1
                 pattern: ^[a-z_][a-z0-9_-]*$
@@ -86,7 +86,7 @@ spec:
                 type: string
               login:
                 default: true
-                description: Whether the role may log in. Only such a role gets a Secret.
+                description: Whether the role may log in. If false, the role gets no Secret.
                 type: boolean
               memberOf:
                 description: Roles whose privileges this role inherits, such as `pg_read_all_data`.
@@ -108,7 +108,7 @@ spec:
                 properties:
                   key:
                     default: password
-                    description: Key of the password.
+                    description: The key under which the Secret stores the password.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -132,7 +132,9 @@ spec:
             description: Whether the role or database exists in PostgreSQL as specified. Written by the operator.
             properties:
               conditions:
-                description: 'Conditions: `Ready`, and `PasswordsDiffer` if a role''s password may differ from that in its Secret.'
+                description: |-
+                  Conditions: `Ready` and `PasswordsDiffer`. `PasswordsDiffer` means that the role's password in
+                  PostgreSQL may differ from the password in its Secret.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -170,12 +172,12 @@ spec:
                 x-kubernetes-list-type: map
               reported:
                 description: |-
-                  Digest of the desired state that the conditions refer to. After a failover, the operator keeps the
-                  conditions until the new leader reports, unless the desired state has changed.
+                  Digest of the desired state that the conditions refer to. As long as the desired state has this
+                  digest, the operator keeps the conditions while it waits for a new leader's report.
                 maxLength: 64
                 type: string
               secret:
-                description: The Secret that the role's applications connect with.
+                description: The Secret that applications use to connect as this role.
                 maxLength: 253
                 type: string
             type: object
