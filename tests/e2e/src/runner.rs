@@ -68,7 +68,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
     let world = E2eWorld::open(arguments.kubeconfig.as_ref(), arguments.client_image.clone()).await?;
     let rounds = usize::try_from(arguments.repeat)?;
-    let scenarios = run_scenarios(&world, chosen.repeat(rounds), arguments.keep);
+    let scenarios = Box::pin(run_scenarios(&world, chosen.repeat(rounds), arguments.keep));
     let outcome = unless_interrupted(scenarios).await;
     if !(arguments.keep && matches!(outcome, Ok(false))) {
         clean_up(&world).await;
@@ -136,7 +136,7 @@ async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
             Benchmark::BackupSpeed(what) => speed::measure(&world, what).await,
         }
     };
-    let outcome = unless_interrupted(measurement).await;
+    let outcome = unless_interrupted(Box::pin(measurement)).await;
     clean_up(&world).await;
     outcome
 }
