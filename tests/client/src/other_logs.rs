@@ -1,6 +1,6 @@
 //! Fetches the logs of other test clients, and reads the logs that this client wrote before a restart.
-//! Two members might acknowledge writes at the same time, each to a different client. Only a check of all
-//! logs together can detect that.
+//! The logs are checked together, because no single log shows that two members acknowledged writes at the
+//! same time, each to a different client.
 //!
 //! A truncated response is an error, so that a partial log is never mistaken for a complete one.
 

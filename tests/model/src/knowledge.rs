@@ -158,8 +158,8 @@ impl Knowledge {
     }
 
     /// Computes the member's announcement. A primary announces at hour 3 (see `at`), right after its last
-    /// observation. Any other member announces at hour 4. After that hour of silence, it suspects the leader
-    /// whenever the protocol allows it to.
+    /// observation. Any other member announces at hour 4. By then it has heard no peer for an hour, so it
+    /// suspects the leader whenever the protocol allows it to.
     pub fn announce(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
         let leads = matches!(own.seen, ServerView::Primary { .. });
         let local = Self { own, heard: PerMember::default() };
@@ -221,9 +221,9 @@ impl Knowledge {
         Some((local.view(settings, at(2), local.peers(at(2), false)), at(2)))
     }
 
-    /// The peers' announcements, as if they had arrived at `heard_at`. `past` adds outdated seal reports. It
-    /// is set only to rebuild the memory, so that the real decision remembers those reports but does not hear
-    /// them.
+    /// The peers' announcements, as if they had arrived at `heard_at`. If `past` is true, the result also
+    /// has outdated seal reports. That is only for rebuilding the memory: the real decision must find those
+    /// reports in its memory, but not in its view.
     fn peers(&self, heard_at: Instant, past: bool) -> BTreeMap<ha::MemberName, Peer> {
         let mut peers = BTreeMap::new();
         for who in MemberIndex::ALL {

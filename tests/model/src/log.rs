@@ -2,8 +2,8 @@
 //! advances the LSN by 1.
 //!
 //! Each record has a unique id, so the model can compare two logs by content. PostgreSQL itself compares only
-//! timelines ([`ModelWal::attaches_to`]). Members report only flush positions, so the model treats every
-//! written record as flushed.
+//! timelines ([`ModelWal::attaches_to`]). The model treats every written record as flushed, because members
+//! report only flush positions.
 
 use std::fmt;
 
@@ -51,7 +51,7 @@ impl ModelWal {
         Position { timeline: Timeline(u32::from(self.timeline())), lsn: Lsn(u64::from(self.len)) }
     }
 
-    /// Appends a record. Returns false if the log is full.
+    /// Returns false if the log is full.
     #[must_use]
     pub fn push(&mut self, entry: ModelWalRecord) -> bool {
         let Some(free) = self.entries.get_mut(usize::from(self.len)) else { return false };

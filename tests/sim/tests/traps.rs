@@ -1,5 +1,5 @@
 //! A "trap" is a known bug of another project, such as Patroni. A table in `docs/protocol-tests.md` lists the
-//! traps, and the simulator's scenario files cite them. This file tests that table and scenarios agree.
+//! traps, and the simulator's scenario files cite them. This file tests that the two agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

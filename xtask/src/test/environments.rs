@@ -10,8 +10,8 @@ use crate::rig::StartedRig;
 
 const RIG: &str = "environment";
 
-/// Each entry holds a Kubernetes version, the IP families and the cluster domain. Only the first two entries
-/// run by default, so they have the oldest and the newest version.
+/// Each entry holds a Kubernetes version, the IP families and the cluster domain. The oldest and the newest
+/// version come first, because only the first two entries run by default.
 const ENVIRONMENTS: [[&str; 3]; 4] = [
     ["1.33.4", "dual", "example.test"],
     ["1.37.3", "ipv6", "cluster.local"],

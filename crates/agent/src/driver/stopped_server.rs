@@ -1,8 +1,8 @@
 //! Reads the state of a stopped PostgreSQL from its files.
 //!
-//! Reading runs `pg_controldata` and `pg_waldump`, so the result is cached until the control file changes. A
-//! start, a rewind and a clone all change that file. Never cache the state of a server that may still write
-//! its control file.
+//! The result is cached, because it takes `pg_controldata` and `pg_waldump` to get it. The cache is valid
+//! until the control file changes, as it does with every start, rewind and clone. Never cache the state of a
+//! server that may still write its control file.
 
 use std::time::Duration;
 

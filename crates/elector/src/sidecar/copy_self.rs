@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, fs, process::ExitCode};
 
-/// The subcommand in `__copy TARGET`.
+/// The name of the subcommand. Usage: `__copy TARGET`.
 pub(super) const COPY: &str = "__copy";
 
 /// Returns `None` if `arguments` names no target.

@@ -1,9 +1,9 @@
 //! The decisions of the member that the record names as the leader (§4 "every start as primary").
 //!
 //! To start as a primary, the member needs the fence token of a swap that it has just won, and its control
-//! file must show the recorded timeline. If no older life of the member can still lead, a swap that raises
-//! the epoch is enough to get a token. If the member cannot start in this way, it starts as a standby and
-//! needs an election and a new timeline.
+//! file must show the recorded timeline. The member may get that token without an election, by a swap that
+//! raises the epoch, but only if none of its older lives can still lead. A member that cannot start as a
+//! primary starts as a standby, and then needs an election and a new timeline.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,10 +63,10 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
 /// The token is void in two cases:
-/// - While it waited for the swap's response, the member sealed itself, and so promised to acknowledge
-///   nothing of that epoch. The next election may count that seal (I2).
+/// - The member sealed itself while it waited for the swap's response. It has thus promised to acknowledge
+///   nothing of that epoch, and the next election may count that seal (I2).
 /// - The member has already led in that epoch. When its PostgreSQL went down, it told its peers to elect a
-///   successor. Tokens from lease renewals are void for this reason, because only a running leader renews.
+///   successor. This case covers every token from a lease renewal, because only a running leader renews.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
@@ -77,8 +77,8 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
 }
 
 /// Whether the fence token may still arrive. A watch can show this member as the leader before the response
-/// to its swap arrives, and the member must then wait. Sealing itself would void the token and force another
-/// election. Telling its peers to elect a successor could result in two leaders when the token arrives.
+/// to its swap arrives. The member must then wait. If it sealed itself instead, it would void the token and
+/// force another election. If it told its peers to elect a successor, there could be two leaders.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()

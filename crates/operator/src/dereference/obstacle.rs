@@ -78,7 +78,7 @@ fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
 }
 
 /// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the
-/// spec. The ports and back-off times in other messages would keep changing the cluster's status.
+/// spec. Other messages have varying details, such as back-off times, that would keep changing the status.
 fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let (name, image) = (&container.name, &container.image);

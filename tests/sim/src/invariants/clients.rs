@@ -22,7 +22,7 @@ impl ClientNotes {
         self.0.entry(record).or_insert(newest);
     }
 
-    /// Forgets the commits that a forced promotion lost, which are those not in `relied_on`.
+    /// Forgets the commits that are not in `relied_on`. Only for a forced promotion, which may lose commits.
     pub(super) fn keep(&mut self, relied_on: &[u64]) {
         let kept: BTreeSet<u64> = relied_on.iter().copied().collect();
         self.0.retain(|record, _| kept.contains(record));

@@ -58,8 +58,8 @@ impl LeaseWorld {
             self.trace_event(|| format!("n{index}'s write lands: {lease:?}"));
             self.notify_watches();
         }
-        // `WorldKind::Gentle` keeps lost answers 12 s apart, longer than the TTL of 10 s. More frequent
-        // losses would amount to an outage, which may legitimately end a leader's term.
+        // `WorldKind::Gentle` keeps lost answers 12 s apart, longer than the Lease's TTL of 10 s. More
+        // frequent losses would amount to an outage, which may legitimately end a leader's term.
         let lost = match self.kind {
             WorldKind::Gentle => {
                 noisy && self.now > self.last_lost_answer + 12 * SECOND && self.dice.permille(60)

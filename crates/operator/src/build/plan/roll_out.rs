@@ -15,7 +15,7 @@ pub enum RollOutStep {
     Done,
     /// No pod may be replaced yet, for this reason.
     Wait(String),
-    /// This member is next. It first switches over if it leads, and leaves the electorate if it can.
+    /// This member is next. First, a leader switches over, and a standby leaves the electorate if it can.
     Replace {
         pod: String,
         /// `None` until the member may stop.
@@ -26,8 +26,8 @@ pub enum RollOutStep {
 /// Finds a pod that is not ready and has an outdated template. The pod is replaced without waiting for other
 /// members. This lets a cluster recover after a rollback or a correction of the spec (K12).
 ///
-/// A member is left alone if it may still be cloning or recovering. `target` is the hash of the template that
-/// the StatefulSet will use. `given_up` is the hash of a template that was rolled back.
+/// Skips a member that may still be cloning or recovering, unless its template was rolled back. `given_up` is
+/// the hash of the rolled-back template. `target` is the hash of the template that the StatefulSet will use.
 pub fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Option<PodDeletion> {
     facts.members.iter().find_map(|(pod, member)| {
         if !outdated(member, target) || member.ready || member.terminating {
@@ -92,8 +92,8 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     if !facts.in_any_electorate.contains(pod) {
         return true;
     }
-    // With `whenShort: block`, a standby that commits need never leaves the electorate. Its pod is deleted
-    // anyway, and commits wait until the pod is back.
+    // With `whenShort: block`, a standby stays in the electorate if fewer than `acks` others would remain.
+    // Its pod is deleted anyway, and commits wait until the pod is back.
     let left = facts.in_current_electorate.iter().filter(|name| *name != pod).count();
     facts.when_short == WhenShort::Block && left < facts.acks as usize
 }
