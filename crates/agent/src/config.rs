@@ -113,7 +113,7 @@ pub struct SupervisorConfig {
     /// The pod's terminationGracePeriodSeconds.
     #[arg(long, env = "MATRIARCH_TERMINATION_GRACE_SECONDS", default_value_t = 1800)]
     pub grace_seconds: u64,
-    /// How long the supervisor waits for the volume's lock. After this time, it starts the agent anyway.
+    /// How long to wait for the volume's lock. The agent then starts anyway; PostgreSQL still needs the lock.
     #[arg(long, env = "MATRIARCH_LOCK_WAIT_SECONDS", default_value_t = 30)]
     pub lock_wait_seconds: u64,
     /// The program to run as the agent, instead of `/proc/self/exe run`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The number of a leader's term. It grows with each election, and a leader may raise it without one (I6).
+/// The number of a leader's term. Each election raises it, and a leader may also raise it by itself (I6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
@@ -172,7 +172,7 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// The `application_name`, slot and replication role of the member with this incarnation.
+/// The name that a member uses as its `application_name`, for its slot and for its replication role.
 pub fn application_name(incarnation: Incarnation) -> String {
     format!("m_{incarnation}")
 }

@@ -27,9 +27,9 @@ pub fn advise(refusal: &str) -> &'static str {
     fitting.map_or("correct the spec", |(_, advice)| advice)
 }
 
-/// Whether a new pod that was refused for exceeding a quota would fit once the pod `replaced` is gone. The
-/// API server has counted both pods. `refusal` is its message, for example `exceeded quota: all, requested:
-/// limits.memory=1Gi, used: limits.memory=3Gi, limited: limits.memory=3Gi`.
+/// Whether a new pod that exceeds a quota would fit once the old pod, `replaced`, is gone. `refusal` is the
+/// API server's message, in which `used` still includes the old pod. For example: `exceeded quota: all,
+/// requested: limits.memory=1Gi, used: limits.memory=3Gi, limited: limits.memory=3Gi`.
 pub fn fits_without(refusal: &str, replaced: &Pod) -> bool {
     let part = |name: &str| {
         let (_, rest) = refusal.split_once(&format!(", {name}: "))?;

@@ -1,4 +1,4 @@
-//! Quotes names and literals for DDL, which cannot use bind parameters. See also `tests/servers/roles.rs`.
+//! Quotes names and literals for DDL, which cannot use bind parameters.
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentifierError {

@@ -1,8 +1,8 @@
 //! The two clocks that timestamp every line of a log.
 //!
 //! - [`wall`] reads the wall clock directly.
-//! - [`now`] reads the wall clock once and then adds the elapsed monotonic time. A step of the wall clock
-//!   therefore cannot create or hide a pause between two logged writes.
+//! - [`now`] reads the wall clock once per process and then adds the elapsed monotonic time. A step of the
+//!   wall clock therefore cannot create or hide a pause between two logged writes.
 //!
 //! If the wall clock is stepped between the starts of two processes, their `now` values differ by that step.
 //! Each log holds an [`Anchor`] to correct this. The correction works only within one boot of one machine.

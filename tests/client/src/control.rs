@@ -1,6 +1,6 @@
 //! The HTTP endpoints of a running test client. Tests call them through the pod proxy of the API server.
 //!
-//! Each writer and reader logs its attempts. Each observer polls one member and logs the results.
+//! The client runs writers and readers, which log each attempt, and observers, which each poll one member.
 //!
 //! - `/healthz` answers while the client runs.
 //! - `/summary?from=&to=` returns the statistics of each writer and reader. Times are microseconds since

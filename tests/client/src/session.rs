@@ -1,4 +1,4 @@
-//! A database session that applies a timeout to every statement and collects all warnings.
+//! A database session in which every statement has a timeout, and a warning counts as a failure.
 
 pub(crate) mod target;
 pub(crate) mod tls;
@@ -28,7 +28,6 @@ pub(crate) struct SessionTimeouts {
     pub(crate) statement: Duration,
 }
 
-/// Opens sessions to one database.
 pub(crate) struct Connector {
     pub(crate) target: DatabaseUri,
     pub(crate) timeouts: SessionTimeouts,

@@ -1,8 +1,8 @@
 //! End-to-end tests on a real Kubernetes. They cause real faults, and then check the logs of test clients.
 //!
 //! The scenarios run one after another on one rig (the local Kubernetes), and each prints what it measured.
-//! The operator must already be installed; `cargo xtask test e2e` takes care of that. A doc comment that says
-//! "fails if" lists the product defects that its scenario detects.
+//! In a scenario's doc comment, "fails if" introduces the product defects that the scenario detects.
+//! The operator must already be installed; `cargo xtask test e2e` takes care of that.
 
 mod bench;
 mod client;

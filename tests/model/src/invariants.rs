@@ -20,7 +20,7 @@ impl ModelState {
         MemberIndex::ALL.into_iter().filter(|who| self.members.of(*who).log.holds(log)).collect()
     }
 
-    /// The members whose seal is above `epoch`. If `at_most` is set, their log must not end beyond it.
+    /// The members whose seal is above `epoch`. Leaves out those whose log ends after `at_most`, if given.
     fn sealed_above(&self, epoch: u8, at_most: Option<ha::Position>) -> MemberSet {
         let sealed = |who: &MemberIndex| {
             let member = self.members.of(*who);
@@ -107,7 +107,7 @@ impl ModelState {
         self.rely_on(who, primary.first);
     }
 
-    /// Acknowledges those commits of the primary `who` that enough standbys have confirmed. The model
+    /// Acknowledges those commits of the primary `who` that enough standbys report as flushed. The model
     /// acknowledges as early as possible, because a later acknowledgment could not reveal more violations.
     pub(crate) fn acknowledge(&mut self, who: MemberIndex) {
         let member = self.members.of(who);

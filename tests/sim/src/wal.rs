@@ -17,7 +17,6 @@ pub struct SimWalRecord {
 
 #[derive(Debug, Clone, Default)]
 pub struct Wal {
-    /// All valid records.
     pub records: Vec<SimWalRecord>,
     /// The number of flushed records.
     pub flushed: usize,
@@ -50,7 +49,7 @@ impl Wal {
         end.checked_sub(1).and_then(|index| self.records.get(index)).copied()
     }
 
-    /// The length of the common prefix, compared by content.
+    /// The length of the common prefix. Records are compared by `id`, which stands for their content.
     pub fn common(&self, other: &Self) -> usize {
         let agree =
             |at: usize| self.records.get(at).map(|rec| rec.id) == other.records.get(at).map(|rec| rec.id);

@@ -3,8 +3,8 @@
 //! Every act follows these rules:
 //! - It checks its precondition again just before its irreversible step.
 //! - It flushes each change of the promise file before anything depends on that change.
-//! - It may be cancelled at any await. So before it changes something in PostgreSQL, it marks the matching
-//!   fact in [`super::server_facts`] as unknown.
+//! - It may be cancelled at any await. So before it changes something in PostgreSQL, it marks what the agent
+//!   knows about that thing as unknown (in [`super::server_facts`]).
 //! - It is idempotent: repeating a successful act changes nothing.
 
 pub(super) mod checkpoint_before_stop;

@@ -106,8 +106,8 @@ async fn announce_until_closed(
     }
 }
 
-/// Marks the peer as dead if both its agent and its supervisor refuse the connection. The agent's refusal
-/// alone is not enough, because a live supervisor restarts a crashed agent at once.
+/// Connects to the peer's agent. Marks the peer as dead if both its agent and its supervisor refuse. The
+/// agent's refusal alone is not enough, because a live supervisor restarts a crashed agent at once.
 async fn dial(name: &MemberName, address: IpAddr, shared: &Shared) -> io::Result<TcpStream> {
     let since = clock::now();
     let dialled = connect(SocketAddr::new(address, shared.options.port)).await;

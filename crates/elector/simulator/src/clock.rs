@@ -39,8 +39,8 @@ impl Clock {
         LocalTime { boot: Instant(boot), wall }
     }
 
-    /// The true time at which the boot-time clock shows `boot`, rounded up. If that time has passed, returns
-    /// the argument `real`, which is the current true time.
+    /// The true time at which the boot-time clock shows `boot`, rounded up. `real` is the current true time,
+    /// and the result is never earlier than that.
     pub fn when(&self, boot: Instant, real: u64) -> u64 {
         let left = boot.0.saturating_sub(self.boot);
         (self.real + (left * 1000).div_ceil(self.permille)).max(real)

@@ -75,7 +75,7 @@ pub struct Candidate {
     highest: u64,
     /// The TTL of the last holder that was seen.
     last_ttl: Duration,
-    /// The highest renewal count so far. Counting goes on from here even if the Lease is recreated.
+    /// The highest `Content::renewal` so far. Counting goes on from here even if the Lease is recreated.
     last_renewal: u64,
     abstains_until: Option<Instant>,
     successor: Option<String>,
@@ -129,7 +129,6 @@ impl Candidate {
         self
     }
 
-    /// For simulators: switches some rules off.
     #[cfg(any(test, feature = "switchable-rules"))]
     #[must_use]
     pub fn with_rules(mut self, rules: Rules) -> Self {
@@ -197,9 +196,9 @@ impl Candidate {
 
     /// Creates the missing Lease. A leader recreates it with itself as the holder and with the same epoch.
     ///
-    /// Any other candidate creates the Lease without a holder, because the deleted Lease's holder may still
-    /// act. One TTL later, the candidate takes the Lease by compare-and-swap, which fails if somebody else
-    /// has taken the Lease meanwhile.
+    /// Any other candidate may create the Lease only without a holder, because the deleted Lease's holder may
+    /// still act. One TTL later, the candidate takes the Lease by compare-and-swap, which fails if somebody
+    /// else has taken the Lease meanwhile.
     fn create_lease(&self, now: Instant) -> Next {
         if self.leads(now) {
             return Next::Ask(Request::Create(Content {
@@ -280,8 +279,8 @@ impl Candidate {
 
     /// Waits until `due`, but reads the Lease again if there has been no news of it for too long.
     fn wait_until(&self, due: Option<Instant>, now: Instant) -> Next {
-        // No news for half a TTL means that the holder has missed a renewal, or that the watch is dead. Use
-        // this candidate's TTL or the Lease's TTL, whichever is longer.
+        // No news for half a TTL means that the holder has missed a renewal, or that the watch on the Lease
+        // is broken.
         let recorded = self.seen().and_then(|seen| seen.record.content.ttl).unwrap_or_default();
         let stale = self.confirmed.unwrap_or_default().after(self.times.ttl.max(recorded) / 2);
         if now >= stale {
@@ -331,8 +330,8 @@ impl Candidate {
         if !self.rules.hold(Rule::EpochGrows) {
             return record.content.epoch.unwrap_or(1);
         }
-        // A recreated Lease has no epoch, so start from its `resourceVersion`. That number is above all
-        // earlier epochs: an epoch never exceeds its Lease's version, and versions grow across deletions.
+        // A recreated Lease has no epoch, so start from its `resourceVersion`. No earlier epoch is higher:
+        // each was at most the `resourceVersion` of its own Lease, and those keep growing after a deletion.
         let floor = record.number().filter(|_| self.rules.hold(Rule::EpochFromVersion));
         let recorded = record.content.epoch.or(floor).unwrap_or(0);
         recorded.max(self.highest).saturating_add(1)
@@ -405,8 +404,8 @@ impl Candidate {
             .ok_or_else(|| NotInOffice::NoSuchCandidate(to.to_owned()))
     }
 
-    /// Returns the request that releases the Lease for a clean exit. The candidate stops acting now, even if
-    /// the request fails.
+    /// Returns the request that releases the Lease for a clean exit, or `None` if this candidate is not the
+    /// holder. The candidate stops acting now, even if the request fails.
     pub fn release(&mut self, now: Instant) -> Option<Request> {
         if self.rules.hold(Rule::StopBeforeRelease) {
             self.acts_until = None;

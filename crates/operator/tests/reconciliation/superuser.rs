@@ -1,5 +1,5 @@
 //! Tests the superuser's logins. In a new cluster, the superuser may log in only inside the pod. A cluster
-//! that an older operator created still allows logins over the network, and a condition says so.
+//! that an older operator created still allows logins over the network, and its status says so.
 
 use crate::common::{
     MINIMAL, accepted, cluster, defaults, observed_at, plain_settings, rolled_out, with_spec,
@@ -47,7 +47,7 @@ fn a_new_cluster_keeps_the_superuser_off_the_network_unless_asked_for() {
     assert_eq!((login_in_settings(&new), new.superuser_over_network()), (SuperuserLogin::Local, None));
     let asked = accepted("  postgres: {superuserLogin: network}");
     assert_eq!((login_in_settings(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
-    // Removing `superuserLogin` from the spec restores `local`, the default that was stored at creation.
+    // If `superuserLogin` is removed from the spec, the default in `choices.json` applies: `local`.
     let there = written(&asked, &older());
     assert_eq!(login_in_settings(&found(&cluster(MINIMAL), &there)), SuperuserLogin::Local);
 }

@@ -90,7 +90,7 @@ pub struct Hba {
     pub member_common_name: String,
     /// The members whose replication roles may log in with the members' client certificate.
     pub members: BTreeSet<Incarnation>,
-    /// Whether the superuser may log in over the network, with its password.
+    /// Whether the superuser may log in over the network, with its password or a certificate.
     pub superuser_over_network: bool,
     /// The user's lines, which are rendered after the agent's lines.
     pub user_lines: Vec<HbaLine>,
@@ -130,8 +130,8 @@ impl Hba {
         // reveal no more than the WAL stream does. This login must work while the gate is closed, because a
         // new primary may be unable to commit until a diverged standby has rewound (I12).
         add(&format!("hostssl {SUPERUSER} +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
-        // Replication roles need the certificate, and no other role may replicate (I10). In `pg_hba.conf`, a
-        // superuser does not count as a member of every group, so the next line does not reject it.
+        // Reject all other logins of the replication roles, and all other replication (I10). The superuser is
+        // not locked out by `+group`, which matches only roles that were explicitly added to the group.
         add(&format!("host all +{MEMBER_GROUP} all reject"));
         add("host replication all all reject");
         match self.gate {

@@ -148,8 +148,8 @@ each_major!(p23_a_clean_stop_ends_where_the_standby_ends, async |lab| {
     one.sql("CREATE TABLE public.t AS SELECT 1 AS x").await;
     one.stop(ShutdownMode::Fast).await;
     let control = one.control().await;
-    // Imitate preallocated, empty segments. `pg_waldump` fails if it reads the segment size from one of them,
-    // so `shutdown_end` must name the file to read.
+    // Imitate preallocated, empty segments. Unless `shutdown_end` passes it a file name, `pg_waldump` reads
+    // the segment size from an arbitrary file, and fails if that file is empty.
     for number in 0..64 {
         let ahead = one.layout.wal().join(format!("{:08X}{:016X}", 0xFF, number));
         std::fs::write(ahead, [0; 8192]).unwrap();
@@ -237,7 +237,7 @@ each_major!(p08_a_log_that_ends_with_its_segment_is_measured_at_once, async |lab
     one.kill().await;
     let start = Instant::now();
     let end = two.seal().await;
-    // `pg_waldump` waits five seconds for the next segment, unless it is told where the files end.
+    // The seal must tell `pg_waldump` where the files end, or it would wait five seconds for the next one.
     assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
     assert!(end.lsn >= written, "{end} < {written}");
 });

@@ -77,7 +77,7 @@ pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Fails if the operator writes while the cluster is paused, or an election depends on the operator.
+/// Fails if the operator recreates an object of a paused cluster, or an election depends on the operator.
 pub(crate) async fn paused(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

@@ -1,5 +1,5 @@
-//! The operator empties an EndpointSlice whose pod is gone or has a new address. The write succeeds only if
-//! the slice has not changed since the operator read it. The operator leaves all other slices alone (K3).
+//! The operator empties an EndpointSlice whose pod is gone or has a new address, unless the slice has changed
+//! since the operator read it. The operator leaves all other slices alone (K3).
 //!
 //! These tests fail if the operator:
 //! - replaces a slice without sending its `resourceVersion`,
@@ -61,7 +61,7 @@ async fn members_choose_a_primary_before_the_operator_does_anything() {
     world.delete(&world::POD, "pg-0").await;
     world.edit("pg", json!({"postgres": {"parameters": {"work_mem": "8MB"}}})).await;
     wait_until_emptied(&world).await;
-    // `traffic` records a write when the response arrives. The test may see the empty slice before that.
+    // The slice can be empty before the test has recorded the operator's write, so wait for that too.
     let first = wait::until("a recorded write", async || {
         let writes = operator.traffic.writes();
         writes.iter().find(|write| write.at > deleted).map(|write| write.at - deleted).ok_or("none")

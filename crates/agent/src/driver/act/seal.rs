@@ -27,7 +27,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> {
     if context.postmaster.current_state().is_gone() {
-        // No stream has to be stopped: PostgreSQL is down, and it starts without an upstream.
+        // No stream has to be stopped: PostgreSQL is down, and will have no upstream when it starts again.
         return promise_seal(context, below, has_stopped_leading(context).await).await;
     }
     if context.rejects_connections().await {
@@ -89,8 +89,8 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Whether this life was the leader and has stopped PostgreSQL cleanly. A wrong `false` is safe: at worst,
-/// the member's next life cannot rule out that this life still leads, and needs its peers' seals (§2).
+/// Whether this life was the leader and has stopped PostgreSQL cleanly. A wrong `false` is safe. At worst,
+/// the next life assumes that this one may still lead, and an election then needs the peers' seals (§2).
 async fn has_stopped_leading(context: &Context) -> bool {
     let led = context.promise.get().led;
     led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped)

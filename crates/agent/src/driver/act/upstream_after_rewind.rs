@@ -1,5 +1,5 @@
-//! Chooses the leader that PostgreSQL streams from when it starts on a rewound data directory. The directory
-//! is not consistent until it has that leader's WAL.
+//! Finds the leader from which PostgreSQL must stream when it starts on a rewound data directory. The
+//! directory is not consistent until it has that leader's WAL.
 //!
 //! The leader must be on the timeline that the directory was rewound to. Another timeline may lack changes
 //! that the directory contains, and the agent cannot check this on an inconsistent directory (P12, I11).
@@ -97,7 +97,7 @@ mod tests {
         let end = Position { timeline: Timeline(1), lsn: Lsn(100) };
         let stopped = Stopped { timeline: Timeline(1), was_standby: false, clean: true, end: Some(end) };
         assert_eq!(announcement_after_rewind(Postgres::Stopped(stopped)).report, None);
-        // A server that accepts connections is consistent, so its end of WAL is measured as usual.
+        // A server that accepts connections is consistent. It reports its end of WAL once that is measured.
         let Postgres::Standby(mut seen) = standby(None) else { panic!("a standby") };
         assert_eq!(announcement_after_rewind(Postgres::Standby(seen.clone())).report, None);
         seen.end = Some(end);

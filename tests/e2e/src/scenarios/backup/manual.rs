@@ -1,8 +1,8 @@
-//! Follows `docs/backup.md`: runs each block of commands unchanged, and applies each block of YAML.
+//! Follows `docs/backup.md`: runs its commands unchanged, and sends its YAML to the API server.
 //!
-//! The test changes only the object store's address, the number of members and the restore drill's schedule.
-//! It fails if a command fails or prints nothing, or if the YAML uses a field that the CRD lacks. It also
-//! fails if `docs/backup.md` has a block that the test does not use.
+//! In the YAML, the test adapts the connection to the object store, the number of members and the restore
+//! drill's schedule. It fails if a command fails, if kubectl prints nothing, or if the YAML uses a field that
+//! the CRD lacks. It also fails if `docs/backup.md` has a block that the test does not use.
 
 use anyhow::{Context, Result, ensure};
 use kube::api::{Patch, PatchParams, PostParams};
