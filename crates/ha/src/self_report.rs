@@ -15,8 +15,8 @@ pub fn seal_report(view: &View) -> Option<SealReport> {
     }
     let position = match &view.postgres {
         Postgres::Standby(standby) if standby.upstream.is_none() && !standby.streaming => standby.end?,
-        // `catching_up` is set while a directory is still inconsistent after `pg_rewind`. The end of its WAL
-        // is then unknown, so `stopped.end` must be ignored.
+        // After `pg_rewind`, the data directory is inconsistent until it has caught up (`catching_up`). Until
+        // then the end of its WAL is unknown, so `stopped.end` must be ignored.
         Postgres::Stopped(stopped) if stopped.clean && promise.catching_up.is_none() => stopped.end?,
         _ => return None,
     };

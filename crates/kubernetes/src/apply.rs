@@ -20,7 +20,7 @@ impl FieldManager {
     pub const DRILL_STATUS: Self = Self("matriarch.dev/drill-status");
     /// Used by agents for `status.restored`, the point up to which a new cluster was restored from backup.
     pub const RESTORE_STATUS: Self = Self("matriarch.dev/restore-status");
-    /// Used by agents to swap or patch the record, EndpointSlices and labels. They do not use apply for this.
+    /// Used by agents for the record, EndpointSlices and labels, which they write without server-side apply.
     pub const AGENT: Self = Self("matriarch.dev/agent");
     /// Used by the candidates of a Lease-based leader election ([`crate::leader_election`]).
     pub const ELECTION: Self = Self("matriarch.dev/election");

@@ -1,9 +1,9 @@
 //! Step 4 of a reconciliation: writes the desired state. It is safe to interrupt this step after any write.
 //!
-//! The RBAC objects, Secrets and Services are written before the StatefulSet, because its pods need them. The
-//! record is also created first, because a cluster with a volume but no record seems to have lost its record.
+//! The StatefulSet is written after the RBAC objects, Secrets and Services, because its pods need them. It
+//! also comes after the record, because a missing record counts as lost once volumes exist (K15).
 //!
-//! `write_objects` destructures the desired state without `..`, so the compiler reports an unwritten object.
+//! `write_objects` destructures the desired state without `..`, so the compiler reports a forgotten object.
 
 use std::collections::BTreeSet;
 

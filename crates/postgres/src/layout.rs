@@ -104,7 +104,7 @@ impl Layout {
     }
 
     /// Creates the state directory, and sets the state and data directories to mode 0700. The pod's `fsGroup`
-    /// adds group permissions to the data directory, and PostgreSQL would refuse to start with them.
+    /// makes the data directory group-writable, and PostgreSQL refuses to start on such a directory.
     pub fn prepare(&self) -> Result<(), DurableError> {
         private_directory(&self.state_directory())?;
         if self.data().exists() {

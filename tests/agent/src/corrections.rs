@@ -27,7 +27,7 @@ const FILES: &str = "files";
 
 struct Case {
     name: &'static str,
-    /// The contents of [`FILES`] before and after the correction. `None` writes no ConfigMap.
+    /// The data of the ConfigMap [`FILES`] before and after the correction. `None` writes no ConfigMap.
     files: [Option<Value>; 2],
     /// The mistake in the settings, as a merge patch.
     mistake: Value,

@@ -4,8 +4,8 @@
 //! every electorate in the record. The candidate then tries a compare-and-swap, which succeeds only if the
 //! record has not changed since the count.
 //!
-//! Accepting fewer seals, or seals of an older epoch, would lose commits. The tests `i4_*` and `i5_*` and the
-//! simulator's mutations show that (I2–I6).
+//! The tests `i4_*` and `i5_*` and the simulator's mutations show that commits would be lost if a candidate
+//! accepted fewer seals, or seals of an older epoch (I2–I6).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +34,8 @@ const RANK_DELAY: Duration = Duration::from_millis(300);
 const UNWANTED_DELAY: Duration = Duration::from_millis(700);
 
 /// Runs a standby's part of an election: suspect that the leader has failed, seal, and try to win.
-/// `certain` is a reason to suspect the leader without waiting for a timeout. It is set when the record names
-/// this member itself as the leader, but its PostgreSQL is still in recovery.
+/// If `certain` is `Some`, the standby suspects the leader at once, for that reason. The caller passes it
+/// when the record names this member itself as the leader, but its PostgreSQL is still in recovery.
 ///
 /// Returns true if this member is sealed or is sealing itself, and so must not follow the leader.
 pub(super) fn run_campaign(
@@ -54,8 +54,8 @@ pub(super) fn run_campaign(
     }
     let sealed = ctx.view.promise.sealed_below > epoch;
     if !sealed {
-        // A voter is a member that an electorate names. In quorum mode, even a voter that is not electable
-        // seals itself, because the election may need its seal for a quorum (patroni#3662).
+        // A voter is a member that an electorate names. In quorum mode, a voter seals itself even if it may
+        // not become the leader, because another candidate may need its seal for a quorum.
         let needed = voter && !ctx.record().has_lease();
         let stands = (voter || forced) && (needed || ctx.is_electable());
         if suspects && !stands {
@@ -93,8 +93,8 @@ pub(super) fn run_campaign(
         return true;
     }
     // This member is sealed, so it cannot follow the leader in the current epoch. If the leader seems
-    // healthy, give it time to raise its epoch to `sealed_below`, so that this member can follow again. The
-    // wait is limited, because the leader may be unable to write the record.
+    // healthy, give it time to start a higher epoch, in which this member can follow again. The wait is
+    // limited, because the leader may be unable to write the record.
     let patience = ctx.view.settings.detection;
     let sealed_at = ctx.memory.sealed_since.map_or(ctx.now, |(_, at)| at);
     if !suspects && ctx.now.since(sealed_at) < patience {
@@ -106,8 +106,8 @@ pub(super) fn run_campaign(
     true
 }
 
-/// Whether a candidate whose WAL ends at `position` wins with `votes`. Votes above `position` do not count.
-/// In asynchronous mode, only the candidate's lag behind the leader matters.
+/// Whether a candidate whose WAL ends at `position` wins. A vote is a member's seal, and counts only if that
+/// member has no more WAL than the candidate. In asynchronous mode, only the lag behind the leader matters.
 fn votes_elect(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, position: Position) -> bool {
     let limited = ctx.holds(Rule::MaximumPosition);
     let counted: BTreeSet<MemberId> = votes

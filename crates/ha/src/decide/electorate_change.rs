@@ -5,8 +5,8 @@
 //!
 //! 1. Add the new electorate to the record. A standby may join it only while it streams.
 //! 2. Set the names to the new electorate.
-//! 3. Remove the old electorates from the record. This step waits until the names are certainly in effect. A
-//!    quorum of the new electorate must also have flushed all WAL written up to that moment.
+//! 3. Remove the old electorates from the record. This step waits until the names are certainly in effect,
+//!    and until a quorum of the new electorate has flushed all WAL written before they took effect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
 /// How many bytes a standby may lag when it joins the electorate. A busy primary writes this much in seconds.
 const MAX_LAG_TO_JOIN: u64 = 16 << 20;
 
-/// Remembers the health of each standby's stream, and the primary's flush position under the current names.
+/// Remembers the health of each standby's stream, and how far the primary had flushed when the names changed.
 pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let now = ctx.now;
     for (incarnation, sender) in &primary.walsenders {
@@ -67,8 +67,8 @@ pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary)
     }
 }
 
-/// The members of the newest electorate that have flushed up to `at`. Two members have the same incarnation
-/// if a volume has moved from one to the other. Only one of them counts (I10).
+/// The members of the newest electorate that have flushed up to `at`. Each volume (incarnation) counts only
+/// once, even if it has moved from one member to another (I10).
 pub(super) fn members_flushed_to(
     ctx: &DecisionContext<'_>,
     primary: &Primary,
@@ -133,9 +133,9 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // A change from electorate A to B is unfinished: the names still list A. If the leader began to
-            // change back to A now, the names would make the change back look complete. The leader would then
-            // remove B from the record just as the names switch to B.
+            // Finish the change from electorate A to B first. While the names still list A, a change back to
+            // A would look complete at once. The leader could then remove B from the record just as the names
+            // switch to B.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }
@@ -183,7 +183,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
             || settings.is_leaving(&member.name)
             || !settings.electable.contains(&member.name);
         let healthy_at = ctx.memory.standbys.get(&member.incarnation).map(|track| track.healthy_at);
-        // If this agent has never seen the standby, count from when the agent first saw the epoch.
+        // If this agent has never seen the standby, its absence starts when the agent first saw the epoch.
         let healthy_at = healthy_at.or(ctx.memory.epoch_seen.map(|(_, at)| at)).unwrap_or(now);
         let gone_at = healthy_at.after(settings.shrink_after);
         if !(replaced || going || now >= gone_at) {

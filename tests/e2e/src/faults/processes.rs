@@ -1,7 +1,7 @@
 //! Sends signals to a container's processes, either from inside the container or from its node.
 //!
 //! A process is found by the container ID in its cgroup and by its command line. Most signals are sent from
-//! the node, because PID 1 cannot be stopped from inside its container.
+//! the node, because PID 1 ignores a SIGSTOP or SIGKILL from inside its container.
 
 use std::time::Duration;
 

@@ -41,7 +41,7 @@ pub(crate) enum Moment {
     Joined,
     /// The record was written, and will be deleted before its writer gets the response.
     Deleted,
-    /// The old electorates were removed from the record before the leader had stored the new one on disk.
+    /// The old electorates were removed from the record before the leader stored the new electorate on disk.
     Narrowed,
     /// An electorate was added. Only the leader will see the new record, and its disk will be slow.
     Unkept,
@@ -290,7 +290,7 @@ impl World {
             self.cut_power(m);
             self.restore_dice(Moment::Elected);
         } else if self.fires_trigger(Moment::Won, 800) {
-            // Answer again after about 2 s. That is when the agent gives up its request and reads the record.
+            // The API server answers again after about 2 s, just as the agent gives up and reads the record.
             let back = self.dice.millis(1_980, 2_150);
             self.say(|| format!("FAULT pg-{m}: its questions to the API server are not answered"));
             self.api.deaf.insert(m, self.now + back);

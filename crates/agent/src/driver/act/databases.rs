@@ -1,10 +1,9 @@
 //! Applies `PostgresRole` and `PostgresDatabase` resources on the leader: creates and drops the roles and
 //! databases, and reports the result for each resource.
 //!
-//! The operator renders these resources into one Secret. The agent reads the Secret only if the cluster's
-//! settings say that it exists. This task runs after the gate has opened and after all other maintenance, so
-//! that no client waits. The task is safe to cancel at any await, because the next attempt completes
-//! half-done work (see `postgres::databases`).
+//! The operator writes these resources into one Secret, and announces that Secret in the settings. Applying
+//! them is the last maintenance task, and runs only after the gate has opened, so that it delays no client.
+//! The task is safe to cancel at any await: the next attempt completes the work (see `postgres::databases`).
 
 use std::time::Duration;
 
@@ -83,7 +82,7 @@ async fn ensure_wanted_database(
     Ok(applied)
 }
 
-/// Opens a session in `database`. The session is not reused, because the database's owner is not trusted.
+/// Uses a separate, single-use session, because it connects to a database whose owner is not trusted.
 async fn ensure_database_contents(
     context: &Context,
     database: &WantedDatabase,

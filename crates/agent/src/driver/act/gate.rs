@@ -14,7 +14,7 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 /// Opens the gate of a primary. The last known record must name this life of this member as leader. The agent
-/// must already know the primary's first WAL position and first transaction id.
+/// must already know the first WAL position and the first transaction id of this leader's term.
 pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let state = context.record.get();
     let record = state.record().context("the record is not known")?;
@@ -28,8 +28,8 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     ensure!(facts.fence_xid.is_some() && facts.first_record.is_some(), "the first transaction is not known");
     let settings = context.configuration(None, &facts.names, GateState::Open)?;
-    // The promise must record in `led` that this life has won a term. That entry can be missing if a seal was
-    // interrupted, or if an older agent version wrote the promise (§2).
+    // The promise must name this life as the last one that won a term (`led`). That entry can be missing if a
+    // seal was interrupted, or if an older agent version wrote the promise (§2).
     if context.promise.get().led.as_ref() != Some(leader) {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
@@ -51,9 +51,9 @@ pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Res
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // If `closed_by_this_agent` is set, a promotion assumes that no client is logging in. So clear it before
-    // opening the gate. Set `facts.gate` only after success, so that a cancelled attempt is repeated. The
-    // late update is safe, because a promotion does not trust `facts.gate` to skip closing the gate.
+    // Clear `closed_by_this_agent` before opening the gate: while that flag is set, a promotion terminates no
+    // client sessions. Set `facts.gate` only after success, so that a cancelled attempt is repeated. That
+    // field may thus say `Closed` for an open gate, which is safe because a promotion does not rely on it.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);

@@ -57,9 +57,9 @@ async fn read_record(context: &Context) -> anyhow::Result<Record> {
     bail!("the record cannot be read")
 }
 
-/// Reads the record again and checks that it still names this leader in this epoch. Call this before a rewind
-/// or a clone destroys local data. Merely following a leader needs no fresh read, so that a member can rejoin
-/// while the API server is unavailable (number 22 in `docs/decisions`).
+/// Reads the record again and checks that it still names `leader` in `epoch`. Call this before a rewind or a
+/// clone destroys local data. Merely following a leader needs no fresh read, so that a member can rejoin
+/// while the API server is unavailable (see `docs/decisions/0022-a-standby-follows-without-a-fresh-read.md`).
 pub(super) async fn ensure_still_leads(
     context: &Context,
     leader: &MemberId,
@@ -74,8 +74,8 @@ pub(super) async fn ensure_still_leads(
 }
 
 /// Checks that the leader's data may replace this member's data. The record must still name the leader, and
-/// the leader must announce that others may rewind to it. It announces this once both hold (I12, P22):
-/// - Its control file shows its new timeline.
+/// the leader must announce that others may rewind to it. That announcement has two conditions (I12, P22):
+/// - The leader's control file shows its new timeline.
 /// - A quorum has flushed the first WAL record of its epoch, or no quorum is possible without a rewind.
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;

@@ -96,8 +96,8 @@ pub(super) async fn start_primary(
         fence.timeline(),
     );
     context.server_facts.reset();
-    // A primary may set parameters such as `max_connections` below the values in its control file, so pass
-    // `None`. Its standbys lower their values afterwards (P19).
+    // Pass no control file: unlike a standby, a primary may set parameters such as `max_connections` below
+    // the values in that file. Its standbys lower their values afterwards (P19).
     write_configuration(context, None, names, GateState::Closed).await?;
     let record = ensure_still_won(context, fence).await?;
     keep_won_record(context, &record).await?;
