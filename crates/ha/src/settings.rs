@@ -30,8 +30,8 @@ pub enum WhenShort {
 /// A forced promotion that a human asked for, although acknowledged commits may be lost.
 ///
 /// The request names the epoch that the human saw, and expires when that epoch ends. Every promotion ends the
-/// epoch, so the request is used at most once. If the leader still serves clients when it reads the request,
-/// it raises the epoch to void the request.
+/// epoch, so the request is used at most once. A leader that still serves clients voids the request by
+/// raising the epoch. If the request were granted later, more commits would be lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forced {
@@ -52,8 +52,8 @@ pub struct Settings {
     pub max_lag_bytes: u64,
     /// How long the leader may be silent before a standby suspects that the leader has failed.
     pub detection: Duration,
-    /// A leader stops PostgreSQL after this long without proof that it still leads. The proof is either a
-    /// read of the record or confirmations from enough standbys.
+    /// Quorum mode: a leader stops PostgreSQL after this long without proof that it still leads. The proof is
+    /// either a read of the record or confirmations from enough standbys.
     pub fence: Duration,
     /// How long a standby may fail to keep up before it is removed from the electorate.
     pub shrink_after: Duration,
@@ -66,7 +66,7 @@ pub struct Settings {
     /// Members that are about to be removed or restarted. They are not added to an electorate. If the leader
     /// is among them, it starts a switchover.
     pub leaving: BTreeSet<MemberName>,
-    /// `spec.paused`. While it is set, `leaving` is ignored. Elections, fencing and manual requests go on.
+    /// `spec.paused`. While it is set, `leaving` is ignored. Elections, fencing and `forced` still work.
     #[serde(default)]
     pub paused: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -182,8 +182,8 @@ async fn a_cancelled_wait_for_a_standby_is_unknown_p2() {
         for log in report["writers"].as_array().unwrap() {
             let (unknown, present) = (&log["unknown"], &log["unknown_present"]);
             assert_eq!(log["sqlstates"]["01000"], *unknown, "a warning beside a success: {log}");
-            // A write whose wait was canceled has committed locally, so its row must be present. The
-            // `deletes` workload is exempt, because it keeps only its last ten rows.
+            // A write commits locally before it waits for a standby, so its row must be present even after
+            // the cancel. The `deletes` workload is exempt, because it keeps only its last ten rows.
             let there = log["workload"] == "deletes" || unknown == present;
             assert!(there, "each was committed here, and nobody told its client so: {log}");
         }

@@ -3,8 +3,8 @@
 //! **Clocks.** Each member has a `CLOCK_BOOTTIME` that never goes back, with its own offset and a rate of 0.9
 //! to 1.1. This clock keeps running while the node is suspended, but stands still while the virtual machine
 //! is paused (`World::thaw`). Only quorum mode tolerates such a pause (§1.2). Members have no wall clock,
-//! because no decision uses one. The mutation `wall-clock` simulates deadlines on a wall clock: it lets a
-//! fault step `CLOCK_BOOTTIME`.
+//! because no decision uses one. Only under the mutation `wall-clock` can a fault make `CLOCK_BOOTTIME` jump
+//! forward or back, as a wall clock would.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,19 +107,19 @@ pub struct PrimaryState {
     pub prepared: BTreeSet<Incarnation>,
     /// The end positions of the commits that wait for standbys.
     pub waiting: BTreeSet<usize>,
-    /// Clients can read everything up to this position. A commit whose wait was cancelled does not raise it.
+    /// Clients can read everything up to this position. Cancelling a wait for standbys does not advance it.
     pub visible: usize,
     /// A fast shutdown is under way.
     pub stopping: bool,
-    /// The epoch in the member's promise when this server became a primary. Used to check that an old primary
-    /// stops acknowledging before a new one starts (A1).
+    /// The epoch in which this server became a primary, according to the member's promise. The simulator
+    /// checks with it that an old primary stops acknowledging commits before a new one starts (A1).
     pub epoch: Epoch,
 }
 
 #[derive(Debug, Clone)]
 pub enum PostgresState {
     Down,
-    /// `Some` if the server is started as a primary, with this `synchronous_standby_names`.
+    /// Holds the `synchronous_standby_names` if the agent asked for a primary, and `None` for a standby.
     Starting(Option<Names>),
     Standby(StandbyState),
     Primary(Box<PrimaryState>),
@@ -180,22 +180,22 @@ pub enum ShortAct {
 
 #[derive(Debug)]
 pub struct Agent {
+    /// Identifies this run of the agent. Elsewhere, a life is a run of the supervisor.
     pub life: u64,
     pub memory: Memory,
     pub known: Option<SeenRecord>,
-    /// The agent is still writing the newest record to the promise, because the disk is slow.
+    /// The disk is slow, and the agent is still saving its copy of the newest record in the promise file.
     pub keeping: bool,
     /// Why the record cannot be read.
     pub hidden: Option<Hidden>,
-    /// The id of the newest read request that set `hidden`. If an older request returns a record, the agent
-    /// ignores that record.
+    /// The id of the latest request that found no readable record. Late answers to earlier ones are ignored.
     pub hidden_by: u64,
-    /// The time of the agent's last decision, and what the agent knew of the record then. The operator asks
-    /// the agents for this when it has to rebuild a lost record.
+    /// What the agent knew of the record at its last decision, with the time of that decision. The operator
+    /// rebuilds a lost record from what the agents knew.
     pub kept: Option<(u64, ha::Kept)>,
     /// The decision log, if `World::logs` is set.
     pub log: Option<String>,
-    /// The time for which `World::wake_agent` last scheduled a decision.
+    /// When the latest decision that `World::wake_agent` scheduled is due.
     pub wakeup_at: u64,
     pub peers: BTreeMap<MemberName, Peer>,
     /// The epoch and boot in the write Service's EndpointSlice, as last read. The outer `None` means that the
@@ -204,8 +204,8 @@ pub struct Agent {
     pub pending: Option<Pending>,
     pub busy: Option<LongAct>,
     pub doing: BTreeSet<ShortAct>,
-    /// The `synchronous_standby_names` that the agent requested last. A request for any other value is
-    /// ignored when it completes.
+    /// The `synchronous_standby_names` that the agent ordered last. An earlier order for another value has no
+    /// effect if it finishes late.
     pub names_ordered: Option<Names>,
     pub decision: Decision,
     /// When the agent last sent its state to its peers, by the world's clock.
@@ -242,7 +242,7 @@ pub struct Pod {
     /// Identifies this run of the supervisor.
     pub boot: Boot,
     pub agent: Option<Agent>,
-    /// When the agent was last alive. `u64::MAX` marks a zombie of backends that outlived their postmaster.
+    /// When the agent was last alive. `u64::MAX` if this is only backends that outlived their postmaster.
     pub beat: u64,
     /// Identifies this run of PostgreSQL.
     pub pg: u64,
@@ -283,7 +283,7 @@ pub struct Member {
     pub node: u64,
     /// The simulator's own id of the volume. Used to check that no two volumes share an incarnation (I10).
     pub volume: u64,
-    /// This entry is a zombie: an old server that still runs beside its member's new one (`zombie.rs`).
+    /// True if this is not a real member, but an old server that runs beside its replacement (`zombie.rs`).
     pub zombie: bool,
     /// The clock's offset in nanoseconds.
     pub offset: u64,
@@ -354,7 +354,7 @@ impl Member {
         self.pod.as_ref()?.agent.as_ref()
     }
 
-    /// Here `life` identifies one run of the agent, not of the supervisor. `None` if that run has ended.
+    /// Returns `None` if the agent with this `life` has ended.
     pub fn agent_mut(&mut self, life: u64) -> Option<&mut Agent> {
         self.pod.as_mut()?.agent.as_mut().filter(|agent| agent.life == life)
     }

@@ -103,8 +103,8 @@ mod tests {
         let throttle = Throttle::process(i32::try_from(copy.id()).unwrap(), 100 << 20);
         assert!(copy.wait().unwrap().success());
         drop(throttle);
-        // `dd` reads 200 MB and writes 200 MB, which takes about 4 s at 100 MiB/s. The bound is lower,
-        // because some of that I/O happens before the throttle starts.
+        // `dd` reads 200 MB and writes 200 MB, which takes about 4 s at 100 MiB/s. The test demands
+        // only 1 s, because some of that I/O happens before the throttle starts.
         assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
     }
 }

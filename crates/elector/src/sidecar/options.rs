@@ -53,7 +53,7 @@ pub struct Options {
     #[arg(long, env = "MATRIARCH_ELECTOR_ALLOW_REMOTE_STEP_DOWN", action = ArgAction::Set, num_args = 0..=1,
         require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub allow_remote_step_down: bool,
-    /// Labels this pod KEY=LEADER while it leads, otherwise KEY=FOLLOWER. Needs `POD_NAME` and `POD_UID`.
+    /// Sets this pod's label KEY to LEADER while it leads, else to FOLLOWER. Needs `POD_NAME` and `POD_UID`.
     #[arg(long, env = "MATRIARCH_ELECTOR_LABEL_PODS", value_name = "KEY=LEADER,FOLLOWER")]
     pub label_pods: Option<PodLabel>,
     /// The name of a Service to route to the leader. The Service must have no selector. Needs `POD_NAME`,

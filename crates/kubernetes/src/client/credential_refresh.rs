@@ -2,7 +2,7 @@
 //!
 //! Reading the credentials again is called a renewal. The refused request is not retried: its caller gets the
 //! 401, and only later requests use the new credentials. If the new credentials are refused too, the next
-//! renewal waits for [`MIN_TIME_BETWEEN_RENEWALS`]. If they cannot be read, the next 401 tries again at once.
+//! renewal waits for [`MIN_TIME_BETWEEN_RENEWALS`]. If they cannot be read, the next 401 starts a renewal.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Asks the API server whether it accepts a new pod template, before any pod uses the template (K22).
 //!
-//! Admission control may accept a StatefulSet but refuse its pods. So one dry run tests the StatefulSet,
-//! and another tests a pod. After a refusal, all members keep the last good template (K12). The tests are in
-//! `tests/reconciliation/dry_run.rs`.
+//! Admission control may accept a StatefulSet but refuse its pods. So there are two dry runs, one for the
+//! StatefulSet and one for a pod. After a refusal, all members keep the last good template (K12). This
+//! module's tests are in `tests/reconciliation/dry_run.rs`.
 
 use api::names;
 use k8s_openapi::{
@@ -61,7 +61,7 @@ async fn find_pod_refusal(
     match error.class() {
         // The API server checks for a name conflict only after admission, so the pod was admitted.
         ErrorClass::AlreadyExists => Ok(None),
-        // An older Helm chart or a custom Role may not let the operator create pods. Allow the change anyway.
+        // An older Helm chart or a custom Role may not let the operator create pods. Accept the template.
         ErrorClass::Denied if why.contains(" cannot create resource ") => {
             tracing::warn!(why, "skipping the dry run of the new pod: the operator may not create pods");
             Ok(None)

@@ -30,8 +30,7 @@ pub(super) fn table(lines: &[OverheadResult]) -> String {
     }
     for (((storage, major, ..), clients), pairs) in rows {
         let median = |of: &dyn Fn(&(&LoadResult, &LoadResult)) -> f64| percentile(pairs.iter().map(of), 50);
-        // Compare the rates with and without agents per repetition, because the machine's load changes
-        // between repetitions.
+        // Compare only rates from the same repetition, because the machine's load changes over time.
         let shares = || pairs.iter().map(|(with, bare)| with.commits / bare.commits * 100.0);
         let lowest = shares().fold(f64::INFINITY, f64::min);
         let _ = writeln!(

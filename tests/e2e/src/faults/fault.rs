@@ -131,7 +131,7 @@ pub(crate) enum Expected {
     NewEpoch,
 }
 
-/// One fault, or two in a row. After the first fault has taken effect, the second hits the current leader.
+/// One fault, or two in a row. The second hits whichever member leads after the first has taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FaultSequence {
     pub(crate) first: Fault,
@@ -255,8 +255,8 @@ impl Fault {
 
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // Not `NewEpoch`: the standbys restart first, and meanwhile a second fault may stop the primary
-            // before it switches over.
+            // The switchover comes only after the standbys have restarted. A second fault may stop the
+            // primary before then, so a new epoch is not certain.
             Self::RollingRestart => Expected::Pause,
             // This relies on the order of the variants: faults without a failover start at `AgentKilled`.
             _ if self < Self::AgentKilled => Expected::NewEpoch,

@@ -87,7 +87,7 @@ impl Victim {
     /// Returns any other member. The result is a standby as long as `self` is the primary.
     pub(crate) async fn standby(&self, world: &E2eWorld) -> Result<Self> {
         let pods = world.api::<Pod>(&self.namespace).list(&ListParams::default()).await;
-        // `container` is the ID of the PostgreSQL container, so the `?` skips the pods of test clients.
+        // The pods of test clients have no PostgreSQL container, so `member.container?` skips them.
         let other = pods.context("list the members")?.iter().map(MemberPod::from).find_map(|member| {
             (member.name != self.pod).then_some((member.name, member.node?, member.container?))
         });

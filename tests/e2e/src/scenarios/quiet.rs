@@ -1,7 +1,7 @@
 //! An idle cluster uses little memory, and writes nothing to the API server except Lease renewals.
 //!
-//! Fails if an unchanged status or EndpointSlice is rewritten, or if the operator's own writes keep
-//! triggering new reconciles. Also fails if an agent or the operator uses too much memory.
+//! This scenario fails if an unchanged status or EndpointSlice is rewritten, or if the operator's own writes
+//! keep triggering new reconciles.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,9 +21,9 @@ const OPERATOR_USER_PREFIX: &str = "system:serviceaccount:matriarch:";
 /// A cluster counts as idle once nothing but Leases has been written for this long.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 const MINUTE: Duration = Duration::from_secs(60);
-/// The leader renews the cluster's Lease every 10 s. This limit per minute allows one extra renewal.
+/// Per minute. The leader renews the cluster's Lease every 10 s, and one extra renewal is allowed.
 const MAX_MEMBER_RENEWALS: u32 = 7;
-/// The operator renews its own Lease every 5 s. This limit per minute allows a few extra renewals.
+/// Per minute. The operator renews its own Lease every 5 s, and a few extra renewals are allowed.
 const MAX_OPERATOR_RENEWALS: u32 = 20;
 /// The limit for the resident memory of an agent together with its supervisor.
 const AGENT_LIMIT_KIB: u64 = 25 << 10;

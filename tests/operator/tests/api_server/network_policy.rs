@@ -1,9 +1,8 @@
 //! The operator maintains a NetworkPolicy for the members, unless the spec disables it or a user's own
 //! NetworkPolicy selects the members.
 //!
-//! Fails if the operator keeps its policy after `enabled: false`, or if it watches only its own policies.
-//! Also fails if the operator's policy stays beside a user's policy, where it would open ports that the user
-//! closed.
+//! Beside a user's policy, the operator's policy would open ports that the user closed. To notice a user's
+//! policy, the operator must also watch policies that it does not own.
 
 use api::names;
 use serde_json::json;

@@ -1,11 +1,11 @@
 //! Decides which pod template the StatefulSet uses.
 //!
-//! Every new pod gets the StatefulSet's current template, even while a failed roll-out is paused. So the
-//! operator rolls back to the *last good template*: the last one with which all members were ready (K12).
+//! Pausing a failed roll-out is not enough, because every recreated pod would still get the bad template. So
+//! the operator rolls back to the *last good template*: the last one with which all members were ready (K12).
 //! It retries the new template when the spec or a referenced ConfigMap or Secret changes.
 //!
 //! Templates are compared by a hash of their inputs, such as fields of the spec. A newer operator may build a
-//! different template from the same inputs, and that must not replace any pod.
+//! different template from the same inputs, but an operator upgrade must not replace any pod.
 
 use std::time::Duration;
 

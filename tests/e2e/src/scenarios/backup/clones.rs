@@ -41,7 +41,7 @@ pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     exec(world, &cluster.namespace, &cluster.snapshot(world).await?.leader_pod()?.name, &damage).await?;
     add_member_from_backup(world, &cluster, 3).await?;
 
-    // A backup that contains the damaged page is restored only with `skipVerification` (B8).
+    // Restoring a backup that contains the damaged page must fail, unless `skipVerification` is set (B8).
     change_backup(world, &cluster, &json!({"from": "leader"})).await?;
     let mut options = json!({"backup": request_backup(world, &cluster, "damaged").await?.name});
     let rescued = begin_restore(world, &cluster, "rescued", store::s3(), &options).await?;
