@@ -40,8 +40,8 @@ pub struct Promise {
     #[serde(default)]
     pub rewinding: bool,
     /// The timeline of a rewind's source, from the rewind until PostgreSQL accepts a connection. During that
-    /// time the directory is not consistent, and it may hold WAL that a later leader lacks. So it is cloned
-    /// again if the record moves to a higher timeline (P12).
+    /// time the directory is not consistent, and it may hold WAL that a later leader lacks. So the member is
+    /// cloned again if the record moves to a higher timeline (P12).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catching_up: Option<Timeline>,
     /// The last record that this member saw. An election's winner stores its record here before it promotes.
@@ -50,9 +50,9 @@ pub struct Promise {
     /// The last life of this member that won a term. It is stored before PostgreSQL leaves recovery. `None`
     /// if the member never led, or if an older agent version wrote the promise.
     ///
-    /// `led.stopped` is set once that life has stopped PostgreSQL cleanly and sealed itself. A later life may
-    /// be unable to rule out that the older one still runs as a primary. The later life's seal then does not
-    /// count in the electorates of the terms that this member led (§2).
+    /// That life may still run as a primary on another node, unless it has set `led.stopped` after a clean
+    /// stop and a seal. While a later life cannot rule out such a primary, its seal does not count in the
+    /// electorates of the terms that this member led (§2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
 }
@@ -77,11 +77,11 @@ impl Promise {
 
     /// Stores `record` if it supersedes `last_record`.
     ///
-    /// If `record` names the current life (`me` and `boot`) as leader, sets `led` to this life, even if it
-    /// learns of its win too late to lead. An older life in `led` could keep this member's seal from counting
-    /// in the new term's electorate, which could block the next election.
+    /// If `record` names the current life (`me` and `boot`) as leader, also stores this life in `led`, even
+    /// if the news comes too late for it to lead. If an older life stayed in `led`, this member's seal might
+    /// not count in the new term's electorate, and that could block the next election.
     ///
-    /// Forgetting older lives is safe: an election's winner holds every commit that those lives confirmed to
+    /// Forgetting older lives is safe: an election's winner holds every commit that those lives reported to
     /// clients, and they cannot complete any more commits (§2).
     pub fn keep(&mut self, record: &Record, me: &MemberId, boot: Boot) {
         if self.last_record.as_ref().is_some_and(|kept| !record.supersedes(kept)) {

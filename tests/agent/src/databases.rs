@@ -41,8 +41,8 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let kept = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1", "otherPassword": true}]);
     until("the new leader's report", || reports(cluster, "pg-1", &kept)).await?;
 
-    // The role `app` exists already and does not belong to this PostgresRole. So the leader must refuse it,
-    // and still apply the other objects.
+    // A second PostgresRole requests the role `app`, which exists already. The leader must refuse that
+    // request and still apply the other objects.
     wanted.roles.push(role("other", "app"));
     request_objects(cluster, &wanted, "second");
     until("the refusal", || match reported(cluster, "pg-1")? {

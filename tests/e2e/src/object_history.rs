@@ -34,7 +34,6 @@ enum Change {
     Pod { uid: String, name: String, state: Option<PodState> },
     /// The new endpoints of an EndpointSlice of `pgwrite`.
     Slice { name: String, endpoints: Vec<Endpoint> },
-    /// The leader that the record now names.
     Leader { name: Option<String> },
 }
 

@@ -216,8 +216,8 @@ impl World {
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// Cuts the leader off from the API server for longer than the lease of asynchronous mode. Near the end
-    /// of that time, also cuts one standby off from its peers.
+    /// Cuts the leader off from the API server for longer than the lease of asynchronous mode. For the last
+    /// 9 s of that outage, also cuts one standby off from its peers.
     fn outlast_a_lease(&mut self) {
         let (m, at) = (self.any_member(), self.dice.millis(18_000, 24_000));
         let Some(leader) = self.leader().filter(|leader| *leader != m) else { return };

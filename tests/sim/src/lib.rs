@@ -3,7 +3,7 @@
 //! after every event.
 //!
 //! A *world* is one simulated cluster. All of its randomness derives from one seed, so a failing seed replays
-//! exactly. The model assumes the worst. Clients write to *any* primary whose gate is open, responses get
+//! exactly. The model assumes the worst: clients write to *any* primary whose gate is open, responses get
 //! lost after their request took effect, and frozen processes resume where they stopped. `matriarch-sim
 //! --mutations` breaks the protocol on purpose, to show that the simulator finds the bugs.
 //!

@@ -39,7 +39,8 @@ pub struct SeedOutcome {
     pub epochs: u64,
     /// The cluster needs a human, so recovery (L1) is not checked. The possible causes (§1, §2, §4 step 10):
     /// - Every copy except the leader's has an unfinished rewind.
-    /// - The leader's pod has moved to another node and its volume lacks commits, or volumes were mixed up.
+    /// - The leader's pod has moved to another node, and its volume lacks commits.
+    /// - Two members started on each other's volumes.
     /// - Every copy is too far behind for an asynchronous failover.
     pub waits_for_human: bool,
     pub forced: u64,
@@ -59,7 +60,7 @@ pub struct SeedOutcome {
 pub struct SeedKind {
     pub faults: bool,
     pub asynchronous: bool,
-    /// Faults that are made much more frequent. An even-numbered seed gets no other faults.
+    /// Faults that are made much more frequent. If any are listed, an even seed gets only these faults.
     pub focus: &'static [&'static str],
 }
 
@@ -73,7 +74,7 @@ pub fn run(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, tra
     run_without(seed, rules, world_rules, kind, &BTreeSet::new(), trace)
 }
 
-/// Runs one seed without the faults whose numbers are in `skip`.
+/// Runs one seed without the faults in `skip`. Faults are numbered from 1, in the order in which they occur.
 pub fn run_without(
     seed: u64,
     rules: Rules,
@@ -158,8 +159,8 @@ fn run_until(world: &mut World, until: u64) {
     while world.violation.is_none() && world.now < until && world.step() {}
 }
 
-/// Checks that after `SETTLING` the record is not written, the operator writes nothing (L2), and the epoch
-/// stays (L3). An asynchronous leader may renew its lease. Returns how often the record was written.
+/// Checks that nobody writes to the API server during `QUIET`, and that the epoch stays the same (L2, L3).
+/// Asynchronous mode may write the record, to renew the lease. Returns how often the record was written.
 fn late_writes(world: &mut World) -> u64 {
     run_until(world, FAULT_PHASE + RECOVERY + SETTLING);
     let (record, by_operators, epoch) = (world.api.version, operator_writes(world), world.api.record.epoch);
@@ -195,7 +196,7 @@ fn leader_has_last_copy(world: &World) -> bool {
 }
 
 /// Checks that the cluster has recovered (L1). The leader must have an open gate and acknowledge commits. The
-/// other members must follow it. In quorum mode, the record must also have a single, complete electorate.
+/// other members must follow it. In quorum mode, the record must also have one electorate with all standbys.
 fn check_recovered(world: &mut World) {
     let Some(leader) = world.leader() else {
         world.report_violation("L1: nobody is recorded as leader".to_owned());

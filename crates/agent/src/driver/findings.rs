@@ -26,8 +26,8 @@ pub(crate) fn update_findings(context: &Context, change: impl FnOnce(&mut Findin
     });
 }
 
-/// Call this if the saved diverged WAL changes while PostgreSQL is stopped, because the regular inspection
-/// needs a running server.
+/// Call this if the saved diverged WAL changes while PostgreSQL is stopped, because the periodic check in
+/// `inspect.rs` needs a running server.
 pub(crate) async fn update_diverged_wal(context: &Context) -> anyhow::Result<()> {
     let diverged_wal = list_diverged_wal(&context.layout).await?;
     update_findings(context, |findings| findings.diverged_wal = diverged_wal);

@@ -1,7 +1,7 @@
 //! Delays a switchover until the leader has written checkpoints, so that its stop is short.
 //!
 //! A stop writes a checkpoint, which takes minutes with many dirty pages on a slow disk. That is too long for
-//! a switchover: the successor closes its gate meanwhile, and the peers expect the stop within seconds.
+//! a switchover: clients cannot write meanwhile, and the peers expect the stop to end within seconds.
 //!
 //! A switchover begins with a *leave request*: the leader's pod is terminating, or the operator asks the
 //! leader to step down. This module hides the request from the protocol until checkpoints have written most

@@ -19,7 +19,7 @@ const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct RestartBackoff {
-    /// How many runs have ended since the last reset, including the healthy run that caused the reset.
+    /// How many runs have ended. The count starts again at 1 when a run has lasted for `HEALTHY_RUN`.
     failures: u32,
     due: Instant,
 }

@@ -31,7 +31,7 @@ use crate::elector::{ElectorHandle, StepDownError};
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// The maximum number of open connections. Idle connections and clients of `/wait` and `/events` count, too.
+/// Applies separately to idle and to busy connections. Clients of `/wait` and `/events` count as busy.
 const MAX_CONNECTIONS: usize = 512;
 
 /// Reports the status of the election.

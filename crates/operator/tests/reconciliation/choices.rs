@@ -88,7 +88,7 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
     let mut cluster = with_spec("  update: {strategy: manual}");
     cluster.status = Some(reported(18));
     let (first, there) = made();
-    // The agent's revision is stored only in `choices.json`. If that is lost, the revision is 0, the oldest.
+    // No other object holds `agent_revision` (the agent's feature level), so it falls back to 0, the oldest.
     let first = Choices { agent_revision: 0, ..first };
     let without_map = ObservedObjects { templates: None, ..there.clone() };
     assert_eq!(choices(&cluster, &without_map, &newer_image()), first, "a user deleted the ConfigMap");

@@ -1,8 +1,8 @@
 //! Creates clusters for the scale benchmark, and simulates their kubelets and agents.
 //!
 //! Until a cluster is healthy, [`fake_agents`] marks its pods ready, names a leader in the record, and routes
-//! clients to that leader. After that, the only write is a renewal of the record every ten seconds, as in a
-//! real cluster.
+//! clients to that leader. After that, the only write is a renewal of the Lease every ten seconds, as in a
+//! real cluster in quorum mode.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -37,7 +37,7 @@ pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Re
             postgres::standby_mode::follow_upstream(&context.layout, &session, &settings, SQL_TIMEOUT)
                 .await?;
         }
-        // This is no failure: the standby may need WAL from the new upstream before it accepts connections.
+        // Not a failure: the standby may need WAL from the new upstream before it accepts connections.
         Err(error) => {
             tracing::debug!(%error, "PostgreSQL rejects connections, so it is not asked whether it follows");
         }

@@ -17,9 +17,8 @@ use crate::driver::context::Context;
 /// More processes would not speed up a backup, and would take CPU time from PostgreSQL.
 const MAX_PROCESSES: usize = 4;
 
-/// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files. With shared
-/// locks, a running backup could block the archive task, although the backup waits for that task to archive
-/// its WAL.
+/// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files, because a
+/// backup waits for the archive task to push its WAL and so must never block that task.
 pub(super) async fn open_own(
     context: &Context,
     destination: &Destination,

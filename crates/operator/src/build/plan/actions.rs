@@ -1,4 +1,4 @@
-//! The contents of a cluster's plan: instructions for members, progress, and a pod to delete.
+//! The parts of a plan (the operator's next step): instructions for members, progress, and a pod to delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ pub struct MemberInstructions {
     pub members: BTreeSet<String>,
     /// Members that must give up the leadership and leave the electorate, because they are about to stop.
     pub handover_away: BTreeSet<String>,
-    /// Members that no longer count as standbys for `durability`, because they are being removed.
+    /// Standbys that are being removed. They may not become the leader, and commits need not wait for them.
     pub unelectable: BTreeSet<String>,
     /// Members that restart PostgreSQL now.
     pub restart: BTreeSet<String>,
