@@ -120,8 +120,8 @@ fn run_steps(
     let since = client::now();
     kubectl(target, ["delete", "pod", &before.name, "--force", "--grace-period=0", "--wait=false"])?;
     let after = await_members(target, Some(&before)).context("three members again")?;
-    // Call `resumed` only after the failover. It returns once writes that began after `since` have succeeded,
-    // and the deleted primary still accepts writes until the kubelet kills it.
+    // Call `resumed` only after the failover. The deleted primary accepts writes until the kubelet kills it,
+    // so an earlier call could mistake those writes for the end of the gap.
     let gaps = client.resumed(since)?;
     print_done(&format!("writes go on; {gaps}"));
     println!("\nRoles after:\n{}", roles(target)?);
@@ -258,7 +258,7 @@ fn print_next_steps(target: &DeployTarget) {
     }
 }
 
-/// Calls `poll` until it returns `Ok(Ok(_))`. On a timeout, the error quotes the last inner or outer `Err`.
+/// Calls `poll` until it returns `Ok(Ok(_))`. Retries on any error, and quotes the last one on a timeout.
 fn until<T>(mut poll: impl FnMut() -> Result<std::result::Result<T, String>>) -> Result<T> {
     let started = Instant::now();
     loop {

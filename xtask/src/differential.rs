@@ -16,7 +16,7 @@ pub(crate) struct Arguments {
     /// Only this major version of PostgreSQL.
     #[arg(long)]
     major: Option<u8>,
-    /// `--seed N`, `--from N`, `--sequences N`, `--length N`, `--at-once N`, `--whole`.
+    /// Passed to the test: `--seed N`, `--from N`, `--sequences N`, `--length N`, `--at-once N`, `--whole`.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }

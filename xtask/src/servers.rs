@@ -71,8 +71,8 @@ impl ServerRoot {
 fn provide_backup_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     let mut tools = Vec::new();
     if let Some(directory) = std::env::var_os(PGBACKREST) {
-        // pgBackRest must be mounted at `home`, because this build looks for its libraries there. The mount
-        // ends with the test, and leaves only an empty directory in `root`.
+        // Our pgBackRest is patched to load its libraries from a fixed path, so it must be mounted there. The
+        // mount ends with the test, and leaves only an empty directory in `root`.
         let home = images::pgbackrest::PgbackrestBundle::home();
         let place = root.join(home.strip_prefix("/").unwrap_or(home));
         fs::create_dir_all(&place).with_context(|| format!("creating {}", place.display()))?;
@@ -118,7 +118,7 @@ pub(crate) struct Arguments {
 pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     ensure!(std::process::id() == 1, "only the first process of new namespaces may mount anything");
     command::output(&mut command::command("ip", ["link", "set", "lo", "up"]))?;
-    // Mount the root on itself, because `pivot_root` needs a mount point. `chroot` is no alternative: some
+    // Mount the root on itself, because `pivot_root` needs a mount point. `chroot` would not work: some
     // tests create user namespaces, and the kernel refuses that after a `chroot`.
     mount_bind_recursive(&inside.root, &inside.root).context("mounting the root file system")?;
     let below = |path: &str| inside.root.join(path);

@@ -151,7 +151,7 @@ impl ElectorHandle {
     /// See [`Elector::step_down`].
     ///
     /// # Errors
-    /// The same as for [`Elector::step_down`].
+    /// As for [`Elector::step_down`], and also if this candidate has left the election.
     pub async fn step_down(&self, to: Option<&str>) -> Result<(), StepDownError> {
         let (answer, answered) = oneshot::channel();
         let command = ElectionCommand::StepDown { to: to.map(ToOwned::to_owned), answer };

@@ -3,8 +3,8 @@
 //!
 //! A commit must be flushed by `w` of an electorate's `N` standbys. So among any `q = N − w + 1` sealed
 //! standbys, at least one has the commit. An electorate is *satisfied* when `q` of its standbys are sealed.
-//! The seal of the electorate's leader alone also satisfies it, because that leader has flushed every commit
-//! acknowledged in its term.
+//! It is also satisfied when its leader is sealed, because that leader has flushed every commit acknowledged
+//! in its term.
 
 use std::collections::BTreeSet;
 

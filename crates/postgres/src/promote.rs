@@ -25,8 +25,8 @@ pub struct Promoted {
     pub fence_xid: u64,
 }
 
-/// Why a promotion did not complete. Do not retry the promotion under the same record on the Lease: a
-/// half-promoted server that restarts may accept writes on the old timeline (P24).
+/// Why a promotion did not complete. Do not retry until the record on the Lease has changed: a half-promoted
+/// server that restarts may accept writes on the old timeline (P24).
 #[derive(Debug, thiserror::Error)]
 pub enum PromoteError {
     #[error("the server is not in recovery")]
@@ -77,8 +77,8 @@ async fn wait_for_end_of_recovery(session: &Session) -> Result<(), SqlError> {
     loop {
         match in_recovery(session).await {
             Ok(false) => return Ok(()),
-            // A timeout is not an error. This query may be queued behind an earlier statement that waits for
-            // a lock. Replay may hold that lock until the promotion completes.
+            // Keep polling after a timeout. An earlier statement of this session may be waiting for a lock,
+            // and replay may hold that lock until the promotion completes.
             Ok(true) | Err(SqlError::Timeout { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -119,9 +119,9 @@ pub async fn flush_position(session: &Session) -> Result<Lsn, SqlError> {
     lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
 }
 
-/// Writes and flushes a WAL record on a server that was started as a primary. Returns a position at or after
-/// the end of that WAL record. The gate needs this write, because it opens only when a quorum has flushed WAL
-/// from after the start, and PostgreSQL writes none when it starts after a clean stop (I13).
+/// Writes and flushes a WAL record, and returns a position at or after its end. After a start as primary, the
+/// gate opens only when a quorum has flushed new WAL. This write provides that WAL, because PostgreSQL writes
+/// none when it starts after a clean stop (I13).
 pub async fn write_first_record(session: &Session) -> Result<Lsn, SqlError> {
     let write = "SELECT pg_logical_emit_message(true, 'matriarch', 'start')::text";
     session.value::<String>("write the first record", write, &[]).await?;

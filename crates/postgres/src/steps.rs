@@ -1,4 +1,4 @@
-//! Lets crash tests observe every step whose effect outlives this process.
+//! Reports every step whose effect outlives this process, for tests that simulate crashes.
 //!
 //! The agent can crash after any step, so `tests/agent` kills it after each one. To see the steps, the test
 //! program registers a [`Watcher`] in its `main`. Production has no watcher, so a call of [`report`] costs

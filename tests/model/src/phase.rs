@@ -14,11 +14,11 @@ use crate::state::{ModelServer, ModelState};
 pub enum MemberPhase {
     /// PostgreSQL is not running.
     Down,
-    /// A standby that has no `primary_conninfo` and no seal above the record's epoch.
+    /// A standby that has no `primary_conninfo` and is not `Sealed`.
     Detached,
     /// A standby that streams from the recorded leader, or tries to.
     Following,
-    /// A standby whose seal is above the record's epoch. It reports its position and may win the election.
+    /// A standby whose seal forbids acknowledging WAL of the record's epoch. It may win the election.
     Sealed,
     /// A standby that the record names as leader: it has won an election, or was primary before a restart.
     Recorded,

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, control_netns, instance};
 use super::net;
 
-/// Expires only if the API server is unreachable. The kernel still accepts connections for a suspended one.
+/// Expires only if the API server is unreachable. If it is merely suspended, the kernel accepts connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {
@@ -57,7 +57,7 @@ pub(crate) fn choose_port() -> Result<u16> {
 fn relay_connection(near: &TcpStream) -> Result<()> {
     let server: SocketAddr =
         format!("{CONTROL_ADDRESS}:{API_PORT}").parse().context("the API server's address")?;
-    // Only creating the socket needs the rig's namespace; afterwards any thread may use it.
+    // Only creating the socket needs the rig's network namespace. Afterwards any thread may use the socket.
     let far = net::within(&control_netns(), || {
         TcpStream::connect_timeout(&server, CONNECT_TIMEOUT).context("reaching the API server")
     })?;

@@ -51,8 +51,8 @@ impl Wakeups {
         }
     }
 
-    /// The agent never takes the record from the Kubernetes watch, because a watch may lag. So when the watch
-    /// shows a new version of the Lease, this method requests a direct read from the API server.
+    /// Waits for the next signal. If the Kubernetes watch shows a new version of the Lease, also requests a
+    /// direct read from the API server. The agent never takes the record from the watch, which may lag.
     pub(super) async fn wait_for_any(&mut self, channel: &Channel) {
         tokio::select! {
             Ok(()) = self.probe.changed() => {}

@@ -7,7 +7,7 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 
-/// The pause between two attempts of an action that may fail at once.
+/// The pause before an action is retried. Also the maximum age of an announcement in `serving_leader`.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether the newest electorate names this member, so that commits may wait for it.
@@ -28,8 +28,8 @@ pub(super) fn serving_leader(ctx: &DecisionContext<'_>) -> Option<Upstream> {
     })
 }
 
-/// Whether this member may follow the record's leader. The member must wait if it is sealed against the
-/// record's epoch, or if its promise shows that it has already taken part in a later epoch.
+/// Whether this member may follow the record's leader. The member must wait if its seal forbids acknowledging
+/// WAL of the record's epoch, or if it has already followed or led in a later epoch.
 pub(super) fn may_follow(ctx: &mut DecisionContext<'_>) -> bool {
     let promise = &ctx.view.promise;
     if promise.sealed_below > ctx.epoch() {

@@ -1,8 +1,8 @@
-//! Runs restore drills. A drill restores a cluster's backups into a temporary cluster, which is deleted once
-//! the result is known.
+//! Runs restore drills. A drill creates a temporary cluster with one member, which restores the original
+//! cluster's backups and checks the data. The temporary cluster is deleted once the result is known.
 //!
 //! The state of a drill is stored in the status of the original cluster, so that another operator process can
-//! continue at any point. The temporary cluster's only member restores the backups and checks the data.
+//! continue at any point.
 
 mod plan;
 mod temporary;

@@ -88,9 +88,9 @@ fn wanted_database(
     wanted
 }
 
-/// The `Mark` tells the leader which resource a request comes from, and whether it may adopt an existing role
-/// or database. Only a resource in the cluster's own namespace may do so. Users who can write to that
-/// namespace can usually read the superuser's Secret too, so adoption gives them no new rights.
+/// Tells the leader which resource a request comes from. Only a resource in the cluster's own namespace may
+/// adopt an existing role or database. Users who can write to that namespace can usually read the superuser's
+/// Secret too, so adoption gives them no new rights.
 fn mark(resource: &Resource) -> Mark {
     Mark {
         uid: resource.uid().to_owned(),
@@ -101,8 +101,8 @@ fn mark(resource: &Resource) -> Mark {
 }
 
 /// For a PostgresDatabase outside the cluster's namespace, returns the UID of the PostgresRole that
-/// `spec.owner` names. Both resources must be in the same namespace. Otherwise users could give rights to
-/// another tenant's role, or create extensions in that role's name.
+/// `spec.owner` names. The PostgresRole must be in the PostgresDatabase's namespace. Otherwise users could
+/// give rights to another tenant's role, or create extensions in that role's name.
 fn owner_of(roles: &[PostgresRole], database: &PostgresDatabase) -> Result<String, ResourceRefusal> {
     let owner = &database.spec.owner;
     let same = |role: &&PostgresRole| {

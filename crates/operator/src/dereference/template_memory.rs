@@ -8,8 +8,8 @@ pub const LAST_GOOD: &str = "good.json";
 const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
 const GIVEN_UP_REFERENCES: &str = "bad-references";
-/// Older operator versions rolled a template back even if a pod was merely waiting for a node. This text in
-/// the stored reason identifies such a rollback, which is ignored.
+/// Older operator versions rolled a template back even if a pod was merely waiting for a node. `from_data`
+/// ignores such a rollback, and recognizes it by this text in the stored reason.
 const WAITED_FOR_A_NODE: &str = ": Unschedulable: ";
 
 #[derive(Clone, Debug, Default, PartialEq)]

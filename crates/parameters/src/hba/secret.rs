@@ -1,8 +1,8 @@
 //! Lets an option in a user's `pg_hba.conf` line take its value from a Secret. The user writes a *reference*
 //! to a key of the Secret, such as `ldapbindpasswd=$(password)`.
 //!
-//! In `pg_hba.conf`, each reference is replaced by `@file`, which makes PostgreSQL read the option and its
-//! value from that file. The value is quoted there, so that it cannot add options to the line.
+//! In the generated `pg_hba.conf`, each reference becomes `@file`, which makes PostgreSQL read the option and
+//! its value from that file. The value is quoted there, so that it cannot add options to the line.
 //! References are allowed only in options that accept any text. So a changed Secret can neither make
 //! `pg_hba.conf` invalid nor leak into an error message.
 

@@ -67,7 +67,7 @@ fn rules_and_bodies_of_functions_have_statements_within() {
 fn what_only_psql_can_do_is_refused_with_its_line() {
     assert_eq!(refused("SELECT 1;\n\\connect app\n"), ScriptError::Backslash { line: 2 });
     assert_eq!(refused("SELECT 1 \\gset"), ScriptError::Backslash { line: 1 });
-    // The data after `COPY` is not SQL.
+    // The data after `COPY` is not SQL, so its apostrophe must not be reported as an open quote.
     let copy = "\nCOPY public.t (\"from\", b)\n  FROM stdin;\n1\tit's\n\\.\n";
     assert_eq!(refused(copy), ScriptError::Copy { line: 3 });
     assert_eq!(refused("copy t to STDOUT"), ScriptError::Copy { line: 1 });

@@ -1,8 +1,8 @@
 //! The common interface of the benchmarked systems, Matriarch and Patroni. With it, the benchmark measures
 //! both systems with the same faults, clients and clocks.
 //!
-//! A system reports its leader and its health, and can request a switchover. But the benchmark judges the
-//! result by the clients' logs, not by these reports.
+//! Each system reports its own leader and health. The benchmark does not use these reports to judge a run. It
+//! uses the clients' logs.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -68,8 +68,8 @@ pub(crate) trait System: Sized {
 
     async fn remove(self, world: &E2eWorld) -> Result<()>;
 
-    /// Returns the names that clients need to connect: the namespace, the write Service and the cluster's
-    /// name. The system must provide a Secret `<name>-app` with the keys `libpq-uri` and `ca.crt`.
+    /// Tells clients where to connect. The system must provide a Secret `<cluster name>-app` with the keys
+    /// `libpq-uri` and `ca.crt`.
     fn cluster(&self) -> &Cluster;
 
     /// The benchmark skips the faults that a system does not support.

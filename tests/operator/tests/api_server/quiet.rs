@@ -52,7 +52,7 @@ async fn l2_a_cluster_at_rest_costs_no_write() {
     let before = versions(&world).await;
     operator.kill();
 
-    // A new operator does not know what is applied. It may apply each object once, but must not change any.
+    // A new operator remembers no earlier writes. It may apply each object once, but must not change any.
     let other = TestOperator::start(&world).await;
     wait::until("every object is applied once", async || {
         let writes: Vec<String> =

@@ -45,7 +45,7 @@ async fn an_old_object_from_the_cache_decides_nothing() {
     let differs = difference(&before, &dump(&world).await);
     assert!(differs.is_empty(), "an old spec was followed:\n{differs}");
 
-    // The cluster was deleted meanwhile: the operator creates nothing and runs the finalizer.
+    // Delete the cluster. Despite the cached object, the operator must run the finalizer and create nothing.
     drop(agents);
     world.delete(&world::CLUSTER, "pg").await;
     wait::until("the end of the cluster", async || {
