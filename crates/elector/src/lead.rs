@@ -53,7 +53,7 @@ impl Lead {
     }
 
     /// The deadline (in `CLOCK_BOOTTIME`) until which this process may act. Each renewal extends it. `None`
-    /// if the term is over.
+    /// if the term is ending or over.
     pub fn until(&self) -> Option<Instant> {
         match self.view.borrow().leadership {
             Leadership::Leading { until, epoch } if epoch == self.epoch && boottime() < until => Some(until),

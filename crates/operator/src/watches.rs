@@ -75,8 +75,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
             relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
             lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
             let now = hasher.finish();
-            // Skip renewals, which come every few seconds. A renewal changes `managedFields` but leaves the
-            // hash above unchanged. An event that changes neither may be a deletion, so it is not skipped.
+            // Skip renewals, which come every few seconds. A renewal changes `managedFields` but not `now`.
+            // If both are unchanged, the event may be the Lease's deletion, so it must not be skipped.
             let mut hasher = DefaultHasher::new();
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
             let written = hasher.finish();

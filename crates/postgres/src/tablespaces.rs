@@ -2,7 +2,7 @@
 //!
 //! A tablespace is a directory outside the data directory. A standby without this directory crashes when it
 //! replays `CREATE TABLESPACE`, and again at every later start. So the statement must fail before it reaches
-//! the WAL. It fails if it cannot create its link in `pg_tblspc`, so this module makes that read-only.
+//! the WAL. This module makes `pg_tblspc` read-only, so that the statement cannot create its link there.
 //!
 //! `pg_tblspc` stays writable on a primary that already has tablespaces. It also stays writable on standbys,
 //! which must replay whatever their primary allowed. Tested by `tests/servers/tablespaces.rs`.

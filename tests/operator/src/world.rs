@@ -24,7 +24,6 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The user that the operator under test runs as. It has only the rights that the Helm chart grants.
 pub const IDENTITY: &str = "system:serviceaccount:matriarch-system:matriarch-operator";
 
-/// One test's view of the API server.
 #[derive(Clone)]
 pub struct OperatorWorld {
     /// Makes API calls as the administrator, or as the user given to [`Self::as_user`].
@@ -132,7 +131,6 @@ impl OperatorWorld {
         wait::until(&what, async || self.get(kind, name).await.map(drop).ok_or("missing")).await;
     }
 
-    /// Waits until the object exists with a UID other than `old`.
     pub async fn wait_for_replacement(&self, kind: &ResourceKind, name: &str, old: Option<String>) {
         wait::until(&format!("another {} {name}", kind.kind), async || {
             let uid = self.object_uid(kind, name).await;

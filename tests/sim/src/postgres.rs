@@ -347,8 +347,8 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Deliberate bug: the agent leaves `restore_command` set, so a promotion replays the complete segments
-    /// that a former leader archived.
+    /// Runs only in the mutation that leaves `restore_command` set. A promotion then replays the complete
+    /// segments that a former leader archived.
     fn recover_from_archive(&mut self, m: usize) {
         if self.world_rules.strip_restore {
             return;

@@ -15,9 +15,8 @@ use crate::{
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// With `quorum`, a failover loses no acknowledged write. With `async`, the new primary may be up to
-    /// `maxLag` behind the old primary's last known WAL position. Writes after that position may also be
-    /// lost.
+    /// With `quorum`, a failover loses no acknowledged write. With `async`, it may lose up to `maxLag` of WAL
+    /// before the old primary's last known position, and all writes after that position.
     #[serde(default)]
     pub mode: DurabilityMode,
 
@@ -109,9 +108,9 @@ pub struct Failover {
     pub shrink_after: Duration,
 
     /// How long a member's pod may be unschedulable before the operator abandons the member's volume and
-    /// clones the member on another node. When left out, the operator waits forever. The operator does not
-    /// wait if the member's Node is gone or has the taint `node.kubernetes.io/out-of-service`. A volume is
-    /// never abandoned while its data may be needed.
+    /// clones the member on another node. When left out, there is no time limit. With or without a limit, the
+    /// operator does not wait if the member's Node is gone or has the taint
+    /// `node.kubernetes.io/out-of-service`. A volume is never abandoned while its data may be needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_between("1m", "720h"))
         .message("failover.replaceAfter: write a duration from 1m to 720h, such as 30m; leave it out for never"))]

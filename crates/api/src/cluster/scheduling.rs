@@ -74,8 +74,8 @@ pub struct SecurityContext {
     pub fs_group: Option<i64>,
 }
 
-/// The UID of `postgres` on Red Hat systems. Debian does not assign it. So on Red Hat and Debian nodes, `ps`
-/// does not show a member's processes under the name of an unrelated user.
+/// The default UID and GID of members. This UID is `postgres` on Red Hat and unassigned on Debian, so `ps`
+/// on such nodes does not show a member's processes under the name of an unrelated user.
 pub const DEFAULT_USER: i64 = 26;
 
 impl Default for SecurityContext {

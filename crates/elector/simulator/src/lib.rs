@@ -10,9 +10,9 @@
 //! - **E4** If every request reaches the API server, the leader keeps its term, even if answers get lost.
 //! - **E5** Without faults, the Lease is written once for each renewal and rarely read.
 //!
-//! E1 has one exception. If the Lease is deleted and no candidate remembers the holder's TTL, each candidate
-//! waits only for its own TTL. That TTL may be shorter than the holder's, so two candidates could lead at
-//! once. The simulator therefore never deletes the Lease in worlds where the TTLs differ.
+//! E1 has one exception. A candidate takes over after the leader was silent for the TTL that the Lease names.
+//! If the Lease is deleted before a candidate has seen it, that candidate uses its own TTL, which may be too
+//! short. The simulator therefore never deletes the Lease in worlds where the TTLs differ.
 //!
 //! The faults are as harsh as real ones. Requests arrive long after their sender has timed out, answers to
 //! successful writes get lost, watches lag, and frozen processes resume where they stopped.

@@ -38,7 +38,6 @@ pub enum ApplyError {
 }
 
 impl ApplyError {
-    /// Returns a closure for `map_err`. The error message is "cannot `action`".
     pub(super) fn failed_to(action: &'static str) -> impl FnOnce(CallError) -> Self {
         move |source| Self::Request { action, source }
     }

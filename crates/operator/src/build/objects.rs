@@ -77,7 +77,7 @@ pub fn build_objects(
     })
 }
 
-/// Whether a claim is smaller than `wanted` and not `Pending`. A pending claim has no volume to grow yet.
+/// False for a `Pending` claim, because it has no volume to grow yet.
 pub fn can_grow_to(claim: &PersistentVolumeClaim, wanted: api::Size) -> bool {
     let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
     let size = requests.and_then(|requests| requests.get("storage")?.0.parse::<api::Size>().ok());

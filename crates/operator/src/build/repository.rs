@@ -90,9 +90,9 @@ pub fn build(
     }))
 }
 
-/// Builds the repository's TLS Secret. Other clusters read this Secret, including the private key, to restore
-/// from the volume. The key must not give them access to this cluster's agents or PostgreSQL. So the
-/// certificate comes from a separate authority, which the agents and PostgreSQL do not trust.
+/// Other clusters read this Secret, including the private key, to restore from the volume. The key must not
+/// give them access to this cluster's agents or PostgreSQL. So the certificate comes from a separate
+/// authority, which the agents and PostgreSQL do not trust.
 fn certificate(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,

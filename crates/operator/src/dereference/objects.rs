@@ -38,9 +38,8 @@ pub struct ObservedObjects {
     pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
-    /// Where the volumes of unscheduled pods can be used, by claim name. `VolumeHost` is the node label that
-    /// the volume requires, and `NodeLookup` is the node with that label. The label's value may differ from
-    /// the node's name.
+    /// For each unscheduled pod whose volume is tied to one node: the node label that the volume requires,
+    /// and the node with that label. The key is the claim's name.
     pub hosts: BTreeMap<String, (VolumeHost, NodeLookup)>,
     /// The newest Kubernetes warning event for each pod that is missing or does not start, by pod name.
     pub warnings: BTreeMap<String, String>,
@@ -69,7 +68,7 @@ pub struct CertificateSecrets {
 }
 
 impl CertificateSecrets {
-    /// The leaf certificates, each with the name that it has in the certificate digest that members report.
+    /// The leaf certificates with their names. The names are part of the digest that members report.
     pub fn leaves(&self) -> [(&'static str, Option<&Secret>); 3] {
         [("server", self.server.as_ref()), ("client", self.client.as_ref()), ("peer", self.peer.as_ref())]
     }

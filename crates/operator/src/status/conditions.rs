@@ -299,7 +299,7 @@ fn refused_parameters<'a>(inputs: &'a StatusInputs<'_>) -> Option<(&'a str, &'a 
     members.find_map(|member| Some((member.name.as_str(), member.parameters_refused.as_deref()?)))
 }
 
-/// This condition exists only while the last good pod template is used in place of the spec's.
+/// This condition exists only while the spec's pod template is rolled back to the last good one.
 fn halted(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let why = inputs.halted.as_ref()?;
     let correct = match inputs.observed.cluster.spec.image {
@@ -342,8 +342,8 @@ fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
     }
 }
 
-/// Reports WAL that is not in the leader's history, and that a member saved before it was rewound or cloned.
-/// The condition stays true until a user deletes that WAL (§4 step 10).
+/// Reports the diverged WAL that members saved before they were rewound or cloned. The condition stays true
+/// until a user deletes that WAL (§4 step 10).
 fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
     let members = inputs.reported_members().iter();
     let kept: Vec<String> = members

@@ -130,8 +130,8 @@ fn diverged(wal: &Path, size: SegmentSize, fork: Option<Position>) -> Result<Vec
     Ok(found)
 }
 
-/// Whether the file's first page header has the address `start`, which the caller derives from the file's
-/// name. False for a recycled or preallocated file.
+/// Whether the file really holds the segment that begins at `start`. A recycled or preallocated file already
+/// has that segment's name, but its first page header has another WAL position, or none.
 fn is_written(path: &Path, start: Lsn) -> io::Result<bool> {
     let mut header = [0; 16];
     match File::open(path)?.read_exact(&mut header) {
@@ -194,7 +194,7 @@ fn has_same_content(one: &Path, other: &Path) -> Result<bool, DurableError> {
     }
 }
 
-/// `fs::copy` makes a copy-on-write clone if the file system supports that.
+/// Copies and flushes a file. The copy is a copy-on-write clone if the file system supports that.
 fn copy(from: &Path, to: &Path) -> Result<(), DurableError> {
     fs::copy(from, to).map_err(DurableError::at("copy", from))?;
     File::open(to).and_then(|file| file.sync_all()).map_err(DurableError::at("fsync", to))

@@ -21,7 +21,7 @@ const SWITCH_SEGMENTS: &str = "do $$ begin for i in 1..40 loop \
 /// Removes a member, lets the leader delete the WAL that this member needs, and adds the member again. The
 /// member must be cloned, and must not become ready before it has the new rows.
 ///
-/// Fails if a member is ready as soon as PostgreSQL answers, or if a standby keeps requesting deleted WAL.
+/// Fails if the member becomes ready with its old data, or keeps requesting the deleted WAL.
 pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("outdated").await?;
     let parameters = json!({"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"});

@@ -178,8 +178,8 @@ async fn kill_rewind_when(one: &PgMember, two: &PgMember, then: impl Fn(&str) ->
     wait_until_unused(&one.layout.data()).await;
 }
 
-// No server may start on the directory of an interrupted rewind (P22). What such a server does depends on
-// when `pg_rewind` was killed:
+// Shows why the agent must never start a server after an interrupted rewind (P22). The result of such a
+// start depends on when `pg_rewind` was killed:
 // - Before any change: the server starts and serves its diverged rows.
 // - Late: the server accepts no connections.
 // - In between: either of the above, or the catalog is unreadable.
