@@ -144,8 +144,8 @@ fn fail_over(options: &FailoverOptions, sidecars: &mut [MeasuredSidecar], leader
                     // The receiver is gone if the measurement has already ended.
                     let _ = sender.send(Instant::now());
                 }
-                // A new epoch alone does not end the wait. The winner reports the new epoch without a
-                // leader's name until the API server has confirmed its write to the Lease.
+                // Keep polling until the new epoch has a named leader. The winning sidecar reports an empty
+                // name until the API server has confirmed its write to the Lease.
                 if known > epoch && seen["name"] != "" {
                     return;
                 }

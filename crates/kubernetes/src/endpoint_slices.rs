@@ -33,7 +33,7 @@ pub const BOOT_ANNOTATION: &str = "matriarch.dev/boot";
 /// A write gives up after this many consecutive conflicts with other writers.
 const MAX_ATTEMPTS: usize = 4;
 
-/// The IP family of a slice. All addresses in a slice are of one family.
+/// All addresses in a slice are of one family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IpFamily {
     V4,
@@ -141,7 +141,7 @@ impl SliceState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Published {
     Written,
-    /// Nothing was written: the slice had this content already, or there was no slice to retract.
+    /// Nothing was written: the slice had this content already, or [`Slices::retract`] found no slice.
     Unchanged,
     /// A leader of a later epoch has written the slice, so nothing was written.
     Superseded {

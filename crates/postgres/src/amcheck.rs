@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::layout::Layout;
 use crate::session::{ConnectError, Session, SqlError};
 
-/// Seven days. This timeout is only a last resort, because callers cancel a check as soon as it stalls.
+/// This timeout is only a last resort, because callers cancel a check as soon as it stalls.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Drops and recreates `amcheck`, because an existing installation may have any schema and version.

@@ -7,10 +7,10 @@
 //! 1. The startup process has read the empty `primary_conninfo`. The agent sends it SIGHUP, then pauses
 //!    replay *twice* and waits each time until the startup process confirms the pause. That process checks
 //!    for signals before each confirmation. The first check may have come just before SIGHUP arrived, but the
-//!    second cannot have.
-//! 2. No walreceiver that the startup process requested earlier is still starting. The agent opens two
-//!    connections. Once the postmaster has accepted both, it has forked every requested walreceiver (see
-//!    `has_processed_requests`). `/proc` then lists these processes, even before they set their `ps` title.
+//!    second check always comes after it.
+//! 2. No walreceiver that the startup process requested earlier is still starting. The agent waits until the
+//!    postmaster has forked every requested walreceiver (see `has_processed_requests`). It then looks for
+//!    them in `/proc`, which lists them even before they set their `ps` title.
 //!
 //! Tested by `tests/servers/seal.rs` (P8, P9, P13).
 
@@ -128,8 +128,8 @@ async fn requested_receivers_are_gone(
     cluster_name: &str,
     deadline: Deadline,
 ) -> Result<bool, SealError> {
-    // If the first round terminates a process, run a second round. The postmaster may have waited for that
-    // process to exit before starting the last requested walreceiver.
+    // If the first round terminates a process, run a second round. That process may have been a walreceiver,
+    // and the postmaster starts the next requested walreceiver only after the previous one has exited.
     for _ in 0..2 {
         if !has_processed_requests(layout, deadline.remaining().max(REACTION_TIME)).await {
             return Ok(false);
@@ -233,8 +233,8 @@ async fn end_of_backlog(
     replayed: Position,
     received: Option<Lsn>,
 ) -> Result<Position, SealError> {
-    // `received` has no timeline. If no later timeline has WAL files, `received` is on the replayed timeline,
-    // and the search can start near it.
+    // PostgreSQL does not say which timeline `received` is on. If no later timeline has WAL files, it must be
+    // the replayed timeline, and the search can start near `received`.
     let later = reader.later_timelines(replayed).map_err(WalReadError::Files)?;
     if let Some(lsn) = received.filter(|received| *received > replayed.lsn && later.is_empty())
         && let Some(end) = reader.end_near(Position { lsn, ..replayed }, BACKLOG_READ_PATIENCE).await?

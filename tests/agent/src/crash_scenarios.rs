@@ -19,8 +19,8 @@ use crate::state;
 use crate::steps::AgentStep;
 use crate::test_cluster::{TestCluster, has_roles};
 
-/// A scenario that takes longer than this counts as hanging. The timeout is long because, on a busy machine,
-/// an agent may miss heartbeats. Its supervisor then kills PostgreSQL, which has to start again.
+/// A scenario that takes longer than this counts as hanging. The timeout leaves time for extra restarts: on a
+/// busy machine, an agent may miss heartbeats, and its supervisor then kills PostgreSQL.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -149,8 +149,8 @@ impl CrashScenario {
     async fn prepare(self, cluster: &TestCluster) -> anyhow::Result<Option<Session>> {
         match self {
             Self::Failover => {
-                // Shorten the failure detection time. An agent that restarts after the primary's death never
-                // hears from the primary, and so waits the full detection time.
+                // Shorten the failure detection time, because an agent that restarts after the primary's
+                // death has to wait all of that time before it suspects the primary.
                 cluster.apply_settings(FAST_FAILOVER);
                 diverge(cluster).await?;
             }

@@ -95,8 +95,8 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    // A restarted standby accepts connections only after it has replayed the WAL of every page that it had
-    // flushed. So write a lot of WAL, and then so many pages that the standby must flush some of them.
+    // A restarted standby rejects connections until replay reaches the newest page that it had flushed. To
+    // make that take long, write a lot of WAL, and then so many pages that the standby must flush some.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);
@@ -114,7 +114,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     standby.start();
     // Poll often, because an unthrottled replay takes only a fraction of a second.
     let startup = poll("a recovery", Duration::from_millis(2), async || standby.process(": startup")).await?;
-    // The rate is only 100 KiB/s, because little WAL may be left to replay when the throttle begins.
+    // Allow only 100 KiB/s, so that recovery is slow even if most of the WAL has been replayed by now.
     let throttle = Throttle::process(startup, 100 << 10);
     let early = tokio::time::timeout(SLOW_RECOVERY, read_buffers(cluster)).await;
     drop(throttle);

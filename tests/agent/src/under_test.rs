@@ -46,8 +46,8 @@ pub fn main() -> ExitCode {
 
 /// Programs that only read. Running one of them is not a step.
 const READ_ONLY_PROGRAMS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
-/// Messages with which `pg_rewind` begins a new phase of its work. A line of a program's output, reported as
-/// `<program> says …`, is a step only if it contains one of these messages.
+/// Messages with which `pg_rewind` begins a new phase of its work. The agent reports a program's output lines
+/// as `<program> says …`. Such a line is a step only if it contains one of these messages.
 const PHASE_MESSAGES: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
 /// The agent reports each SQL statement by a short description. A description with one of these prefixes
 /// marks a read-only statement. Every other statement counts as a step.

@@ -25,20 +25,19 @@ pub struct ModelUpstream {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ModelPrimary {
-    /// The end of the first WAL record that the server wrote as a primary.
+    /// The position after the server's first WAL record as a primary. Positions count WAL records.
     pub first: u8,
     /// The `synchronous_standby_names` in effect. While `next` is set, this is the old value.
     pub names: Quorum,
     /// A new `synchronous_standby_names` that may not have reached every PostgreSQL process yet (P13).
     pub next: Option<Quorum>,
-    /// The end of the log when `names` took effect. Any WAL position that the agent reads from this server
-    /// afterward is at least `since`.
+    /// The end of the log when `names` took effect. The model assumes that the agent first saw `names` in
+    /// effect at this position, which is the earliest possible one.
     pub since: u8,
     /// Whether the gate is open, so that clients can connect.
     pub open: bool,
 }
 
-/// The state of a member's PostgreSQL server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ModelServer {
     #[default]
@@ -77,11 +76,10 @@ pub struct ModelSealReport {
     pub below: u8,
     /// The timeline of the end of the log.
     pub timeline: u8,
-    /// The end of the log.
     pub end: u8,
     /// The life of the member that made the report.
     pub boot: u8,
-    /// If the member reported as a leader whose PostgreSQL was down, the epoch that it led.
+    /// Set if the member was the leader and had given up the lead. Holds the epoch that it led.
     pub released: Option<u8>,
 }
 
@@ -119,7 +117,7 @@ pub struct ModelMember {
     pub known: Option<u8>,
     /// The record that this agent wrote by compare-and-swap. Set until the API server's answer arrives.
     pub unanswered: Option<u8>,
-    /// Set from the answer to a successful swap until a promotion or a start as primary uses the token.
+    /// Set when the agent learns that its swap succeeded. A promotion or a start as primary uses it up.
     pub token: Option<Token>,
     /// Set while the server is stopped for a rewind. Holds the epoch whose leader is the rewind's source.
     pub to_rewind: Option<u8>,

@@ -258,8 +258,8 @@ impl World {
         }
     }
 
-    /// Sets the primary's `fence_xid` if it has none yet. This is the first transaction id that no earlier
-    /// leader used. The simulator uses a WAL position in place of a transaction id.
+    /// Sets the primary's `fence_xid` if it has none yet. All visible transactions of earlier leaders have
+    /// ids below `fence_xid`. The simulator uses a WAL position in place of a transaction id.
     fn read_fence_xid(&mut self, m: usize) {
         let now = self.now;
         let answers = |member: &&mut Member| member.pg_frozen.max(member.unanswered_until) <= now;

@@ -13,7 +13,7 @@ use super::{archive, debian};
 use crate::cache::{Cache, Key};
 use crate::command;
 
-/// To use the image in a benchmark, put this name in `--settings` as `spec.image`.
+/// To use the image, set `spec.image` to this name in the `--settings` of `cargo xtask bench failover`.
 pub(crate) const REFERENCE: &str = "rig.test/pg-clock:17";
 const SOURCE: &str = include_str!("../../rig/images/clock.c");
 

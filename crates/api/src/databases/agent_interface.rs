@@ -31,8 +31,7 @@ pub struct WantedObjects {
     pub databases: Vec<WantedDatabase>,
 }
 
-/// Identifies the resource (a PostgresRole or PostgresDatabase) that requests a role or database, and the
-/// version of that request.
+/// Identifies the PostgresRole or PostgresDatabase that a request comes from, and the request's version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mark {
@@ -129,6 +128,6 @@ pub struct Applied {
 impl Applied {
     /// The maximum length of a reported error, in characters.
     pub const ERROR: usize = 500;
-    /// The maximum number of roles plus databases per cluster. It equals the limit of `status.databases`.
+    /// The maximum number of roles plus databases per cluster: as many reports as fit in `status.databases`.
     pub const MOST: usize = 256;
 }

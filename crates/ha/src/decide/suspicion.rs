@@ -18,11 +18,11 @@ use crate::view::Postgres;
 
 use super::context::DecisionContext;
 
-/// How long a live leader may take for a switchover or a promotion. A promotion that replays a lot of WAL may
-/// take longer, provided that it never stalls for this duration.
+/// How long a live leader may take for a switchover or a promotion. For a promotion, the time starts again
+/// whenever the promotion makes progress, because it may have a lot of WAL to replay.
 pub(super) const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns why this member suspects the recorded leader, if it does. Also notes the leader's signs of life.
+/// Returns why this member suspects the leader, if it does. Also remembers the leader's last sign of life.
 pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
     let (record, now) = (ctx.record(), ctx.now);
     let leader = record.leader.as_ref()?;
@@ -67,8 +67,8 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
 }
 
 /// Whether the leader has named a successor and is about to stop. A standby then suspects the leader as soon
-/// as the replication stream ends. Waiting for all of the leader's processes to exit would add 100 ms. A
-/// stream that broke for another reason does no harm, because the switchover is under way anyway.
+/// as the replication stream ends, which is 100 ms before the leader's last process exits. If the stream
+/// broke for another reason, the suspicion does no harm, because the switchover is under way anyway.
 fn switches_over_to_successor(record: &Record) -> bool {
     record.handover.as_ref().is_some_and(|handover| handover.to.is_some())
 }

@@ -107,8 +107,8 @@ impl Initdb {
             program = program.arg("--no-data-checksums");
         }
         if binaries.major() >= crate::Major(16) {
-            // A container that has requested no huge pages can still map one, if its node has any. The
-            // process is then killed when it writes to that page.
+            // If the node has huge pages, PostgreSQL can map them even in a container that has requested
+            // none. PostgreSQL would then be killed at its first write to such a page.
             program = program.option("--set", "huge_pages=off");
         }
         if let Some(mib) = self.wal_segment_mib {

@@ -1,7 +1,7 @@
 //! Checks three invariants of the election before and after every simulated event:
 //! - At most one candidate may act as leader (E1).
 //! - Each term has a higher epoch than all earlier terms (E2).
-//! - No term ends as long as every request reaches the API server (E4).
+//! - If every request reaches the API server, no term ends (E4).
 
 use super::{CandidateHost, LeaseWorld, WorldKind};
 use crate::candidate::SimulatedCandidate;
