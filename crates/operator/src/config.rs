@@ -1,4 +1,4 @@
-//! The operator's command line, and the defaults for clusters that come from its flags.
+//! The operator's command line, and the cluster defaults that its flags set.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -42,9 +42,9 @@ pub struct RunArgs {
     /// Name of this replica in the leader election and in Events.
     #[arg(long, env = "POD_NAME", default_value = "matriarch-operator")]
     pub identity: String,
-    /// A label of the operator's own pods, as `key=value`; repeat for several. The operator must reach the
-    /// members to restore a lost record. So their NetworkPolicy admits the pods in the operator's namespace
-    /// that have these labels. Without this flag, it admits every pod in that namespace.
+    /// A label of the operator's own pods, as `key=value`; repeat for several. The members' NetworkPolicy
+    /// admits pods with these labels from the operator's namespace, so that the operator can restore a lost
+    /// record. Without this flag, the policy admits every pod in that namespace.
     #[arg(long = "pod-label", env = "MATRIARCH_POD_LABELS", value_delimiter = ',')]
     #[arg(value_parser = parse_label)]
     pub pod_labels: Vec<(String, String)>,

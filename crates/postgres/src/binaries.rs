@@ -56,7 +56,7 @@ impl Binaries {
     /// `wanted`. Without either, uses the newest supported version.
     ///
     /// Searches `PATH` first, then the directories that Debian, the RPM packages and well-known container
-    /// images use. Runs `postgres --version` in each directory.
+    /// images use. Runs `postgres --version` in each directory that has all of [`PROGRAMS`].
     pub fn discover(data: Option<&Path>, wanted: Option<Major>) -> Result<Self, BinariesError> {
         let wanted = data.map(version_of).transpose()?.flatten().or(wanted);
         let places = search_directories();

@@ -38,7 +38,7 @@ impl Sample {
     }
 }
 
-/// Holds the time for which the work has made no progress.
+/// The error for stalled work, with the patience that ran out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no progress for {0:?}")]
 pub struct Stalled(pub Duration);
@@ -84,8 +84,8 @@ pub async fn run_unless_stalled<T>(
     }
 }
 
-/// How long to sleep before the next poll: 1% of `waited`, capped at a second, but at least `shortest`.
-/// Polling at this rate barely slows the work down, and adds little to a long wait.
+/// How long a polling loop should sleep: 1% of the time `waited` so far, capped at a second, but at least
+/// `shortest`. Long work is thus polled rarely, and its end is still noticed with little extra delay.
 pub fn poll_interval(waited: Duration, shortest: Duration) -> Duration {
     (waited / 100).clamp(shortest, SAMPLE_INTERVAL.max(shortest))
 }

@@ -61,8 +61,8 @@ SELECT pg_wal_replay_resume()
 /// Makes a running standby stream from `settings.protocol.upstream`, without a restart. The caller must check
 /// that the upstream's life and timeline history match the record (I11).
 ///
-/// Also resumes replay, because an interrupted attempt to seal may have left replay paused. That attempt's
-/// pause request may even be executed after the first resume, so this function resumes twice.
+/// Also resumes replay, because sealing pauses replay and may have been interrupted. The server may execute
+/// that pause request late, even after the first resume. So this function resumes twice.
 ///
 /// PostgreSQL itself pauses replay if some parameters are lower than on the primary (P19). In that case,
 /// resuming shuts the server down, and the agent starts it again with higher values.

@@ -258,7 +258,7 @@ pub(crate) fn merge(target: &mut Value, change: &Value) {
 
 /// Prints how long something took. Fails if `took` exceeds `limit`, which indicates a hang.
 ///
-/// If `took` exceeds `target`, notes the period in `world.slow_periods`. The members' logs of that period are
+/// If `took` exceeds `target`, adds the period to `world.slow_periods`. The members' logs of that period are
 /// then printed after the scenario.
 pub(crate) fn report_duration(
     world: &E2eWorld,

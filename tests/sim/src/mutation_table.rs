@@ -3,8 +3,8 @@
 //!
 //! Each seed gives one simulated run. Each rule has one of three purposes:
 //! - Safety: with the rule off, some seed must violate an invariant.
-//! - Redundancy: the rule repeats a main rule's protection. Some seed must fail with both rules off, but pass
-//!   with only the main rule off.
+//! - Redundancy: the rule backs up another rule, its *main rule*. Some seed must fail with both rules off,
+//!   but pass with only the main rule off.
 //! - Progress: with the rule off, the same seeds must have more downtime or use more epochs (`Cost`).
 //!
 //! Switching off a single redundancy or progress rule must never lose data.
@@ -16,18 +16,16 @@ use ha::Rules;
 use crate::mutation::{Cost, Mutation, Serves, WorldRules};
 use crate::run::{SeedKind, SeedOutcome, run};
 
-/// The markers around the table in a document.
 const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
 /// How many seeds must run without a safety violation when a redundancy or progress rule is switched off.
 const COMPARED_SEEDS: u64 = 150;
-/// How many more seeds `safety` tries after it has found a seed that only stalls the cluster (L1).
+/// How many more seeds the function `safety` tries after a seed has stalled the cluster without loss (L1).
 const EXTRA_SEEDS: u64 = 150;
 
 /// The number of seeds tried, and the text of the violation.
 type Caught = (u64, String);
 
-/// The result of testing one mutation.
 #[derive(Debug)]
 pub struct Row {
     pub mutation: &'static Mutation,
@@ -88,7 +86,7 @@ pub fn examine(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     }
 }
 
-/// Finds the first seed that fails without the rule and passes with it.
+/// Finds a seed that fails without the rule and passes with it.
 fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let kind = mutation.kind();
@@ -171,8 +169,8 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // `focus` lists the faults that matter to this mutation. Even seeds inject only those faults, so use
-    // only even seeds unless the list is empty.
+    // If a mutation has a `focus`, an even-numbered seed injects only the faults that matter to it. In that
+    // case, skip the odd-numbered seeds.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));

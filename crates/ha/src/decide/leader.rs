@@ -4,7 +4,7 @@
 //! - Enough standbys of the newest electorate have flushed the first WAL record that the server wrote after
 //!   becoming primary.
 //! - `synchronous_standby_names` is in effect.
-//! - The agent has read the next transaction id.
+//! - The agent has read the server's next transaction id, which becomes the `fence_xid`.
 //!
 //! In a steady state in quorum mode, the leader writes nothing to the API server (L2).
 
@@ -42,8 +42,8 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     }
     electorate_change::observe_standbys(ctx, primary);
     if switchover::switch_over(ctx, primary) {
-        // In asynchronous mode, the leader needs a lease to serve. Keep renewing it, because the leader
-        // serves clients during the checkpoint before its stop, which may outlast the lease.
+        // In asynchronous mode, the leader still needs its lease. A switchover begins with a checkpoint,
+        // during which the leader serves clients. That checkpoint may outlast the lease.
         asynchronous::renew_lease(ctx, primary);
         return;
     }
@@ -80,9 +80,9 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Sets `synchronous_standby_names` from the record's newest electorate, so the record always changes before
 /// the setting does (I9).
 ///
-/// Only a record that was read from the API server is used; the snapshot then has a `version`. The older copy
-/// in the promise may name an electorate that has since been removed, and an election could miss commits that
-/// such an electorate acknowledges.
+/// Does nothing without a `version`, because only a record that was read from the API server has one. A
+/// remembered record may name an electorate that has since been removed. An election could miss the commits
+/// that such an electorate acknowledges.
 fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.snapshot.version.is_none() && ctx.holds(Rule::NamesOfReadRecord) {
         return;
@@ -97,9 +97,9 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Allows other members to rewind to this leader once its epoch is committed, which means that the record has
 /// a `fence_xid` (I12).
 ///
-/// Under `whenShort: block`, committing the epoch may need a flush from a member that has to rewind first.
-/// To end this deadlock, rewinds are also allowed once `shrink_after` has passed. Such an early rewind puts
-/// that member's copy at risk, but no acknowledged commit.
+/// With `whenShort: block`, the epoch may wait for a flush from a member that has to rewind first. To end
+/// this deadlock, rewinds are also allowed once the epoch is older than the setting `shrink_after`. Such an
+/// early rewind puts that member's copy at risk, but no acknowledged commit.
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
@@ -151,14 +151,14 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.view.route == (Route::Here { epoch }) {
         ctx.memory.published = Some(epoch);
     } else if !(ctx.view.terminating && ctx.memory.published == Some(epoch)) {
-        // A terminating pod does not publish again after its route was removed (K3). It leads only for a
-        // moment, and each extra change of the EndpointSlice would delay the switch to the new leader (K4).
+        // A terminating leader does not publish again after its route was removed (K3). It is about to be
+        // replaced, and each extra change of the EndpointSlice would delay the switch to the new leader (K4).
         ctx.order(RouteAction::Publish { epoch });
     }
 }
 
 /// Whether `whenShort: block` forbids serving, because the electorate requires fewer acknowledgements than
-/// the user asked for.
+/// the user asked for. The user's number is capped at the number of electable peers.
 fn lacks_acknowledgers(ctx: &DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let others = settings.electable.iter().filter(|name| **name != ctx.me().name).count();

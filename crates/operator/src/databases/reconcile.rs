@@ -50,8 +50,8 @@ pub(super) async fn reconcile(
     context: Arc<DatabasesContext>,
 ) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    // `referenced_clusters` holds the clusters that resources refer to. Remove the entry before reading the
-    // resources: a later removal could erase the reference of a resource that was created meanwhile.
+    // Take the cluster's entry out now, and put it back unless no resource refers to the cluster any more.
+    // Removing it only at the end could erase what a newly created resource has added to it meanwhile.
     let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_resources(&context, &key.0, &key.1, &from));
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));
@@ -64,7 +64,7 @@ pub(super) async fn reconcile(
 }
 
 /// Reconciles all resources of one cluster. Returns `None` if no resource refers to the cluster any more.
-/// `from` lists the namespaces of the resources, even those that `spec.databaseNamespaces` does not allow.
+/// `from` lists the resources' namespaces, including any that `spec.databaseNamespaces` does not allow.
 pub async fn reconcile_resources(
     context: &DatabasesContext,
     namespace: &str,
@@ -76,8 +76,8 @@ pub async fn reconcile_resources(
         Box::pin(report_missing_cluster(calls, namespace, name, from)).await?;
         return Ok(Some(Action::await_change()));
     };
-    // Also read every namespace that the cluster allows. If a resource were missing from the published list
-    // even once, the leader would treat it as new when it reappears.
+    // Also read every namespace that the cluster allows, so that the published list is complete. The leader
+    // forgets a resource that is missing from the list even once, and treats it as new when it reappears.
     let from: BTreeSet<String> = from.iter().chain(&cluster.spec.database_namespaces).cloned().collect();
     let (mut roles, mut databases, unreadable) =
         Box::pin(read_resources(calls, namespace, name, &from)).await?;

@@ -27,7 +27,7 @@ pub struct ClusterFacts {
     pub cluster: String,
     /// How many members the user wants; 0 stops the cluster.
     pub instances: u32,
-    /// The members listed in the ConfigMap with the members' settings. Used only while `instances` is 0.
+    /// The members that the settings ConfigMap lists now. They stay listed while `instances` is 0.
     pub planned_members: BTreeSet<String>,
     /// `spec.replicas` of the StatefulSet, or `None` if there is no StatefulSet.
     pub replicas: Option<u32>,
@@ -50,9 +50,9 @@ pub struct ClusterFacts {
     /// How many acknowledgements a commit needs from the newest electorate.
     pub acks: u32,
     pub when_short: WhenShort,
-    /// How long a pod may stay unscheduled before the operator deletes its claim. `None` means forever.
+    /// After a pod has been unscheduled for this long, the operator deletes the pod's claim. `None`: never.
     pub replace_after: Option<Duration>,
-    /// The certificate digest that each existing or expected member last reported, if it has reported one.
+    /// The digest of the certificates that each member uses, by pod name. `None` if it has reported none.
     pub certificates: BTreeMap<String, Option<String>>,
     /// The zone of each member's node, by pod name. Omits nodes that the operator cannot read.
     pub zones: BTreeMap<String, String>,
@@ -73,11 +73,10 @@ pub struct MemberFacts {
     pub terminating_for: Duration,
     /// No container other than an init container has run, so replacing the pod loses nothing.
     pub never_started: bool,
-    /// The reason why the pod does not become ready, if one is known.
     pub obstacle: Option<PodObstacle>,
     pub age: Duration,
-    /// How long an unready pod's PostgreSQL container has been running. Time before the pod's last change of
-    /// readiness does not count. Meaningless for a ready pod.
+    /// How long the pod has been unready while its PostgreSQL container runs. A restart of the container
+    /// resets this time. Meaningless for a ready pod.
     pub unready_for: Duration,
     /// The agent reports progress in a long replay, rewind or clone.
     pub recovering: bool,
@@ -210,7 +209,6 @@ pub fn is_unscheduled(pod: &Pod) -> bool {
     !assigned && scheduling_failure(pod).is_some()
 }
 
-/// The condition `PodScheduled`, if it is false.
 pub fn scheduling_failure(pod: &Pod) -> Option<&PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
     conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")
@@ -221,7 +219,7 @@ pub fn pod_phase(pod: &Pod) -> Option<&str> {
 }
 
 /// Whether the leader is ready, and the write Service's EndpointSlice lists it with the record's epoch. A
-/// leader publishes its address there only after its own first write has succeeded (§4 step 8).
+/// leader publishes its address there only when it may serve clients (§4 step 8).
 fn is_writable(
     cluster: &PostgresCluster,
     observed: &ObservedObjects,
@@ -316,8 +314,8 @@ fn reported_certificates(
 
 /// The annotation in which `kubectl rollout restart` writes a timestamp. New pods inherit the annotation.
 const KUBECTL_RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
-/// A `kubectl rollout restart` older than this is ignored. Earlier operator versions never acted on that
-/// command, and an operator upgrade must not restart members for a long-forgotten request.
+/// A `kubectl rollout restart` older than this is ignored. An older operator may have left the request
+/// unanswered, and an upgrade of the operator must not restart members for a long-forgotten request.
 const MAX_RESTART_REQUEST_AGE: SignedDuration = SignedDuration::from_hours(24);
 
 /// The timestamp of a recent `kubectl rollout restart`, if there was one.
@@ -345,7 +343,7 @@ fn member_facts(
             let ready = seen.ready == Some(true) && !seen.finished;
             let report = reported.iter().find(|member| member.name == seen.name);
             // Ignore a report about an older spec, which may have had other parameters. Accept a report
-            // without `observedGeneration`: old agents omit it, and they outlive an operator upgrade.
+            // without `observedGeneration`: old agents omit it, and still run after an operator upgrade.
             let pending = report
                 .filter(|member| {
                     member.observed_generation.is_none_or(|seen| Some(seen) >= cluster.metadata.generation)

@@ -25,7 +25,6 @@ pub enum WalLevel {
     Logical,
 }
 
-/// What happens to complete WAL segments.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum ArchiveMode {
     #[default]
@@ -52,7 +51,7 @@ pub struct ServerTls {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Protocol {
     pub major: Major,
-    /// `*` in pods.
+    /// In a pod, this is always `*`.
     pub listen_addresses: String,
     pub layout: Layout,
     /// The name in process titles.
@@ -67,7 +66,7 @@ pub struct Protocol {
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<UpstreamServer>,
     pub archive: ArchiveMode,
-    /// Overrides for parameters that are too low for this standby to replay its WAL (see [`floors`], P19).
+    /// Parameters that this standby must raise to its primary's values to replay WAL (see [`floors`], P19).
     pub floors: BTreeMap<String, u64>,
 }
 
@@ -200,12 +199,11 @@ fn truncate_name(name: &str) -> &str {
     name.get(..end).unwrap_or_default()
 }
 
-/// Some parameters must be at least as high on a standby as on its last primary (P19). `control` has that
-/// primary's values, and `wanted` has the values of `postgresql.conf`. Returns the primary's value of each
-/// parameter that is too low in `wanted`.
+/// Returns the parameters that a standby must raise, each with the value of its last primary. `control` has
+/// that primary's values, and `wanted` has the values of `postgresql.conf`.
 ///
-/// With too low a value, a standby pauses replay at the WAL record that holds the primary's higher value. A
-/// promotion then shuts the standby down.
+/// Some parameters must not be lower on a standby than on its primary. If one is lower, the standby pauses
+/// replay, and an attempt to promote it shuts it down (P19).
 pub fn floors(
     control: &ControlData,
     wanted: &BTreeMap<String, String>,

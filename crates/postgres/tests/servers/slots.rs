@@ -19,7 +19,7 @@ async fn slot_of(session: &Session, member: Incarnation) -> Slot {
     all.into_iter().find(|slot| slot.member == member).unwrap_or_else(|| panic!("{member} has no slot"))
 }
 
-/// The `xmin` of the member's slot. VACUUM keeps the rows that transactions from `xmin` on have deleted.
+/// The `xmin` of the member's slot. VACUUM keeps rows that were deleted by this or a later transaction.
 async fn xmin_of(session: &Session, member: &PgMember) -> String {
     let query = "SELECT xmin::text FROM pg_replication_slots WHERE slot_name = $1::text::name";
     let name = ha::types::application_name(member.incarnation);

@@ -29,7 +29,7 @@ const PARAMETERS: [(&str, &str); 7] = [
     ("checkpoint_timeout", "30min"),
 ];
 
-/// The two members. Dropping this kills them.
+/// Dropping this kills both members.
 pub(super) struct AgentPair {
     pub(super) members: Vec<LocalMember>,
     api: FakeApiServer,
@@ -96,8 +96,8 @@ impl AgentPair {
         Ok(())
     }
 
-    /// Kills every process of both members, as a power cut would. The standby dies first, because it would
-    /// clear its replication settings for an election if it saw the primary die. The benchmark needs those
+    /// Kills every process of both members, as a power cut would. The standby must die first: if it saw the
+    /// primary die, it would clear its replication settings for an election. The benchmark needs those
     /// settings when it copies the standby's data directory.
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());

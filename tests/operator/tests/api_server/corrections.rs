@@ -5,7 +5,7 @@
 //!
 //! - keeps the version or image that it chose before the correction;
 //! - waits for a pod to be ready before replacing it;
-//! - does not recreate a claim.
+//! - keeps a claim that has the old storage class or size.
 
 use api::names;
 use api::settings::MemberSettings;
