@@ -9,14 +9,14 @@
 //!
 //! **Which members must answer.** A member that does not answer may have won a later epoch. So every current
 //! member must answer, and so must every member that the newest record names. The record also names one life
-//! of the leader, the *recorded life*. That life may be the only one that knows the leader's last swap. So it
-//! must answer, unless a later life of the same member knows that the recorded life has ended.
+//! of the leader, the *recorded life*. That life must answer, because it may be the only one that knows its
+//! last swap. A later life of the same member may answer instead if it knows that the recorded one has ended.
 //!
-//! A *former member* has been removed from the cluster but still has a volume. It must answer unless both
-//! ways to begin a later epoch are ruled out (I3, I4):
-//! - An election needs seals. It is ruled out if no member in the record is sealed for a later epoch. In
-//!   asynchronous mode, elections need no quorum of seals, so former members must always answer.
-//! - The recorded life can raise the epoch by itself. This is ruled out if that life answers.
+//! A *former member* has been removed from the cluster but still has a volume. It need not answer if no later
+//! epoch can have begun. That is certain if all of these hold (I3, I4):
+//! - No member in the record is sealed for a later epoch, so there was no election.
+//! - The cluster is not in asynchronous mode, where an election needs no quorum of seals.
+//! - The recorded life has answered, so it has not raised the epoch by itself unnoticed.
 //!
 //! **How to write the record.** Create an empty Lease before asking the members, then write the record to it
 //! with a compare-and-swap. Creating the Lease with the record in one request would be unsafe: the request
@@ -55,7 +55,7 @@ pub struct Kept {
     /// Whether an older life of this member was the leader and may still run. The answering life may not know
     /// everything that the older life wrote (§2).
     pub older_life: bool,
-    /// The member's seal. `None` if the answer comes from an older version of the agent.
+    /// The member acknowledges nothing of an epoch below this one. `None` from older versions of the agent.
     #[serde(default)]
     pub sealed_below: Option<Epoch>,
 }

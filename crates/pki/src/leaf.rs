@@ -1,4 +1,4 @@
-//! The certificates that an authority signs: server, peer and client. The kinds are not interchangeable.
+//! The certificates that a CA signs: server, peer and client. The kinds are not interchangeable.
 
 use crate::{
     authority::{AuthorityError, common_name},

@@ -53,8 +53,8 @@ pub(crate) struct Arguments {
     /// `--settings '{"spec":{"image":"rig.test/pg-clock:17"}}'`.
     #[arg(long, value_delimiter = ',', value_enum)]
     faults: Vec<Fault>,
-    /// A second fault for the current leader. It is injected once the first fault has caused a new epoch, or
-    /// after one second if no new epoch is expected.
+    /// A second fault. It is injected once the first fault has caused a new epoch, or after one second if no
+    /// new epoch is expected. It hits the member that leads at that time.
     #[arg(long, value_enum)]
     then: Option<Fault>,
     /// The number of repetitions of each fault, including those that are already in the file.

@@ -220,8 +220,7 @@ impl World {
         }
     }
 
-    /// Closes the gate and tells PostgreSQL to promote. This is the second step of a promotion. The first
-    /// step wrote the history files and `synchronous_standby_names`.
+    /// Closes the gate and tells PostgreSQL to promote. This is the step after `begin_promotion`.
     pub(crate) fn tell_postgres_to_promote(&mut self, m: usize, life: u64, timeline: u32, names: Names) {
         let close = self.world_rules.close_gate;
         let Some(member) = self.members.get_mut(m) else { return };

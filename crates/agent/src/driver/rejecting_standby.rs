@@ -26,7 +26,7 @@ pub(super) struct RejectingStandby {
     run: u64,
     /// Since when the server has rejected connections.
     since: Option<Instant>,
-    /// Whether the server also rejected connections before its last restart. If so, there is no grace period.
+    /// Whether the previous run rejected connections and had a known position. Skips `STARTUP_GRACE` if so.
     rejected_before: bool,
     read_at: Option<Instant>,
     /// A lower bound for the end of the standby's WAL.

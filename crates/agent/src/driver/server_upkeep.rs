@@ -61,7 +61,7 @@ pub(crate) enum Upkeep {
     Restart,
     /// Maintain the other members' replication slots.
     Slots,
-    /// Open a standby's gate for readers. A former leader first waits until `pgwrite` points elsewhere.
+    /// Open a standby's gate for readers. A former leader waits until `pgwrite` stops sending it writers.
     Readers,
     /// Close this standby's gate if it is the successor in a switchover, so that its promotion is faster.
     Succession,
@@ -87,7 +87,7 @@ impl Upkeep {
         }
     }
 
-    /// Returns the protocol actions whose urgency this task has when it competes with another act.
+    /// When this task competes with another act, it counts as these protocol actions.
     pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
         match self {
             Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],

@@ -132,7 +132,7 @@ impl ProcessTable {
     }
 }
 
-/// Sends SIGKILL, unless the process has already ended. Where pidfds are available, also spares a reused PID.
+/// Sends SIGKILL, unless the process has ended. Only without pidfds can it hit a process that reuses the PID.
 pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(()) };
     let killed = match pidfd_open(number, PidfdFlags::empty()) {

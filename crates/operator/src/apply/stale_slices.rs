@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{endpoint_slices::SliceState, pods::PodFacts};
 
 /// Whether any endpoint is stale: its pod is not in `pods`, has ended, or no longer has the endpoint's
-/// address. `pods` must have been listed after the slice was read.
+/// address. `pods` must have been listed after the slice was read, or a new pod could seem to be gone.
 pub fn is_stale(slice: &SliceState, pods: &[Pod]) -> bool {
     let pods: Vec<PodFacts> = pods.iter().filter_map(PodFacts::of).collect();
     slice.endpoints.iter().any(|(uid, addresses)| {

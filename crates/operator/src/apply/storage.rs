@@ -7,9 +7,9 @@ use kubernetes::{Calls, delete::Deletion};
 use super::{applier::Applier, error::ApplyError};
 use crate::{ownership::is_owned_by, validate::cluster::ValidatedCluster, writes::merge_patch};
 
-/// Returns whether the StatefulSet was applied. Kubernetes does not allow changing a claim template, so a
-/// StatefulSet with an outdated one is deleted instead. The pods keep running, and the next reconciliation
-/// recreates the StatefulSet (K13).
+/// Kubernetes does not allow changing a claim template. So if the template is outdated, this deletes the
+/// StatefulSet and returns false. The pods keep running, and the next reconciliation recreates the
+/// StatefulSet (K13).
 pub(super) async fn apply_stateful_set(
     applier: &Applier,
     cluster: &ValidatedCluster,

@@ -20,7 +20,7 @@ use crate::process_work::ProcessWork;
 use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// Multiplies the stall timeout (`patience`) until the first byte arrives. The source server first writes a
+/// The wait for the first byte may last this many times `patience`. The source server first writes a
 /// checkpoint and estimates the size of the backup, and shows no progress during that time.
 const STARTUP_PATIENCE_FACTOR: u32 = 12;
 

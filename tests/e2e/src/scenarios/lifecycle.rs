@@ -152,10 +152,10 @@ fn priority(pod: &str, value: &Value) -> Value {
 /// Deletes the pod of a one-member cluster, first gracefully and then by force. A leader that stops must
 /// remove its address from the Service `pgwrite`, because another pod may get that address next (K3).
 ///
-/// The address of a pod that was deleted by force may stay for a while. The pod's object is gone at once,
-/// before an agent or the operator can remove the address.
+/// After the deletion by force, the test tolerates a stale address, because the pod's object is gone before
+/// an agent or the operator can remove the address.
 ///
-/// The operator's removal of an address is tested in `tests/operator`, because here the member returns first.
+/// Here the member is back before the operator removes the address, so `tests/operator` tests that removal.
 pub(crate) async fn single(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("single").await?;
     let change = json!({"spec": {"instances": 1}});

@@ -11,9 +11,9 @@ impl World {
         self.oracle.asked.insert((forced.member, forced.epoch));
     }
 
-    /// Whether there was a forced promotion, and the current life of member `m` has won neither that epoch
-    /// nor a later one. Such a life may still acknowledge commits or show them to readers. Those commits are
-    /// part of the accepted loss.
+    /// Whether a forced promotion began an epoch, and the current life of member `m` has won neither that
+    /// epoch nor a later one. Such a life may still acknowledge commits or show them to readers. Those
+    /// commits are part of the accepted loss.
     pub(super) fn is_forced_out(&self, m: usize) -> bool {
         let Some(forced) = self.oracle.forced else { return false };
         let boot = self.boot(m);
@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Checks that a forced promotion was requested for this member and epoch, and that no request is used
-    /// twice (F1). Then removes the WAL records that member `m` lacks from those that clients rely on.
+    /// twice (F1). Clients can then no longer rely on WAL records that the new leader `m` lacks.
     pub(super) fn judge_forced_win(&mut self, m: usize, old: &Record, new: &Record) {
         let Some(member) = self.members.get(m) else { return };
         let asked = (member.name.clone(), old.epoch);

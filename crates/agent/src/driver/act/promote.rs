@@ -6,8 +6,8 @@
 //! - The gate is closed, and `synchronous_standby_names` is in effect.
 //! - PostgreSQL can choose only the timeline in the record (I11).
 //!
-//! An interrupted promotion is never repeated under the same record. A server that restarts in the middle of
-//! one can come up writable on the old timeline (P24).
+//! An interrupted promotion is never repeated under the same record, because a server that restarts during a
+//! promotion can come up writable on the old timeline (P24).
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -143,7 +143,7 @@ async fn close_gate(context: &Context, session: &Session, settings: &ServerSetti
 /// and the next regular checkpoint is minutes away (P22).
 ///
 /// Call this after the gate has opened, because the checkpoint's fsyncs would slow the WAL flushes that the
-/// gate waits for. Call it earlier only if the quorum needs a member that must rewind first (I12).
+/// gate waits for. Call it earlier only if a member must rewind before the epoch can be committed (I12).
 pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     let mut begun = context.first_checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
     if begun.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {

@@ -13,7 +13,7 @@ use crate::wait;
 use crate::world::E2eWorld;
 
 const POD: &str = "pools";
-/// Timeout for every pool's first write. It is long because five language runtimes start on half a CPU.
+/// Timeout until all pools have written. It is long because five language runtimes start on half a CPU.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for the test programs to exit. The programs themselves give up after three minutes.
 const END_TIMEOUT: Duration = Duration::from_secs(240);
