@@ -32,8 +32,8 @@ pub(crate) fn xtask<const N: usize>(arguments: [&str; N]) -> Result<Command> {
 
 /// Returns a cargo command. It uses the cargo that started xtask, or else the cargo in `PATH`.
 ///
-/// The command does not inherit the environment variables that describe the xtask package, because they
-/// differ between checkouts. When they change, cargo rebuilds `ring` and every crate that uses TLS.
+/// The command does not inherit the environment variables that describe the xtask package. They differ
+/// between checkouts, and a different value would make cargo rebuild `ring` and every crate that uses TLS.
 pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(arguments).current_dir(root());

@@ -25,7 +25,7 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
     let (reader, writer) = std::io::pipe().context("making a pipe")?;
     command.stdin(Stdio::null()).stdout(writer.try_clone().context("copying a pipe")?).stderr(writer);
     let mut child = command.spawn().with_context(|| format!("starting {}", describe(&command)))?;
-    drop(command); // Closes our copies of the pipe's write end, or the reader would never see EOF.
+    drop(command); // Closes our copies of the pipe's write end, so that the reader can see EOF.
 
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || {

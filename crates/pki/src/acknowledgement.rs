@@ -1,6 +1,6 @@
 //! Each member reports a digest of the certificates that it uses. This module computes that digest (K10).
 //!
-//! The operator computes the same digest from the authorities and certificates that it has published. Equal
+//! The operator computes the same digest from the CA bundles and certificates that it has published. Equal
 //! digests prove that the member has loaded all those files. A different or missing digest proves nothing.
 
 use std::collections::BTreeMap;

@@ -40,8 +40,8 @@ impl Child {
 
 /// Lists the children of `parent`. Skips a process that exits meanwhile, or that this user may not inspect.
 ///
-/// Zombies are included and have no title. A zombie still counts, because the postmaster may start a
-/// replacement as soon as it has reaped the zombie.
+/// Zombies are included and have no title. Callers must not treat a zombie as gone, because the postmaster
+/// has yet to reap it and may then start a replacement.
 pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {

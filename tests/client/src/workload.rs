@@ -141,7 +141,7 @@ pub(crate) struct Transfer {
     pub(crate) amount: i64,
 }
 
-/// The transfer that attempt `n` makes. It assumes at least two accounts.
+/// The transfer that attempt `n` makes. If `accounts` is less than 2, it counts as 2.
 pub(crate) fn transfer(n: i64, accounts: i32) -> Transfer {
     let accounts = i64::from(accounts.max(2));
     let source = n.rem_euclid(accounts);

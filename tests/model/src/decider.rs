@@ -53,7 +53,7 @@ type MemoTable<K, V> = Mutex<HashMap<K, V, BuildHasherDefault<FastHasher>>>;
 pub struct Decider {
     rules: Rules,
     settings: Settings,
-    /// A deliberate bug: the agent trusts a new `synchronous_standby_names` as soon as `SHOW` returns it.
+    /// Turns on a deliberate bug: the agent trusts new standby names as soon as `SHOW` returns them.
     believes_show: bool,
     decisions: MemoTable<Knowledge, Arc<[ModelAction]>>,
     announcements: MemoTable<OwnState, PeerState>,

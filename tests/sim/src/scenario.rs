@@ -185,7 +185,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             }
         }
         ["keeps-late", name] => {
-            // Simulate a write that never ends, so that this agent stores no more records in its promise.
+            // Simulate a disk write that never ends, so this agent stores no more records in its promise.
             let m = member(world, name)?;
             let agent = world.pod_mut(m).and_then(|pod| pod.agent.as_mut());
             agent.context("no agent")?.keeping = true;
@@ -268,7 +268,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             let m = member(world, name)?;
             anyhow::ensure!(world.force_delete(m), "{name} is no primary");
         }
-        // A human confirms that the leader's old life has ended. Works only after its pod has changed nodes.
+        // A human confirms that the leader's old life has ended. The leader must be on another node by now.
         ["attest"] => world.attest(),
         ["end-ghosts"] => {
             for z in world.member_count()..world.members.len() {

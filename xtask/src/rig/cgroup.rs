@@ -120,7 +120,7 @@ pub(crate) fn freeze(name: &str, frozen: bool) -> Result<()> {
 }
 
 /// Thaws the group `name` and all groups below it, or all groups of this rig if `name` is [`cgroup_prefix`].
-/// In cgroup v1, a frozen process cannot even be killed.
+/// Call this before killing processes, because a frozen process cannot be killed in cgroup v1.
 pub(crate) fn thaw_all(name: &str) {
     for root in roots(name) {
         walk(&root, &mut |group| {

@@ -1,8 +1,8 @@
 //! The pod is ready when PostgreSQL accepts connections in the role that the record gives it (K7).
 //!
-//! While a leader serves, a standby is ready only if it streams from that leader. A standby stays ready
-//! during an election, because it still serves reads. It also stays ready while the API server is
-//! unreachable. A lagging standby stays ready too, but is removed from the Service `pgread`.
+//! While a leader serves, a standby must stream from it to be ready. A broken stream has a grace period.
+//! A standby stays ready during an election, because it still serves reads. It also stays ready while the API
+//! server is unreachable. A lagging standby stays ready too, but is removed from the Service `pgread`.
 
 use ha::{Gate, Postgres, Record, RecordView, View};
 use serde::Serialize;

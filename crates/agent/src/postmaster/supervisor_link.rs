@@ -123,7 +123,7 @@ impl SupervisorLink {
     }
 }
 
-/// Sends packets without blocking. The socket always has room, because the supervisor keeps reading.
+/// Sends packets without blocking. The socket has room as long as the supervisor keeps reading.
 #[derive(Debug, Clone)]
 pub(super) struct SupervisorSender(Arc<UnixDatagram>);
 

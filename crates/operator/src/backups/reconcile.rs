@@ -106,8 +106,8 @@ pub async fn reconcile_backups(
     }
     let BackupPlan { requests, statuses, missing, outdated } = make_plan(&cluster, objects);
     let text = (!requests.is_empty()).then(|| serde_json::to_string(&requests).unwrap_or_default());
-    // Write the statuses first, and then the list of requests that the leader reads. The leader forgets a
-    // failure as soon as the request leaves that list, so the failure must already be in the status.
+    // Write the statuses first, and then the list of requests that the leader reads. Once a request leaves
+    // that list, the leader forgets that its backup failed. So the failure must already be in the status.
     for (object, status) in &statuses {
         write_status(calls, object, status).await?;
     }
@@ -169,7 +169,6 @@ async fn write_status(
     status: &PostgresBackupStatus,
 ) -> Result<(), CallError> {
     match calls.apply_status(FieldManager::OPERATOR_STATUS, object, status).await {
-        // The object was deleted meanwhile.
         Err(error) if error.class() == ErrorClass::NotFound => Ok(()),
         written => written.map(drop),
     }

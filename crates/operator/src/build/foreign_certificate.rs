@@ -2,8 +2,7 @@
 //!
 //! Standbys verify the server certificate just as clients do, so a bad certificate would stop replication.
 //! The operator therefore checks a new certificate first. If the check fails, the last good certificate stays
-//! in use. Shortly before that certificate expires, the operator falls back to one from the cluster's own
-//! authority.
+//! in use. Shortly before it expires, the operator falls back to a certificate from the cluster's own CA.
 
 use api::{
     Tls, names,
@@ -29,7 +28,7 @@ struct ForeignCertificate {
     host: String,
 }
 
-/// Replaces the server certificate with the user's certificate, and lets clients trust its authority.
+/// Replaces the server certificate with the user's certificate, and lets clients trust its CA.
 pub fn substitute(
     certificates: &mut Certificates,
     cluster: &ValidatedCluster,
@@ -39,9 +38,9 @@ pub fn substitute(
     let Some(tls) = &cluster.spec.tls else { return };
     let current = observed.certificates.server.as_ref();
     let current = current.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
-    // Older agents expect the leader's host name in the certificate, so they would refuse the user's
-    // certificate. A failed roll-out returns to the last good pod template. So do not begin to use the user's
-    // certificate until that template has the current agent image.
+    // Older agents would refuse the user's certificate, because they expect the leader's host name in it.
+    // So begin to use it only when the last good pod template has the current agent image. Until then, a
+    // failed roll-out could return to that template and bring an older agent back.
     let containers = observed.last_good_pod().and_then(|pod| pod.init_containers).unwrap_or_default();
     let agent = containers.into_iter().find(|it| it.name == names::INSTALL_CONTAINER).and_then(|it| it.image);
     if current.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {

@@ -72,8 +72,8 @@ pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> 
     plan
 }
 
-/// Whether deleting `pod` would lose a good copy of the data. This is the case if a user has deleted the
-/// claim of a ready member. Kubernetes keeps a deleted claim only as long as its pod exists (S6).
+/// Whether `pod` is ready and a user has deleted its claim. Kubernetes keeps a deleted claim only as long as
+/// its pod exists, so deleting the pod would lose a good copy of the data (S6).
 fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
     facts
         .members
@@ -84,10 +84,10 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
 fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // With `whenShort: block`, the leader never removes its last electable standby from the electorate. To
-    // shrink the cluster to one member, the operator must therefore mark the leaving standbys unelectable.
-    // But a leader that accepts no writes may have failed, and a ready standby could succeed it. In that
-    // case the standbys stay electable.
+    // To shrink the cluster to one member, mark the leaving standbys unelectable. With `whenShort: block`,
+    // the leader would otherwise never remove the last of them from the electorate.
+    // Do not mark them while the leader accepts no writes and one of them is ready. The leader may have
+    // failed, and that standby could replace it.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
@@ -109,7 +109,7 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
     };
     if stops {
         // The cluster is scaled to zero. Keep the members in the plan, so that their replication slots and
-        // roles survive the stop.
+        // replication roles survive the stop.
         plan.instructions.members =
             &facts.planned_members | &members(facts.replicas.unwrap_or_default().max(1));
         return plan;

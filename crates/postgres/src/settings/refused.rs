@@ -10,7 +10,7 @@ pub enum ParameterRefusal {
     TooLow { name: String, least: u64 },
 }
 
-/// Returns why a user's parameter is refused, or `None`. Like PostgreSQL, it ignores the case of names.
+/// Returns why a user's parameter is refused, or `None`. Names are case-insensitive, as in PostgreSQL.
 pub fn refused(name: &str, value: &str) -> Option<ParameterRefusal> {
     let lower = || name.to_ascii_lowercase();
     if ::parameters::is_owned(name) {

@@ -101,7 +101,7 @@ pub(crate) async fn members(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Returns the member's incarnation (its volume's random number) from the newest electorate.
+/// Returns the member's incarnation from the newest electorate.
 fn incarnation(seen: &ClusterSnapshot, name: &str) -> Option<ha::Incarnation> {
     let electorate = seen.record.as_ref()?.current_electorate()?;
     electorate.members.iter().find(|member| member.name.0 == name).map(|member| member.incarnation)

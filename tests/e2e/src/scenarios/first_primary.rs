@@ -57,8 +57,8 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// Creates one cluster per case, all at once. One more cluster names its database `postgres`. That is no
-/// mistake, although the database always exists, so this cluster must start without a correction.
+/// Creates one cluster per case, all at once. One more cluster asks for the database `postgres`, which always
+/// exists. That is no mistake, so this cluster must start without a correction.
 ///
 /// Fails if an error appears only in a pod's log, or if a correction is refused or never takes effect.
 pub(crate) async fn corrected(world: &E2eWorld) -> Result<()> {

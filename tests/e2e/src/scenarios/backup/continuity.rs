@@ -54,7 +54,7 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     wait_for_backup(world, &cluster).await?;
     expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, "1,2,3").await?;
 
-    // Restore the former leader's timeline. The restore must skip backups taken after the forced promotion.
+    // A restore to the former leader's timeline must skip the backups taken after the forced promotion.
     expect_rows(world, &restore(world, &cluster, "earlier", json!({"timeline": timeline})).await?, "1,2,99")
         .await?;
     let named =
