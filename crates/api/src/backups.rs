@@ -55,7 +55,7 @@ pub struct PostgresBackupSpec {
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// Name of the existing backup that this object represents, as in the repository. Set by the operator.
+    /// Name of the backup in the repository, if this object represents an existing one. Set by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub existing: Option<String>,
@@ -158,8 +158,8 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Returns the backups that found damaged pages. pgBackRest also marks a backup as damaged if it builds
-    /// on a damaged one. The result leaves those out. `backups` must be sorted oldest first.
+    /// Returns the damaged backups, except those that build on a damaged backup: pgBackRest marks such a
+    /// backup as damaged even if it found no damaged page itself. `backups` must be sorted oldest first.
     pub fn sources_of_damage(backups: &[Self]) -> impl Iterator<Item = &Self> {
         let mut follows_damage = false;
         backups.iter().filter(move |backup| {

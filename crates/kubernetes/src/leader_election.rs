@@ -5,11 +5,11 @@
 //! [`ElectionView`].
 //!
 //! A leader may act only until a deadline, which counts from the time when its last successful write was
-//! sent. The Lease is released only after the program has ended its work as the leader
+//! sent. The Lease is released only after the leader's work has ended or that deadline has passed
 //! (`tests::the_lease_is_released_only_after_the_work_ended`).
 //!
 //! Candidates wait for one lease duration (TTL) before they acquire a Lease that is missing or was never
-//! held. An earlier Lease may have been deleted, and its holder may still be acting.
+//! held, because the holder of an earlier, deleted Lease may still be acting.
 //!
 //! Candidates need the RBAC permission `create` only if nobody creates the Lease beforehand.
 
@@ -76,7 +76,7 @@ impl Leadership {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ElectionView {
     pub leadership: Leadership,
-    /// Identity and name of the last known holder of the Lease.
+    /// The last known holder of the Lease: its identity (unique to one run of a process) and its name.
     pub holder: Option<(String, String)>,
     pub epoch: Option<u64>,
     /// When the term of `holder` will end if the Lease is not renewed.
@@ -343,8 +343,8 @@ impl Election {
                 ("create", self.create(&lease).await)
             }
             Request::Replace { on, content } => {
-                // The update is built from `self.lease`. If its version is not `on`, send nothing and answer
-                // `Lost`, which makes the state machine read the Lease again.
+                // If `self.lease` is not the version that the request expects, send nothing. The answer
+                // `Lost` makes the state machine read the Lease again.
                 let known = self.lease.as_ref().filter(|lease| lease::version(lease) == *on);
                 let built =
                     known.map(|known| lease::build_lease(Some(known), &self.namespace, &self.name, content));

@@ -64,8 +64,7 @@ async fn serve_connection(
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     tokio::select! {
-        // Poll the connection first, so that closing it as the oldest does not drop a request that has
-        // already arrived.
+        // Poll the connection first, so that an eviction does not drop a request that has already arrived.
         biased;
         ended = server.serve_connection(TokioIo::new(stream), service) => {
             if let Err(error) = ended {

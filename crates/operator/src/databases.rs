@@ -1,7 +1,7 @@
 //! Forwards PostgresRoles and PostgresDatabases to their cluster's leader, whose agent applies them with SQL.
 //!
 //! The leader gets all of a cluster's roles and databases as one list, so one reconciliation handles them
-//! all. A separate controller runs it, so that it cannot delay the reconciliation of clusters. This
+//! all. This work has its own controller, so that it cannot delay the reconciliation of clusters. The
 //! controller makes no API requests for a cluster that has neither kind of resource.
 
 mod conditions;

@@ -139,13 +139,12 @@ pub async fn drop_roles_except(
 
 /// Creates the application's role, password and database in a new cluster. True if anything has changed.
 ///
-/// The password is set last, so it proves that the role and the database were created. Once it has been set,
-/// this function does nothing, even if a user drops, renames or reassigns these objects. Later passwords are
-/// set by [`passwords::apply`].
+/// Setting the password is the last step. Once that step has succeeded, this function does nothing, even if a
+/// user drops, renames or reassigns the role or the database. [`passwords::apply`] sets later passwords.
 ///
 /// The database `postgres` always exists, and most tools use it by default. If `application.database` is
-/// `postgres`, the application's role becomes the owner of that database. This is safe although the agent
-/// connects there, because the agent's sessions do not trust users' objects (`session.rs`).
+/// `postgres`, the application's role becomes the owner of that database. The agent can still connect there
+/// safely, because its `search_path` contains no user schema (`session.rs`).
 pub async fn ensure_application(
     session: &Session,
     application: &Application,

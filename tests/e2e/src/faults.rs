@@ -1,7 +1,7 @@
 //! Causes faults and ends them. If you add a fault, also add the code that ends it to [`end_all`].
 //!
-//! Most faults are noted in [`ActiveFaults`] before they are caused, so that `end_all` can clean up after one
-//! that fails halfway. Processes are identified by container and command line, because PIDs may be reused.
+//! Most faults are noted in [`ActiveFaults`] before they are caused, so that `end_all` also ends a fault that
+//! was only partly caused. Processes are identified by container and command line, because PIDs are reused.
 
 mod clock;
 mod fault;
@@ -73,8 +73,8 @@ impl Fault {
         }
     }
 
-    /// Causes the fault in Matriarch or Patroni. Does nothing for `Switchover`, because each of the two
-    /// systems has its own way to request one. Operator faults apply to `victim.operator`.
+    /// Causes the fault. Does nothing for `Switchover`, because the benchmark also runs Patroni, which has
+    /// its own way to request one. Operator faults apply to `victim.operator`.
     pub(crate) async fn inject_into(self, world: &E2eWorld, victim: &Victim) -> Result<()> {
         match self {
             Self::Switchover => Ok(()),

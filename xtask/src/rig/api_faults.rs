@@ -67,7 +67,6 @@ pub(crate) fn inject(layout: &RigLayout, fault: ApiFault) -> Result<()> {
     ))
 }
 
-/// Ends the fault, so that pods reach the API server directly again.
 pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     let Some(relay) = recorded(layout, NAME) else { return Ok(()) };
     // nft fails to delete a table that does not exist, so add the table first.

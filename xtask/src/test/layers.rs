@@ -288,8 +288,8 @@ pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result
 const RARE_IMAGES: [(&str, &[&str]); 2] =
     [("drivers", &["drivers", "drivers-pools"]), ("clouds", &["backup-stores"])];
 
-/// Whether the command-line arguments `names` and `all` select one of `scenarios`. Use it only for scenarios
-/// that do not run by default: it returns false if neither argument is given.
+/// Whether the command-line arguments `names` and `all` select one of `scenarios`. False if neither argument
+/// is given, so do not use this function for scenarios that run by default.
 fn is_any_chosen(scenarios: &[&str], names: &[String], all: bool) -> bool {
     let is_named = |scenario: &&str| names.iter().any(|name| scenario.contains(name.as_str()));
     if names.is_empty() { all } else { scenarios.iter().any(is_named) }

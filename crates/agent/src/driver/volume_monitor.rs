@@ -18,7 +18,7 @@ pub(crate) fn start(context: Arc<Context>) {
         let mut warned = None;
         loop {
             let measuring = Arc::clone(&context);
-            // A panic in the measurement is logged and does not end the loop.
+            // Ignore a panic in the measurement. It is already printed, and a release build aborts on it.
             let _ = tokio::task::spawn_blocking(move || measuring.volume.measure(&measuring.layout)).await;
             if let Some(space) = context.volume.space() {
                 warned = update_warning(&context, space, warned).await;

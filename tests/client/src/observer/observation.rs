@@ -48,7 +48,8 @@ pub(crate) struct MemberSample {
     pub(crate) server: Option<IpAddr>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<u16>,
-    /// For a primary: the timeline that it writes to. For a standby: the timeline of its last restart point.
+    /// The timeline that a primary writes to. For a standby, the timeline of the last restart point or of the
+    /// minimum recovery point, whichever is higher.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeline: Option<u32>,
     /// The SQLSTATE if the server returned an error, such as `57P03` while the server starts or stops.
@@ -99,7 +100,6 @@ impl SampleRun {
     }
 }
 
-/// All observations of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct ObservedHost {
     pub(crate) host: String,

@@ -92,7 +92,7 @@ impl Axis {
     }
 }
 
-/// Draws the picture. A repetition without a timeline gets no panels.
+/// A repetition without a timeline gets no panels.
 pub(crate) fn svg(line: &ResultLine) -> String {
     let timeline = line.timeline.clone().unwrap_or_default();
     let axis = Axis { start: timeline.start_ms, end: timeline.end_ms };

@@ -2,8 +2,8 @@
 
 use ha::{Lsn, Position, Record, Timeline};
 
-/// Returns the last position up to which this member's WAL can match the leader's WAL. `mine` is this
-/// member's timeline. Returns `None` if the leader is on `mine` too, or if the history is too short.
+/// Returns the last position that this member's timeline (`mine`) shares with the leader's timeline. `None`
+/// if the leader is on `mine` too, or if the record's history shows no common ancestor of the two.
 pub(super) fn fork_point(record: &Record, mine: Timeline) -> Option<Position> {
     let parent = |of: Timeline| -> Option<(Timeline, Lsn)> {
         let entry = record.history.iter().rev().find(|it| it.timeline == of && it.parent.is_some())?;

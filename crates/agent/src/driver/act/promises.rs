@@ -66,7 +66,7 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
 fn keep_followed_record(promise: &mut Promise, record: &Record, me: &MemberId, boot: Boot) {
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // `record` may be outdated if a user restored an old Lease. It never replaces a newer one in the promise.
+    // If a user restored an old Lease, the promise may hold a newer record. `keep` does not overwrite that.
     promise.keep(record, me, boot);
 }
 

@@ -28,7 +28,7 @@ impl SlicePrefetch {
         self.task = Some(tokio::spawn(async move { slices.read(&route, family).await.ok().flatten() }));
     }
 
-    /// Returns the slice read for this epoch. `None` if the read is unfinished, failed or found no slice.
+    /// `None` if this epoch's read has not finished, has failed, or has found no slice.
     pub(super) fn take_result(&mut self, epoch: Epoch) -> impl Future<Output = Option<SliceState>> + use<> {
         let task = self.task.take().filter(|task| self.epoch == Some(epoch) && task.is_finished());
         async move { task?.await.ok().flatten() }
