@@ -296,7 +296,7 @@ async fn questions_need_peer_certificates_on_both_ends() {
     assert!(matches!(nobody, Err(AskError::Connect(_))), "{nobody:?}");
 }
 
-/// An agent of an older version cannot parse `Question::LostRecord`, and closes the connection.
+/// The older agent in this test expects only announcements, so it closes the connection on a question.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asking_a_silent_or_older_agent_fails_in_time() {
     let cluster = PeerCluster::new();

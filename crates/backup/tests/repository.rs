@@ -182,7 +182,7 @@ fn watch_processes(end: &AtomicBool) -> Vec<String> {
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
             let environment = std::fs::read(process.path().join("environ")).unwrap_or_default();
             let environment = String::from_utf8_lossy(&environment).into_owned();
-            // Skip the environments of other programs, because the S3 server's does contain the key.
+            // Search only pgBackRest's environment, because the S3 server gets the key in its environment.
             let shown = if line.contains("pgbackrest") { line.clone() + &environment } else { line };
             if SECRETS.iter().any(|secret| shown.contains(secret)) {
                 found.push(shown);

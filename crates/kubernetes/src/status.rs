@@ -10,8 +10,8 @@ use serde_json::json;
 
 impl Calls {
     /// Applies `status` to the status subresource of `object`. `status` must contain all fields that
-    /// `manager` owns, because server-side apply removes omitted fields. The call fails if `object` has been
-    /// deleted and created again. [`CallError::names_field`] is then true for `metadata.uid`.
+    /// `manager` owns, because server-side apply removes omitted fields. If `object` was recreated after it
+    /// was read, the call fails and [names the field](CallError::names_field) `metadata.uid`.
     pub async fn apply_status<K: Object>(
         &self,
         manager: FieldManager,

@@ -53,8 +53,8 @@ impl ObservedCluster {
     }
 }
 
-/// Unless `allow_host_access` is set, ignores a pod template stored for rollbacks that grants more access to
-/// the node than the running members have. Such a template could be forged.
+/// Reads the cluster's objects. The pod template that is stored for rollbacks could be forged. So it is
+/// ignored if it grants more access to the node than the members have, unless `allow_host_access` is set.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -192,9 +192,8 @@ async fn read_nodes(calls: &Calls, pods: &[Pod]) -> BTreeMap<String, NodeLookup>
     seen
 }
 
-/// A `FailedCreate` warning older than this counts as resolved. Kubernetes retries creating the pod every
-/// minute. But after the first few failures it repeats the warning only every five minutes, so this limit
-/// must be well above five minutes.
+/// A `FailedCreate` warning older than this counts as resolved. The limit must be well above five minutes,
+/// because Kubernetes repeats the warning only every five minutes when the failure persists.
 const MAX_FAILED_CREATE_AGE: SignedDuration = SignedDuration::from_mins(10);
 
 /// Reads the warning Events that say why pods are not created or do not start. Makes no requests if all pods

@@ -5,8 +5,7 @@
 //! PostgreSQL checks everything else, and reports errors in `pg_hba_file_rules`.
 //!
 //! [`with_password`] keeps a permissive line from admitting the superuser without a password. [`references`]
-//! finds options whose value is in a Secret. `crates/postgres/tests/servers/gate.rs` tests these rules with a
-//! real server.
+//! finds options whose value is in a Secret. Also tested by `crates/postgres/tests/servers/gate.rs`.
 
 mod secret;
 

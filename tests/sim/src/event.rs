@@ -20,7 +20,7 @@ use crate::wal::SimWalRecord;
 pub enum Event {
     /// An agent runs one iteration of its main loop.
     Tick { m: usize, agent: u64 },
-    /// An announcement, in which an agent tells its peers its state, arrives at member `to`.
+    /// An announcement arrives at member `to`.
     Announce { to: usize, said: Rc<Announcement> },
     /// A connection to a peer was refused.
     Refused { m: usize, agent: u64, peer: MemberName },
@@ -30,7 +30,7 @@ pub enum Event {
     Wal { conn: u64, start: usize, records: Vec<SimWalRecord> },
     /// A standby has finished flushing WAL.
     StandbyFlush { m: usize, pg: u64, conn: u64, to: usize },
-    /// A walreceiver exits late, some time after its standby detached from the upstream.
+    /// A walreceiver exits. Its standby was told to stop streaming some time ago.
     Hangup { conn: u64 },
     /// A standby's reply arrives at its primary.
     Reply { conn: u64, flushed: usize },
@@ -38,7 +38,6 @@ pub enum Event {
     Keepalive { conn: u64 },
     /// A primary has finished flushing WAL.
     PrimaryFlush { m: usize, pg: u64, to: usize },
-    /// PostgreSQL has finished starting.
     Started { m: usize, pg: u64 },
     /// A promotion's end-of-recovery record is written.
     Promoted { m: usize, pg: u64 },
@@ -54,7 +53,7 @@ pub enum Event {
     ClientRead,
     /// This version of the settings reaches a member.
     Wishes { m: usize, version: u64, settings: Rc<Settings> },
-    /// An operator process reconciles. If `again` is set, it also schedules the next periodic reconcile.
+    /// The operator process with the id `copy` reconciles. With `again`, it also schedules its next run.
     Reconcile { copy: u64, again: bool },
     /// An operator process empties the write Service's EndpointSlice, if the slice still equals `seen` (K3).
     EmptyRoute { seen: (Epoch, Boot) },
@@ -93,19 +92,15 @@ pub enum Event {
     Timeout { m: usize, agent: u64, id: u64 },
     /// A watch delivers a new version of the record.
     Watch { m: usize, agent: u64, record: Rc<Record>, version: u64 },
-    /// A client writes.
     ClientWrite,
     /// The next random fault is injected.
     Fault,
-    /// A fault ends.
     Heal(Heal),
     /// A supervisor checks its agent.
     Supervise { m: usize, pod: u64 },
     /// The kubelet runs its last liveness probe, and restarts the container if the supervisor still hangs.
     Probed { m: usize, pod: u64 },
-    /// A pod starts.
     PodStart { m: usize },
-    /// An agent starts.
     AgentStart { m: usize, pod: u64 },
     /// All faults end.
     Calm,

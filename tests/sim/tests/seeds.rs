@@ -17,8 +17,8 @@ fn faults_break_no_invariant() {
     }
 }
 
-/// Seeds that once exposed a bug. A change to the simulator changes what a seed does, so the first case is
-/// also kept as the scenario `former-leader-acknowledges-late`. What happened with each seed:
+/// Seeds that once exposed a bug. A seed may stop reproducing its bug when the simulator changes, so the
+/// first bug also has the scenario `former-leader-acknowledges-late`. What happened with each seed:
 ///
 /// 1. A former leader acknowledged a commit late.
 /// 2. A leader raised its epoch while its pod was force-deleted.

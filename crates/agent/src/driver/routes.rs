@@ -39,8 +39,8 @@ use slice_watches::SliceWatches;
 pub(super) use status::apply_status;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// After a failover, `pgread`, the labels and the status are written this long after `pgwrite`. Otherwise
-/// these API calls would compete with reconnecting clients for CPU time.
+/// In a new epoch, `pgread`, the labels and the status are written this long after `pgwrite`. Otherwise these
+/// API calls would compete with reconnecting clients for CPU time.
 const SECONDARY_WRITES_DELAY: Duration = Duration::from_millis(250);
 /// If the pod watch does not show a written label within this time, the label is written again.
 const LABEL_LAG: Duration = Duration::from_secs(2);

@@ -55,7 +55,6 @@ impl ChildLog {
         })
     }
 
-    /// The write end of the pipe, to use as a child's standard output or standard error.
     pub(super) fn stdio(&self) -> io::Result<Stdio> {
         Ok(self.write.try_clone()?.into())
     }
@@ -90,8 +89,8 @@ impl ChildLog {
                 Err(_) => break,
             }
         }
-        // PostgreSQL writes all lines of a message at once. So if no line is half read, no continuation line
-        // will follow, and the buffered message is complete.
+        // PostgreSQL writes all lines of a message at once. So the buffered message is complete if the last
+        // read ended at a line break.
         if self.partial.is_empty() {
             self.end_message(output);
         }

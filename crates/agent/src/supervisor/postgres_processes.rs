@@ -99,8 +99,7 @@ impl PostgresProcesses {
         Ok(pid)
     }
 
-    /// Begins to kill all PostgreSQL processes. With `with_agent`, also kills the agent and its child
-    /// processes. If a kill is already in progress, this call can only add the agent to that kill.
+    /// Begins to kill all PostgreSQL processes. If a kill is in progress, this can only add the agent to it.
     pub(super) fn kill_all(&mut self, with_agent: bool) {
         let now = clock::now();
         match self {

@@ -53,7 +53,7 @@ pub enum BackupSource {
     Standby,
 }
 
-/// A recurring backup. If scheduled runs were missed, a single backup is made once the cluster has a leader.
+/// A recurring backup. After missed runs, a single backup is made as soon as the cluster has a leader.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Schedule {
@@ -75,7 +75,7 @@ pub struct Schedule {
     pub repository: Option<String>,
 }
 
-/// How much a backup copies. A backup that copies less depends on more of the earlier backups.
+/// How much a backup copies. Restoring a differential or incremental backup also needs earlier backups.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
 )]
@@ -177,8 +177,8 @@ pub struct Repository {
     pub volume: Option<Volume>,
 
     /// Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. When
-    /// left out, the operator generates the Secret `<cluster>-backup-key` once. Keep a copy of the passphrase
-    /// outside this Kubernetes cluster, because every restore needs it.
+    /// left out, the operator generates the immutable Secret `<cluster>-backup-key`. Keep a copy of the
+    /// passphrase outside this Kubernetes cluster, because every restore needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub encryption_secret: Option<String>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-/// The `timeout` parameter of a `/wait` request must be shorter than this timeout.
+/// Must be longer than the `timeout` parameter of any `/wait` request.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A keep-alive connection.

@@ -94,8 +94,8 @@ impl UserParameters {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
         // Logical slots do not survive a failover, so they are off by default. Before PostgreSQL 19,
-        // `wal_level = replica` prevents them. From 19 on, an empty list of output plugins does.
-        // `REPACK (CONCURRENTLY)` still works with the empty list.
+        // `wal_level = replica` is enough to prevent them. From 19 on, the list of output plugins must be
+        // empty. An empty list does not disable `REPACK (CONCURRENTLY)`, although that command decodes WAL.
         if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
             line(&mut out, PLUGINS, "")?;
         }

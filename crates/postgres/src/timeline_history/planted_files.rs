@@ -1,14 +1,14 @@
 //! Writes ("plants") extra history files, so that a promotion chooses the timeline T that the record names.
 //!
-//! PostgreSQL promotes to the first higher timeline id that has no history file (P11, I11). So this module
-//! writes a file for every missing id between the current timeline and T. Each file has the history of the
-//! current timeline, plus a fork at the end of the member's WAL. The member's promise must list the files
-//! before they are written. Unless the promotion to T has completed, the files must be removed before the
-//! server starts or streams again. Also tested by `tests/servers/lifecycle.rs`.
+//! A promotion chooses the lowest id above the current timeline that has no history file. So this module
+//! writes a file for every missing id below T and above the current timeline. Each file has the history of
+//! the current timeline, plus a fork at the end of the member's WAL (P11, I11). The member's promise must
+//! list the files before they are written. Unless the promotion to T has completed, the files must be removed
+//! before the server starts or streams again. Also tested by `tests/servers/lifecycle.rs`.
 //!
-//! PostgreSQL may notice the files before the promotion and switch to the highest planted timeline, which
-//! then becomes the parent of T. A lagging standby requests the last WAL segment under the parent's id, so
-//! this module always copies that segment to the highest planted timeline.
+//! PostgreSQL may notice the files before the promotion and switch to the highest planted timeline. That
+//! timeline then becomes the parent of T, and lagging standbys request the member's last WAL segment under
+//! the parent's id. So this module always copies that segment to the highest planted timeline.
 //!
 //! The lower planted timelines lack that segment and must never become the parent. PostgreSQL searches upward
 //! and stops at the first missing id. So the files are written from the highest id down, which hides them
@@ -86,9 +86,9 @@ pub fn write(wal: &Path, end: Position, planned: &[Timeline]) -> Result<(), Plan
     Ok(())
 }
 
-/// Copies the last segment, up to `end`, to a segment of `timeline`, as a real timeline switch does. Does
-/// nothing if `end` is the start of a segment or if this member lacks the segment. In both cases, the member
-/// has nothing of that segment to stream to a standby.
+/// Copies the segment that contains `end` to `timeline` and zeroes the copy after `end`, as a real timeline
+/// switch does. Does nothing if `end` is the start of a segment or if this member lacks the segment. In both
+/// cases, the member has nothing of that segment to stream to a standby.
 fn plant_segment(wal: &Path, end: Position, timeline: Timeline) -> Result<(), PlantError> {
     let Some((size, _)) = segments(wal)?.first().cloned() else { return Ok(()) };
     let rest = end.lsn.0 - size.start(end.lsn).0;
@@ -126,9 +126,9 @@ fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
 /// after a completed promotion, because standbys then need them. The promotion has completed if the
 /// [control file's timeline](crate::command::controldata::ControlData::reached) is above all planted ones.
 pub fn remove(wal: &Path, planted: &[Timeline]) -> Result<(), PlantError> {
-    // Remove the history files before the segment, so that the startup process never finds the highest
-    // planted timeline without its segment. Remove the lowest id first. The startup process stops searching
-    // at the first missing id, so the remaining planted files are then hidden from it.
+    // Remove the history files before the segment, so that PostgreSQL never finds the highest planted
+    // timeline without its segment. `planted` is in ascending order, so the first removal hides the other
+    // files: PostgreSQL stops searching at the first missing id.
     for timeline in planted {
         durable::remove(&wal.join(file_name(*timeline)))?;
     }

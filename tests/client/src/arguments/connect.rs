@@ -21,7 +21,7 @@ pub(crate) struct ConnectOptions {
     /// The environment variable that holds the URI if --url is not given.
     #[arg(long, default_value = "URI")]
     uri_env: String,
-    /// A PEM file with the CA certificate. Defaults to the URI's sslrootcert.
+    /// A PEM file with the CA certificate. Defaults to the URI's sslrootcert, if its sslmode requires TLS.
     #[arg(long)]
     ca_file: Option<PathBuf>,
     /// Replaces the URI's host, both for connecting and for TLS verification. `host:port` also replaces the

@@ -1,8 +1,8 @@
 //! Simulates a hanging supervisor (PID 1). A hanging supervisor neither restarts a dead agent nor kills
 //! PostgreSQL when the agent stops responding.
 //!
-//! Only the kubelet can then stop a primary. The container's liveness probe goes to PID 1. After about six
-//! seconds without an answer, the kubelet restarts the container, which kills all processes in it (§5, I15).
+//! If the agent fails too, only the kubelet can stop a primary. When PID 1 has not answered the liveness
+//! probe for about six seconds, the kubelet kills all processes by restarting the container (§5, I15).
 
 use crate::dice::SECOND;
 use crate::event::Event;

@@ -51,9 +51,9 @@ impl Candidate {
                     LeaseState::Record { record, .. } => record.number(),
                     _ => None,
                 };
-                // The read may return an older version than this candidate knows. If the candidate learned
-                // its version during the read, the result is stale and is ignored. If it learned its version
-                // before the read, the Lease was restored to an older state, and the result is accepted.
+                // The read may return an older version than the known one. If the known version arrived
+                // during the read, the result is merely stale: ignore it. If the known version arrived before
+                // the read, the Lease was restored to an older state: accept the result.
                 self.must_read = false;
                 if record.number() >= known || self.learned_at <= started {
                     self.learn_record(record, started, now, false);
@@ -106,7 +106,7 @@ impl Candidate {
         }
     }
 
-    /// A holder retries quickly to keep its term. Other candidates back off exponentially.
+    /// The leader retries quickly to keep its term. Other candidates back off exponentially.
     fn retry_pause(&self, now: Instant) -> Duration {
         if self.leads(now) {
             return self.times.retry;
@@ -118,8 +118,8 @@ impl Candidate {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
         let (since, created_here) = match &self.known {
-            // Only an unchanged Lease keeps its timer (`since`). A Lease without a holder can be deleted and
-            // recreated with the same holder, epoch and renewal count, so its version must match, too.
+            // The wait for the Lease to expire restarts (`since`) whenever the Lease changes. If it has no
+            // holder, compare the version too, because a recreated Lease can have the same `stamp`.
             LeaseState::Record { record: known, since, created_here }
                 if known.stamp() == record.stamp()
                     && (record.content.holder.is_some() || known.version == record.version) =>
@@ -134,7 +134,7 @@ impl Candidate {
             }
             _ => (now, made),
         };
-        // If this candidate leads and the Lease was recreated without a holder, the term continues.
+        // A leader keeps its term if it finds a recreated Lease that has no holder.
         let anew = self.rules.hold(Rule::NeverHeldIsUnknown)
             && record.content.holder.is_none()
             && self.leads(now)

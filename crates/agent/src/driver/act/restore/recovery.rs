@@ -110,11 +110,11 @@ async fn replay(
 ) -> anyhow::Result<Option<String>> {
     let mut parameters = vec![
         format!("restore_command={restore_command}"),
-        // `always` would archive the replayed WAL again. `off` would not keep the new timeline's history
-        // file, which the new cluster's archive needs.
+        // The new cluster's archive needs the new timeline's history file, so archiving must not be `off`. It
+        // must not be `always` either, which would archive the replayed WAL again.
         "archive_mode=on".to_owned(),
-        // Accept no connections during replay, because `start_errors()` loses the reason for an exit once the
-        // server has accepted one. `off` also lets limits such as `max_connections` be lower than in the
+        // Accept no connections during replay, because the supervisor reports why a server exited only if it
+        // never accepted connections. `off` also lets limits such as `max_connections` be lower than in the
         // original cluster.
         "hot_standby=off".to_owned(),
         // Disable workers, so that subscriptions do not consume changes that are meant for the original
