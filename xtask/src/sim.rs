@@ -1,7 +1,4 @@
 //! Runs the protocol simulator: `cargo xtask sim --seeds 2000`, or `--seed N` to replay one run.
-//!
-//! The first argument can select another program: `--exhaustive` selects the model checker, and `--elector`
-//! the simulator of the generic leader election. The remaining arguments are passed on.
 
 use std::process::ExitCode;
 

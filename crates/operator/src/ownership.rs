@@ -12,7 +12,7 @@ pub(crate) fn owner_reference(cluster: &PostgresCluster) -> Option<OwnerReferenc
         name: cluster.name_any(),
         uid: cluster.uid()?,
         controller: Some(true),
-        // The operator's finalizer already deletes the objects in a safe order. Setting this field would also
+        // Not needed, because the operator's finalizer deletes the objects in a safe order. Setting it would
         // require an RBAC permission on the subresource `finalizers`.
         block_owner_deletion: None,
     })

@@ -1,7 +1,7 @@
 //! A temporary directory that is private to this process.
 //!
 //! The crate `tempfile` is not used, because it would enable Cargo features in other dependencies. The
-//! benchmark would then measure an agent that differs from the released agent.
+//! overhead benchmark, which uses this library, would then measure an agent unlike the released one.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};

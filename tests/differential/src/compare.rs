@@ -18,8 +18,8 @@ use crate::plan::OperationPlan;
 use crate::real_servers::{self, RealServers};
 use crate::server::STEP_TIMEOUT;
 
-/// The timeout while shrinking a plan or testing a deliberately wrong model. A slow server may be mistaken
-/// for a difference, but that does little harm in these two cases.
+/// The timeout for shrinking a plan and for testing a deliberately wrong model. It is so short that a slow
+/// server may be mistaken for a difference, but that does little harm in these two cases.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Runs plans on one major version of PostgreSQL. All servers start from a copy of `template`.

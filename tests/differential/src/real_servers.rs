@@ -2,7 +2,7 @@
 //! simulator's model of PostgreSQL.
 //!
 //! An operation returns once PostgreSQL has received it, and the module `observation` checks its effect
-//! later. An operation must not be more careful with a server than an agent is.
+//! later. An operation must take no precaution that an agent does not take.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -228,9 +228,9 @@ impl RealServers {
         self.server(on)?.execute(&format!("SELECT {function}({pid})")).await
     }
 
-    /// Stops streaming, as an agent does for a seal. First pauses replay twice, which makes the startup
-    /// process load the empty `primary_conninfo`. Only then terminates the WAL receivers, so that the startup
-    /// process does not start a new receiver (P13).
+    /// Stops streaming, as an agent does for a seal. The startup process must load the empty
+    /// `primary_conninfo` before the WAL receivers end, or it would start a new one. It checks for a reload
+    /// at each pause of replay. The first check may come before the reload, so replay is paused twice (P13).
     async fn detach(&mut self, m: usize, paused: bool) -> Result<()> {
         let server = self.server(m)?;
         server.conninfo = String::new();

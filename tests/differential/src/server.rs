@@ -137,7 +137,7 @@ impl RealServer {
         Ok(())
     }
 
-    /// Resumes the background writer, because on PostgreSQL 19 a promotion may wait for every process.
+    /// Resumes the background writer, because a suspended process can block a promotion on PostgreSQL 19.
     pub(crate) fn release_writer(&mut self) {
         send(self.writer.take(), Signal::CONT);
     }
@@ -153,8 +153,8 @@ impl RealServer {
         send(self.checkpointer.take(), Signal::CONT);
     }
 
-    /// Sends SIGTERM to the WAL receiver, as an agent does when it seals. There is no other way while replay
-    /// is paused: the startup process does not stop the receiver then, and `pg_terminate_backend` never does.
+    /// Sends SIGTERM to the WAL receiver, as an agent does when it seals. The signal is needed because a
+    /// paused startup process does not stop the receiver, and `pg_terminate_backend` cannot stop it either.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();

@@ -69,7 +69,6 @@ pub struct Operators {
 
 impl Operators {
     fn start(&mut self, life: u64, older: bool, lag: u64) {
-        // A new process begins with the current settings.
         let seen = self.wishes.len().saturating_sub(1);
         self.copies.push(OperatorProcess { life, older, lag, seen, saw: None });
     }
@@ -150,7 +149,7 @@ impl World {
     }
 
     /// Called after a user changed the settings. Each operator process sees the change after its own delay,
-    /// and then writes it for the members. Without an operator, members get the change directly.
+    /// and then writes it for the members. If the world models no operator, members get the change directly.
     pub(crate) fn publish_settings(&mut self) {
         let wanted = Rc::new(self.settings.clone());
         let now = self.now;
@@ -279,8 +278,8 @@ impl World {
         Settings { leaving, ..wanted.clone() }
     }
 
-    /// Empties the write route if the pod that it points at is gone. The pods are listed after the route was
-    /// read. The write succeeds only if the route has not changed since that read (K3).
+    /// Empties the write route if the pod that it points at is gone. The operator reads the route first and
+    /// then lists the pods. Its write succeeds only if the route has not changed since it was read (K3).
     fn check_route(
         &mut self,
         all: &mut Operators,
@@ -314,7 +313,7 @@ impl World {
     /// Deletes the volume of a member whose node is gone, if all of these hold (K14, S6):
     /// - Another member leads and still has a pod.
     /// - No electorate names the lost member.
-    /// - At least `acks` members of the current electorate still have a pod.
+    /// - Enough members of the current electorate still have a pod to supply the `acks` of the settings.
     fn check_lost_nodes(&mut self, all: &mut Operators, record: &Rc<Record>) {
         let Some(leader) = record.leader.as_ref().filter(|_| record.phase == Phase::Running) else { return };
         let lost: Vec<(usize, MemberId)> = (0..self.member_count())
@@ -351,8 +350,8 @@ impl World {
         })
     }
 
-    /// Deletes a volume in two calls. The first call checks that the record still equals `seen`, and
-    /// schedules a second call with `seen: None`. The second call deletes the volume claim by its UID. The
+    /// Deletes a volume. This function runs twice: the first run checks that the record still equals `seen`,
+    /// and schedules the second with `seen: None`. The second run deletes the volume claim by its UID. The
     /// member then starts on another node with an empty volume.
     pub(crate) fn give_up(&mut self, m: usize, incarnation: Incarnation, seen: Option<Rc<Record>>) {
         let same = self.members.get(m).is_some_and(|member| member.promise.incarnation == incarnation);
@@ -382,9 +381,9 @@ impl World {
         }
     }
 
-    /// Replaces a missing record by an uninitialised one, as only the older version does (K15). The simulator
-    /// waits until every member has stored the newest record. A member without that record might not detect
-    /// the replacement, and then no protocol could stay safe.
+    /// Replaces a missing record by an uninitialised one, as only the older version does (K15). Does nothing
+    /// until every member has stored the newest record. A member that lacks the newest record might not
+    /// detect the replacement, and no protocol could stay safe in that case.
     fn create_record(&mut self, all: &mut Operators) {
         let all_know = self.members.iter().all(|member| {
             let kept = member.promise.last_record.as_ref();

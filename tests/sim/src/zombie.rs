@@ -21,9 +21,9 @@ impl World {
         self.members.iter().take_while(|member| !member.zombie).count()
     }
 
-    /// Turns this member's primary into a zombie. With `whole_pod`, the agent becomes part of the zombie too.
-    /// Without it, only the postmaster died, and the member keeps its agent. Returns the zombie's index, or
-    /// `None` if the member has no primary or the primary is stopping.
+    /// Turns this member's primary into a zombie. If `whole_pod` is true, the agent becomes part of the
+    /// zombie too. If it is false, the member keeps its agent. Returns the zombie's index, or `None` if the
+    /// member has no primary or the primary is stopping.
     fn leave_zombie(&mut self, m: usize, whole_pod: bool) -> Option<usize> {
         let (z, life) = (self.members.len(), self.id());
         let member = self.members.get_mut(m)?;
@@ -53,7 +53,7 @@ impl World {
             pod.beat = u64::MAX;
         }
         if let Some(agent) = &mut pod.agent {
-            // The agent moves to index `z`, so events queued for `m` no longer reach it. Reset its actions.
+            // Forget the running actions. Their events are queued for `m`, but the agent moves to index `z`.
             agent.busy = None;
             agent.doing.clear();
             agent.next_tick = self.now;
@@ -171,8 +171,8 @@ impl World {
         }
     }
 
-    /// Gives a starting server the WAL of the old backends that still run in its pod. Normally the driver
-    /// ends those backends first, so this is called only if the rule `end_every_process` is switched off.
+    /// Gives a starting server the WAL of the old backends that still run in its pod. Called only if the rule
+    /// `end_every_process` is switched off, because with that rule the driver ends those backends first.
     pub fn start_over_zombies(&mut self, m: usize) {
         for z in self.zombies_beside(m) {
             self.merge_zombie_log(z);

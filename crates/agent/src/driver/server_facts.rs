@@ -3,8 +3,8 @@
 //! - A reload reaches each process at a different time (P13).
 //! - No system view shows which life of the leader a standby was told to follow.
 //!
-//! So *before* an act changes the server, it sets the affected fact to "unknown" or to the safer value. The
-//! act stores the new value after verifying the change. Every start of PostgreSQL resets all facts.
+//! *Before* an act changes the server, it sets the affected fact to "unknown" or to the safer value. The act
+//! stores the new value after verifying the change. Every start of PostgreSQL resets all facts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -45,7 +45,7 @@ pub(crate) struct ServerFacts {
     pub(crate) prepared: BTreeSet<Incarnation>,
     /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
-    /// The members that remained when the slots and roles of all others were last dropped in this run.
+    /// The members that were kept at this run's last complete cleanup of slots and roles.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
     /// The minimum values of parameters such as `max_connections`. A standby must not set these parameters
     /// lower than its primary does (P19).

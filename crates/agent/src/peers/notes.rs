@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Information about a member for users. Elections do not use it, so it is not part of the announcement.
+/// Information about a member for users. Elections do not use it, so it is not in `ha::Announcement`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberNotes {

@@ -18,7 +18,7 @@ use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 use super::{campaign, repair};
 
 pub(super) const RESTART_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a new leader gets to open its gate before members outside the electorate start or are set up.
+/// How long members outside the electorate wait at most for a new leader to open its gate.
 const GATE_HEAD_START: Duration = Duration::from_secs(1);
 /// How long a terminating standby waits at most for the leader to remove it from the electorate.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -134,8 +134,8 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
 /// Whether this member delays starting PostgreSQL, to leave shared disks and CPUs to a new leader. Only
 /// members outside the electorate wait, and only briefly.
 ///
-/// If the electorate requires fewer `acks` than configured, the leader needs this member as a standby. The
-/// wait then ends as soon as the epoch is committed (§4 step 9).
+/// The wait ends early if the leader is short of standbys, that is, if the electorate has fewer `acks` than
+/// the settings ask for. This member then starts as soon as the epoch is committed (§4 step 9).
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -150,9 +150,9 @@ fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Stops PostgreSQL on a rewound directory if the leader changed before the directory became consistent. Such
-/// a server cannot switch to the new leader while it runs, so it must be restarted or repaired. The stop is
-/// delayed, because the server may already have all the WAL that it needs.
+/// Stops PostgreSQL if it is still recovering from a rewind and the epoch has changed. Until its directory is
+/// consistent, a running server cannot switch to a new leader, so it must be restarted or repaired. The stop
+/// is delayed, because the server may already have enough WAL to become consistent.
 fn stop_if_source_is_replaced(ctx: &mut DecisionContext<'_>) {
     let promise = &ctx.view.promise;
     if promise.catching_up.is_none() || promise.last_epoch >= ctx.epoch() {

@@ -9,9 +9,9 @@ use crate::validate::cluster::ValidatedCluster;
 
 /// These annotations keep Argo CD from deleting an object and from reporting it as out of sync.
 ///
-/// Argo CD can assign an object without an owner to the Argo CD application that the label
-/// `app.kubernetes.io/instance` names. We set that label to the cluster's name, which is often the
-/// application's name too. Without the annotations, Argo CD would prune the object, because it is not in Git.
+/// If an object has no owner, Argo CD can take its label `app.kubernetes.io/instance` as the name of its Argo
+/// CD application. We set that label to the cluster's name, which is often the application's name too.
+/// Without the annotations, Argo CD would then prune the object, because it is not in Git.
 const FOR_ARGO_CD: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),

@@ -205,7 +205,7 @@ fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
 
 #[test]
 fn a_rotation_of_the_certificate_authority_goes_on_where_it_was() {
-    // The time in the samples' annotation `published-at`, so clients still have time to read the bundle.
+    // Use the time of the samples' annotation `published-at`, so that the rotation still waits for clients.
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     for (folder, cluster) in clusters() {
         let existing = certificates_in(&folder, now);

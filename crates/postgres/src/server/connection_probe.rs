@@ -3,8 +3,8 @@
 //! A query on an open session cannot show that, because a backend keeps working while the postmaster is
 //! stopped or hangs. The probe sends an `SSLRequest` (see "Message Flow: SSL Session Encryption" in
 //! PostgreSQL's manual). The server answers with one byte before any authentication. It does so even if it
-//! has no free connection slot, or is starting, recovering or shutting down. More tests are in
-//! `tests/servers/lifecycle.rs`.
+//! has no free connection slot, or is starting, recovering or shutting down. The tests with a real server are
+//! in `tests/servers/lifecycle.rs`.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;

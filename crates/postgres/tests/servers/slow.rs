@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 
 use crate::common::{PATIENCE, PgLab, PgMember, TIMEOUT, each_major, send_signal, wait_for_child};
 
-/// Writes a few megabytes of WAL in small records, which are slow to replay. On a busy machine, large records
-/// could all be replayed before a test's [`Throttle`] takes effect.
+/// Writes a few megabytes of WAL. The records are small, so that replay is slow. Replay must not finish
+/// before a test's [`Throttle`] takes effect, even on a busy machine.
 const WRITE_WAL: &str =
     "CREATE TABLE public.log (x int); INSERT INTO public.log SELECT generate_series(1, 300000)";
 

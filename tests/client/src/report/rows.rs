@@ -58,7 +58,7 @@ pub(crate) async fn ledger(session: &ClientSession, table: &str) -> Result<Ledge
 }
 
 /// Returns the length of each list, keyed by list ID, and all stored appends. `writers` maps a writer's name
-/// to the index of its log.
+/// to the index that identifies the writer in a `StoredAppend`.
 pub(crate) async fn lists(
     session: &ClientSession,
     table: &str,

@@ -44,14 +44,14 @@ async fn commit_waiting_for_absent_standby(lab: &Arc<PgLab>) -> (PgMember, PgMem
 
 each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| {
     let (one, two, waiting) = commit_waiting_for_absent_standby(&lab).await;
-    // Clone with the `application_name` of the synchronous standby `two`. The agent clones under another one.
+    // Clone with the `application_name` of the synchronous standby `two`. The agent never clones like this.
     let info = one.upstream().conninfo(two.incarnation, ConnectionPurpose::Stream, None);
     PgProgram::new(lab.binaries.program("pg_basebackup"))
         .option("--dbname", info)
         .option("--pgdata", lab.path().join("copy"))
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
-        // Slow the clone down. It reports a flush position only after half of `wal_sender_timeout`.
+        // The clone must last until it reports a flush position, after half of `wal_sender_timeout`.
         .arg("--max-rate=6M")
         .arg("--no-password")
         .run(TIMEOUT * 3, |_| {})
