@@ -1,5 +1,5 @@
-//! Checks the project rules that the compiler cannot: allowed dependencies, file length and module comments.
-//! Each rule returns all of its violations, so that one run shows everything.
+//! Checks the project rules that the compiler cannot, such as allowed dependencies and file length. Each rule
+//! returns all of its violations, so that one run shows everything.
 
 pub(crate) mod deny;
 
@@ -31,7 +31,7 @@ const IMPURE: [&str; 9] = [
     "std::env",
     "HashMap",
 ];
-/// Each entry is a crate and its forbidden dependencies. `api` may use `kube` for the CRD derive macro.
+/// `api` may use `kube` for the CRD derive macro.
 const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),
@@ -179,7 +179,6 @@ fn vague_names(tree: &Path) -> Result<Vec<String>> {
     Ok(offenders)
 }
 
-/// The names in `[dependencies]` of a crate.
 fn dependencies(directory: &Path) -> Result<Vec<String>> {
     Ok(dependency_names(&read(&directory.join("Cargo.toml"))?))
 }
@@ -201,7 +200,6 @@ fn dependency_names(manifest: &str) -> Vec<String> {
     names
 }
 
-/// Returns a file's text without the test module at its end.
 fn without_tests(text: &str) -> &str {
     match text.find("\n#[cfg(test)]\nmod tests {") {
         Some(end) => text.get(..end).unwrap_or(text),
@@ -215,7 +213,7 @@ fn all_sources(tree: &Path) -> Result<Vec<PathBuf>> {
     for directory in SOURCES {
         for file in sources(&tree.join(directory))? {
             let within = file.strip_prefix(tree).unwrap_or(&file);
-            // A `tests` directory marks a test, except at the top level: the crates in `tests/` are checked.
+            // Skip files in a nested `tests` directory. The crates in the top-level `tests/` are checked.
             let test = within.components().skip(1).any(|part| part.as_os_str() == "tests")
                 || within.file_name().is_some_and(|name| name == "tests.rs");
             if !test {

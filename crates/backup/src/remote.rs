@@ -23,7 +23,6 @@ pub struct Remote {
     pub identity: RemoteIdentity,
 }
 
-/// Options of pgBackRest, as names and values.
 pub(crate) type Options = Vec<(String, String)>;
 
 impl RemoteIdentity {

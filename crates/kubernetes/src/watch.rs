@@ -73,7 +73,7 @@ impl<K> Drop for Watch<K> {
 }
 
 impl<K: Object> Watch<K> {
-    /// Pass [`crate::client::Clients::watches`] as `client`, because a read timeout could end an idle watch.
+    /// Pass [`crate::client::Clients::watches`] as `client`. It has no read timeout, so idle watches last.
     pub fn start(client: Client, namespace: &str, name: &str, period: Duration) -> Self {
         let (sender, seen) = watch::channel(WatchState::default());
         let api = Api::namespaced(client, namespace);

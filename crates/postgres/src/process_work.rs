@@ -2,7 +2,7 @@
 //!
 //! A server answers no queries during recovery or its shutdown checkpoint, so CPU time serves as the measure
 //! of progress. CPU time grows even if the server mostly waits for flushes, and stops growing if the server
-//! hangs. The I/O byte count is only for display, because a long flush stops it just as a hang does. See also
+//! hangs. The I/O byte count is only for display, because it cannot tell a long flush from a hang. See also
 //! `tests/servers/slow.rs`.
 
 use std::path::Path;
@@ -36,8 +36,8 @@ impl ProcessWork {
 
     /// The work of the startup process and the checkpointer, or of the postmaster if neither exists yet.
     ///
-    /// Client backends are left out, because their CPU time would hide a hang. A query may compute forever,
-    /// and even a rejected connection starts a new process.
+    /// Client backends are left out, because they can use CPU time while the server hangs: a query may
+    /// compute forever, and even a rejected connection starts a backend.
     pub fn of_server(postmaster: i32) -> Option<Self> {
         let children = procfs::children(postmaster, "").ok()?;
         let workers: Vec<i32> =

@@ -27,7 +27,6 @@ impl std::fmt::Display for AgentStep {
     }
 }
 
-/// Records the steps of one cluster's agents.
 #[derive(Clone)]
 pub struct Steps(Arc<Mutex<StepLog>>);
 
@@ -43,8 +42,8 @@ struct StepLog {
 
 struct KillOrder {
     member: String,
-    /// If set, the scenario begins with an extra kill, after the first step whose name this function accepts.
-    /// Steps are recorded in `taken` only after that kill.
+    /// Selects the step after which the agent is killed to prepare the scenario. That kill resets this field
+    /// to `None`. Only then are steps recorded in `taken`.
     prelude: Option<fn(&str) -> bool>,
     kill_after: Option<AgentStep>,
     /// How many times the agent had started when it was killed at `kill_after`. `None` before that kill.
@@ -66,8 +65,8 @@ impl Steps {
         this
     }
 
-    /// Begins a scenario in which this member's agent is killed after the step `kill_after`. A `prelude`
-    /// selects an earlier step for an extra kill. Steps are then counted from that kill.
+    /// Arranges to kill this member's agent after the step `kill_after`. With a `prelude`, the agent is also
+    /// killed earlier, after the first step that `prelude` accepts. Steps are then counted from that kill.
     pub fn order_kill(&self, member: &str, prelude: Option<fn(&str) -> bool>, kill_after: Option<AgentStep>) {
         let member = member.to_owned();
         let order = KillOrder { member, prelude, kill_after, killed: None, taken: Vec::new() };
@@ -142,7 +141,7 @@ fn whole_line(reader: &mut impl BufRead) -> Option<String> {
     line.strip_suffix('\n').map(str::to_owned)
 }
 
-/// The socket to which agents report their steps. `root` is the cluster's directory.
+/// `root` is the cluster's directory.
 pub fn socket(root: &Path) -> PathBuf {
     root.join("steps")
 }

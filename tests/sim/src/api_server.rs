@@ -84,8 +84,8 @@ pub struct ApiServer {
     pub record: Record,
     /// The record's version, which counts all writes and restores.
     pub version: u64,
-    /// After a restore, clients see the backup's old `resourceVersion`, although `version` has grown. This
-    /// map leads from the `version` after each restore to that old number.
+    /// After a restore, clients see the backup's old `resourceVersion`, although `version` has grown. The key
+    /// is the `version` after a restore, and the value is the number that clients see.
     pub restored: BTreeMap<u64, u64>,
     /// The time of the last restore. Requests that were sent before it are lost.
     pub restored_at: u64,
@@ -100,7 +100,6 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Ends the random faults that affect requests, responses and watch events.
     pub(crate) fn make_reliable(&mut self) {
         self.lost_answers = 0;
         self.refuses = 0;

@@ -85,8 +85,7 @@ fn program() -> Result<PathBuf> {
     Ok(installed.join("bin/cargo-deny"))
 }
 
-/// Installs `cargo-deny` into a directory. If micromamba is available, it comes from conda-forge, which takes
-/// seconds. Otherwise it is built from source, which takes minutes.
+/// Prefers conda-forge, which takes seconds. A build from source takes minutes.
 fn install(directory: &Path) -> Result<()> {
     if command::is_installed("micromamba") {
         let mut install =

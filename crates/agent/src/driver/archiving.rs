@@ -4,8 +4,8 @@
 //! `archive_mode = always` and keeps each finished segment until it is in the archive (B3). Only the leader
 //! pushes segments to the archive. It tells the standbys which segments are archived.
 //!
-//! Archiving must never prevent a start, a stop, a promotion or a write. So unarchived WAL is limited to part
-//! of the volume. A leader waits for the archive only if it stops without a successor, and only briefly (B5).
+//! Archiving must never prevent a start, a stop, a promotion or a write. Unarchived WAL beyond a size limit
+//! is dropped. A leader waits for the archive only if it stops without a successor, and only briefly (B5).
 //!
 //! Each backup repository has its own tasks, so that an unreachable repository does not delay the others.
 
@@ -75,8 +75,8 @@ async fn supervise_destinations(context: Arc<Context>) {
     }
 }
 
-/// Returns the repositories that the cluster writes to. Clears their `retention`, so that changing it does
-/// not restart the tasks and interrupt a backup.
+/// Returns the repositories that the cluster writes to. Leaves out `retention`, so that a change of that
+/// field does not restart the tasks and interrupt a backup.
 fn written_repositories(config: &ClusterConfig) -> Vec<Repository> {
     let backup = config.settings.as_ref().and_then(|settings| settings.backup.as_ref());
     let written = backup.into_iter().flat_map(api::Backup::written);

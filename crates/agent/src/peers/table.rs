@@ -3,8 +3,8 @@
 //! A boot identifies one run of a member's supervisor. Two rules decide whether an announcement replaces the
 //! stored one:
 //! - If both have the same boot, the new announcement must have been sent later.
-//! - If the boots differ, the new announcement must arrive over a newer connection. This rejects an older
-//!   agent process that resumes after a freeze, because that process still uses its old connection.
+//! - If the boots differ, the new announcement must arrive over a newer connection. This rejects an agent of
+//!   an older boot that resumes after a freeze, because that agent still uses its old connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

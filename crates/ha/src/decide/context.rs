@@ -17,7 +17,7 @@ use crate::wait_reasons::Awaited;
 /// A peer's announcement counts as fresh up to this age. A peer sends five announcements in that time.
 pub(super) const MAX_ANNOUNCEMENT_AGE: Duration = Duration::from_secs(1);
 
-/// A snapshot of the record. `version` is `None` if the snapshot may be outdated; then no swap is allowed.
+/// `version` is `None` if the snapshot may be outdated; then no swap is allowed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Snapshot<'a> {
     pub(super) record: &'a Record,
@@ -167,10 +167,10 @@ impl<'a> DecisionContext<'a> {
 
     /// Whether these sealed members satisfy every electorate (I4).
     ///
-    /// An electorate is satisfied by the seals of enough of its standbys. The seal of the electorate's own
-    /// leader is also enough, unless an older life of that leader may still be running. `leader_counts` says
-    /// whether the seal of the current leader is enough. `doubtful` lists the members that may have such an
-    /// older life, and is consulted only for earlier leaders.
+    /// Each electorate names its standbys and its leader. It is satisfied by the seals of enough standbys, or
+    /// by its leader's seal alone. The leader's seal does not count while an older life may still be running:
+    /// - For the current leader, `leader_counts` says whether its seal counts.
+    /// - For an earlier leader, the seal counts unless that member is in `doubtful`.
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,
@@ -182,8 +182,8 @@ impl<'a> DecisionContext<'a> {
         let missing = usize::from(!self.holds(Rule::EnoughSeals));
         let one = |electorate: &Electorate| {
             let recorded = leader.as_ref() == Some(&electorate.leader);
-            // `leader_counts` also applies to electorates from earlier terms of the current leader. The life
-            // that the record names was elected, so its WAL holds every acknowledged commit of those terms.
+            // `leader_counts` also applies to electorates from earlier terms of the current leader. That
+            // leader won an election since, so its WAL holds every acknowledged commit of those terms.
             let counts = if recorded { leader_counts } else { !doubtful.contains(&electorate.leader) };
             if counts {
                 electorate.satisfied_but_for(missing, sealed)

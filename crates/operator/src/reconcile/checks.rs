@@ -52,8 +52,8 @@ pub(super) async fn read_record(cluster: &PostgresCluster, context: &ReconcileCo
 
 /// Postpones the reconciliation while members elect a leader.
 ///
-/// This check needs only the record and the leader's pod. A full reconciliation makes about 80 API requests,
-/// which would slow the election down.
+/// A full reconciliation makes about 80 API requests, which would slow the election down. This check needs
+/// only the record and the leader's pod.
 pub(super) async fn check_election(
     cluster: &PostgresCluster,
     record: &RecordRead,
@@ -66,7 +66,7 @@ pub(super) async fn check_election(
     Ok(pause.map(Action::requeue))
 }
 
-/// Restores a lost record. Each member keeps a duplicate of the record, and all must send theirs. Returns:
+/// Restores a lost record from the duplicates that the members keep. Every member must answer. Returns:
 /// - `Continue(None)` if the record is not lost,
 /// - `Continue(Some(why))` if it is lost and could not be restored (`why` goes into the status),
 /// - `Break` if the record is back, so that the reconciliation starts over.

@@ -34,7 +34,7 @@ fn find_conflict(one: &Repository, other: &Repository) -> Option<SpecRefusal> {
         .then(|| SpecRefusal::RepositoryLocation(one.name.clone(), other.name.clone()))
 }
 
-/// Refuses the repository `name` unless the cluster writes to it. `name` comes from the spec's `field`.
+/// Refuses a reference to an unknown or read-only repository. `field` is the reference's place in the spec.
 fn check_reference(backup: &Backup, field: String, name: Option<&str>) -> Option<SpecRefusal> {
     let name = name?.to_owned();
     if let Some(repository) = backup.repositories.iter().find(|repository| repository.name == name) {

@@ -7,8 +7,8 @@ use crate::binaries::Binaries;
 use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// The error names the damaged files and blocks. The check also fails if `pg_checksums` makes no progress for
-/// the duration `patience`. Calls `progress(bytes_read, bytes_total)` as the check advances.
+/// Fails if a page is damaged, with an error that names the files and blocks. Also fails if `pg_checksums`
+/// makes no progress within `patience`. Calls `progress(bytes_read, bytes_total)` as the check advances.
 pub async fn check(
     binaries: &Binaries,
     data: &Path,

@@ -100,7 +100,7 @@ where
     (store, changes)
 }
 
-/// Yields whether the API server answered each probe in time. It can answer only if etcd works, too.
+/// Yields whether the API server answered each probe in time. A probe also fails if etcd does not work.
 fn poll_api_server(namespaces: Api<Namespace>, name: String) -> impl Stream<Item = bool> {
     stream::unfold((namespaces, name), async |(namespaces, name)| {
         tokio::time::sleep(PROBE_INTERVAL).await;

@@ -26,7 +26,7 @@ async fn a_paused_cluster_is_left_alone() {
     tokio::time::sleep(Duration::from_secs(7)).await;
     let writes: Vec<String> = operator.traffic.since(since);
     // The operator still writes the settings ConfigMap, which tells the members that the cluster is paused.
-    // It also empties an EndpointSlice whose pod is gone (K3).
+    // It also empties an EndpointSlice that lists a deleted pod (K3).
     let allowed = [
         "PATCH postgresclusters/pg/status",
         "PUT endpointslices/pg-pgread-ipv4",

@@ -1,9 +1,9 @@
 //! A fault in which two members start on each other's volumes, because their claims were mixed up.
 //!
 //! The record identifies a member by a pair: pod name and volume incarnation. The mix-up creates two new
-//! pairs that are not in the record. So the two members' seals count for no electorate, and no commit depends
-//! on these members (§2). No data may be lost. The cluster must recover once the leader has added the new
-//! pairs to the record, or once the volumes are swapped back.
+//! pairs that are not in the record. No commit depends on these pairs, and their seals count for no
+//! electorate (§2). No data may be lost. The cluster must recover once the leader has added the new pairs to
+//! the record, or once the volumes are swapped back.
 
 use ha::MemberId;
 
@@ -24,9 +24,9 @@ impl World {
         }
     }
 
-    /// Models a human who repairs the mix-up. The volumes are swapped back only if the record still names an
-    /// old pair of pod name and incarnation. The human waits while the record is missing or outdated, and
-    /// while a serving leader is still replacing the old pairs with the new ones.
+    /// Models a human who repairs the mix-up. The human first waits until the record is readable and current.
+    /// If a serving leader is replacing the old pairs with the new ones, the human waits for that too. Then,
+    /// if the record still names an old pair, the human swaps the volumes back.
     pub(super) fn sort_out_volumes(&mut self) {
         let Some((one, other)) = self.mixed_up else { return };
         let record = &self.api.record;

@@ -1,8 +1,8 @@
 //! Decides how many replicas the StatefulSet has.
 //!
-//! New members are added immediately. They clone the data and join the electorate once they stream. A member
-//! is removed only if it is not the leader and has left every electorate. No member is removed while the
-//! record is unknown.
+//! New members are added immediately. They clone the data and join the electorate once they stream. Once the
+//! cluster has data, a member is removed only if it is not the leader and has left every electorate. No
+//! member is removed while the record is unknown.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ pub struct Scaling {
 pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
     let settled = |replicas| Scaling { replicas, leaving: BTreeSet::new(), progress: Progress::Settled };
     let Some(now) = facts.replicas.filter(|now| *now > 0) else {
-        // No replicas are running. Start every member that may have the newest data, even if that exceeds
-        // `spec.instances`. Later reconciliations remove the surplus members in the usual way.
+        // The StatefulSet is missing or scaled to 0. Start every member that may have the newest data, even
+        // beyond `spec.instances`. Later reconciliations remove the surplus members in the usual way.
         let needed = facts.in_any_electorate.iter().chain(&facts.leader).chain(&facts.unrecorded_copies);
         let ordinals = needed.filter_map(|pod| names::ordinal(&facts.cluster, pod));
         return settled(ordinals.map(|ordinal| ordinal + 1).fold(facts.instances, u32::max));
