@@ -30,7 +30,7 @@ pub struct Install {
 }
 
 /// Restricts pgBackRest's name lookups to files and DNS. Any other source would load an NSS module from
-/// PostgreSQL's image.
+/// PostgreSQL's image, which may not match the glibc that pgBackRest brings along.
 const NSSWITCH: &str = "passwd: files\ngroup: files\nhosts: files dns\n";
 
 /// Copies this executable and writes the other files, each atomically.

@@ -43,9 +43,9 @@ pub enum PostmasterError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopOutcome {
     NotRunning,
-    /// The postmaster exited by itself. Status 0 is a clean shutdown.
+    /// The postmaster exited in time. Status 0 is a clean shutdown.
     Ended(Exit),
-    /// The shutdown took too long, so every process was killed.
+    /// The shutdown took too long, so every process was killed. Also used if the exit status is unknown.
     Killed,
 }
 
@@ -147,8 +147,8 @@ impl Postmaster {
     }
 
     /// Sends SIGKILL to every PostgreSQL process and resolves when none is left. Only this method may be used
-    /// to fence a server (§5). There is no timeout, because a process in uninterruptible sleep cannot be
-    /// killed, and the caller must wait until it exits.
+    /// to fence a server (§5). There is no timeout: the caller must wait even for a process in
+    /// uninterruptible sleep, which SIGKILL cannot end at once.
     pub async fn kill_all(&self) -> Result<(), PostmasterError> {
         let nonce = self.inner.kills.fetch_add(1, Ordering::Relaxed) + 1;
         self.send(&ToSupervisor::Kill { nonce })?;

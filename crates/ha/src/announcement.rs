@@ -32,8 +32,8 @@ pub enum Condition {
     Cloning,
     /// PostgreSQL has data but is not running.
     Stopped,
-    /// PostgreSQL is recovering and accepts no connections yet. The member can still report a seal and be
-    /// elected if the agent knows the state of its WAL. The announcement then has a `timeline`.
+    /// PostgreSQL is recovering and accepts no connections yet. If the agent knows the state of the WAL, the
+    /// announcement has a `timeline`, and the member can report a seal and be elected.
     Starting,
     Standby,
     /// Out of recovery with a closed gate.
@@ -74,7 +74,7 @@ pub struct Announcement {
     /// The epoch for which the sender is being promoted. Unused, but older agent versions send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotes: Option<Epoch>,
-    /// When the sender's promotion last made progress, on its own clock. Set only if the record names it.
+    /// When the sender's promotion last made progress, on the sender's clock. Only the leader sets this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion_moved_at: Option<Instant>,
     /// The sender has WAL left to replay. If it became the leader, clients would have to wait for the replay.
@@ -88,9 +88,9 @@ pub struct Announcement {
     /// The sender suspects that the leader of this epoch has failed. This is a pre-vote: the sender seals
     /// only when enough peers agree.
     pub suspects: Option<Epoch>,
-    /// The sender has given up the lead: the record names it, but it runs no primary, and neither can an
-    /// older life of it. The peers may then start an election without waiting for a timeout. The sender's
-    /// seal alone satisfies each electorate that was created under its lead (§2).
+    /// The record names the sender, but the sender has given up the lead. It runs no primary, and none of
+    /// its older lives can still run. The peers may then start an election without waiting for a timeout. The
+    /// sender's seal alone satisfies each electorate that was created while it led (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
@@ -106,13 +106,13 @@ pub struct Announcement {
     /// Confirms the newest announcement that the sender has received from each peer.
     pub echoes: BTreeMap<MemberName, Echo>,
     /// An older life of the sender may still be running as a primary. The sender's seal then counts only in
-    /// electorates that list it as a standby, not in those that name it as their leader (§2).
+    /// electorates that list it as a standby, not in those that were created while it led (§2).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_life: bool,
-    /// For display only: some parameters take effect only after a restart of PostgreSQL.
+    /// For display only: whether PostgreSQL needs a restart to apply changed parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
-    /// For the operator only: the generation of the spec whose settings PostgreSQL last applied or refused.
+    /// For the operator only: the `metadata.generation` of the spec that PostgreSQL last applied or refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// For display only: the error with which PostgreSQL refused the newest parameters.

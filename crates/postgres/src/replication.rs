@@ -1,4 +1,4 @@
-//! The primary's side of replication: slots, `synchronous_standby_names` and walsenders.
+//! The sending side of replication: slots, `synchronous_standby_names` and walsenders.
 
 pub mod slots;
 pub mod standby_names;

@@ -2,8 +2,8 @@
 //! with a copy, because importing gigabytes on each node would take most of the rig's start time.
 //!
 //! A copy has hard links to the template's blobs and symbolic links to its layers. That is safe, because
-//! a node only reads them and deletes only its own links. containerd modifies its databases in place, so each
-//! node gets real copies of the databases.
+//! a node only reads them and deletes only its own links. containerd's databases are copied instead of
+//! linked, because containerd modifies them in place.
 
 use std::fs;
 use std::os::unix::net::UnixStream;

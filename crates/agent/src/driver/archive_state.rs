@@ -31,8 +31,8 @@ pub(crate) struct Archiving {
     /// pod's in-memory volume, so that no copy of the data volume contains the repositories' credentials.
     pub(super) directory: PathBuf,
     pub(super) duty: watch::Sender<Duty>,
-    /// The repositories to push WAL to. Empty unless this member leads. The channel also signals a change
-    /// after each pushed file.
+    /// The repositories to push WAL to. Empty unless this member leads. Receivers also wake up after each
+    /// pushed file, although the list stays the same.
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
     /// Held during a backup, so that several repositories do not multiply the load on the database.
     pub(super) backup_lock: tokio::sync::Mutex<()>,
@@ -57,8 +57,8 @@ impl Archiving {
         }
     }
 
-    /// Returns PostgreSQL's archive settings. A change of `archive_mode` needs a restart, so the settings
-    /// depend on whether the pod has pgBackRest, not on the current spec. Turning backups on or off replaces
+    /// Returns PostgreSQL's archive settings. `archive_mode` is enabled whenever the pod has pgBackRest. It
+    /// does not follow the current spec, because a change needs a restart. Turning backups on or off replaces
     /// the pods anyway.
     pub(super) fn setting(&self, bootstrap: Bootstrap) -> anyhow::Result<ArchiveMode> {
         if self.installation.is_none() {

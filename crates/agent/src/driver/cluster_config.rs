@@ -32,10 +32,10 @@ use credentials::Credentials;
 pub(crate) use credentials::PasswordSecrets;
 
 /// How long one watch request for a Secret lasts. If the connection breaks unnoticed, a change can be missed
-/// for this long. That is acceptable because certificates are renewed long before they expire.
+/// for this long. Certificates are renewed long before they expire, so the delay does them no harm.
 const SECRET_WATCH_PERIOD: Duration = Duration::from_secs(300);
 
-/// How long `hba_secret` waits for the first read of a Secret after the settings have named it.
+/// How long [`ClusterConfigWatch::hba_secret`] waits for the first read of a newly named Secret.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The newest usable configuration.

@@ -24,9 +24,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// A standby creates a slot for a peer only if the peer's last message is more recent than this.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
-/// A standby may become the next primary, so it creates a slot for each peer and advances the slot to the
-/// position that the peer has flushed. Every server keeps a slot for as long as its member may come back, and
-/// drops the slots of removed members. The primary also drops their replication roles.
+/// Keeps each member's slot for as long as the member may come back. Drops the slots of removed members, and
+/// on the primary also their replication roles. A standby may become the next primary, so it creates a slot
+/// for each peer and advances the slot to the position that the peer has flushed.
 pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let is_standby = in_recovery(&session).await?;

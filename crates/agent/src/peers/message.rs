@@ -1,5 +1,5 @@
-//! The message that agents send to each other: an announcement for the protocol, and notes for users. Agents
-//! ignore unknown fields, so different versions can talk to each other.
+//! The message that agents send to each other: an announcement for the protocol, and notes for the status and
+//! for WAL archiving. Agents ignore unknown fields, so different versions can talk to each other.
 
 use ha::Announcement;
 use serde::{Deserialize, Serialize};

@@ -35,7 +35,6 @@ fn admin_kubeconfig() -> Value {
 }
 
 impl ElectorWorld {
-    /// Creates a namespace whose name begins with `name`.
     pub(crate) async fn new(name: &str) -> Self {
         let kubeconfig: Kubeconfig = serde_json::from_value(admin_kubeconfig()).unwrap();
         let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();

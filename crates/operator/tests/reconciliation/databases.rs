@@ -172,7 +172,7 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     assert!(data["databases.json"].is_string() && data["settings.json"] == "{}", "{data}");
     assert_eq!(server.ready("postgresroles/orders").0, "Waiting");
 
-    // The conditions must survive when the leader's report of success vanishes, as after a change of leader.
+    // Report success, then remove the report, as a change of leader would. The conditions must not change.
     server.report(&json!({}));
     server.reconcile().await;
     let (reason, message) = server.ready("postgresroles/orders");

@@ -201,7 +201,7 @@ each_major!(programs_on_the_path_are_found, async |lab| {
 
 each_major!(a_librarys_background_worker_runs_on_primary_and_standby, async |lab| {
     let mut one = PgMember::new(&lab, 1);
-    // `standby_of` sets `max_worker_processes` to 4, and the primary's value must not exceed a standby's.
+    // The standby below starts with `max_worker_processes` = 4. The primary's value must not be higher.
     one.settings.user = user_parameters(&[("max_worker_processes", "4")], &["pg_prewarm"]);
     one.initialize().await;
     wait_for_child(one.pid(), "autoprewarm leader").await;

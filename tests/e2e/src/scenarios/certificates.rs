@@ -1,7 +1,7 @@
 //! The certificate authority is replaced while clients write (K10).
 //!
-//! Fails if the new authority signs a certificate before every member trusts that authority. Also fails if a
-//! member needs a restart to load its certificate, or if the old authority is never removed.
+//! Fails if the clients' Secret never holds both authorities, or if the old authority is never removed. Also
+//! fails if writes hang, the leader changes or PostgreSQL restarts during the replacement.
 
 use std::time::Duration;
 

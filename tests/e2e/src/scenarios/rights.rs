@@ -1,4 +1,4 @@
-//! Checks that a member's service account token has only the rights that it needs, in case it is stolen.
+//! A member's service account token may be stolen, so it must have only the rights that the member needs.
 //!
 //! Fails if the members' Role is not limited by `resourceNames`, or if the Helm chart lacks the admission
 //! policy that restricts what members may change in pods (K18).

@@ -1,8 +1,6 @@
-//! If the operator or Kubernetes refuses a spec, no object changes, and the condition `SpecValid` tells the
-//! user what to write instead. Undoing the edit makes the condition true again. The end-to-end tests cover
-//! specs that the CRD schema refuses.
-//!
-//! Fails if a refusal is not reported, if a refused spec causes a write, or if `SpecValid` stays false.
+//! If the operator or Kubernetes refuses an edit of the spec, the edit has no effect, and the condition
+//! `SpecValid` tells the user what to write instead. Undoing the edit makes the condition true again. The
+//! end-to-end tests cover specs that the CRD schema refuses.
 
 use std::time::{Duration, Instant};
 

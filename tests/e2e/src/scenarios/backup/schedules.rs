@@ -17,7 +17,7 @@ use crate::world::E2eWorld;
 const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// This scenario fails if:
-/// - the schedule takes no backup, or a new leader does not take a requested one,
+/// - no scheduled backup appears, or a new leader does not take a requested backup,
 /// - an expired full backup, or one of its incremental backups, is still listed, or
 /// - a PostgresBackup blocks the deletion of its namespace.
 pub(crate) async fn scheduled(world: &E2eWorld) -> Result<()> {
