@@ -221,8 +221,8 @@ pub struct ObjectStatus {
     #[schemars(length(max = 253))]
     pub secret: Option<String>,
 
-    /// Digest of the desired state that the conditions refer to. As long as the desired state has this
-    /// digest, the operator keeps the conditions while it waits for a new leader's report.
+    /// Digest of the desired state that the conditions refer to. After a change of leader, the operator keeps
+    /// the conditions until the new leader reports, unless the desired state has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub reported: Option<String>,

@@ -32,8 +32,8 @@ pub struct MemberSettings {
     #[serde(default)]
     pub members: BTreeMap<String, MemberPlan>,
     /// Members that will stop soon, temporarily or permanently. A listed member leaves the electorate and
-    /// cannot become the leader. If it is the leader, it starts a switchover. If it is also missing from
-    /// `members`, it is being removed permanently, so its replication slot may be dropped.
+    /// cannot become the leader. A listed leader starts a switchover. A listed member that is missing from
+    /// `members` is being removed permanently, so its replication slot may be dropped.
     #[serde(default)]
     pub handover_away: BTreeSet<String>,
     /// Members that should restart PostgreSQL now *if* a changed parameter requires a restart. The operator
@@ -172,7 +172,7 @@ impl Default for DurabilitySettings {
 pub struct FailoverSettings {
     /// How long the leader must be silent before the standbys elect a new one.
     pub detection_ms: u64,
-    /// How long a leader may keep serving without hearing from any other member.
+    /// How long a leader may serve with neither enough confirmations nor a fresh read of the record.
     pub fence_ms: u64,
     /// With `WhenShort::Continue`: how long commits wait for missing standbys before going on without them.
     pub shrink_after_ms: u64,
@@ -221,7 +221,7 @@ fn yes() -> bool {
 /// Why settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// The text is not JSON, or a field has the wrong type.
+    /// The text is not JSON, or a field is missing or has the wrong type.
     #[error("settings are not readable")]
     Read(#[source] serde_json::Error),
     /// A newer operator has written the settings in an unknown format.

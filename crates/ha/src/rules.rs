@@ -4,7 +4,7 @@
 //! enable. Without the feature, [`Rules`] is empty, every rule holds, and the compiler removes the code that
 //! breaks rules. `matriarch-sim --mutations` proves that each rule matters.
 
-/// Marks every program with switchable rules. Building a container image fails if a program has this string.
+/// Every program with switchable rules contains this string. The image build refuses such a program.
 pub const MARK: &str = "matriarch: the rules of the protocol can be switched off in this program";
 
 #[cfg(feature = "switchable-rules")]
@@ -20,7 +20,7 @@ pub enum Rule {
     EnoughSeals,
     /// A candidate counts only the seals of members whose WAL position is not above the candidate's (I5).
     MaximumPosition,
-    /// A seal counts only if it is against the record's current epoch, not just an older one (§4 step 4).
+    /// A seal counts only if it covers the record's current epoch, not just older ones (§4 step 4).
     FreshSeals,
     /// A member seals itself only when enough peers also think the leader failed (pre-vote, §4 step 2).
     PreVote,
@@ -48,15 +48,15 @@ pub enum Rule {
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
-    /// A restarted leader keeps leading without an election only if it holds the volume's lock. Also, the
-    /// life named in the record must have stopped cleanly or have run on the same node (§2).
+    /// A restarted leader needs an election unless its previous life has surely ended. The proof is that the
+    /// new life holds the volume's lock, and the previous one ran on the same node or stopped cleanly (§2).
     LeadOnNeedsLock,
-    /// While an older life of a member may still lead, that member's seal does not count in the electorates
-    /// that the member created as leader (§2).
+    /// The seal of an electorate's leader normally satisfies that electorate alone. It does not if an older
+    /// life of that leader may still be running and acknowledging commits (§2).
     DoubtOlderLives,
     /// A leader writes `fence_xid` only after a quorum has flushed the first WAL record of its epoch (I8).
     CommitOwnEpoch,
-    /// In asynchronous mode, the lease starts before the swap is sent, not when the response arrives (§5).
+    /// In asynchronous mode, the lease counts from when the swap is sent, not from the response (§5).
     DeadlineBeforeRequest,
     /// A member rejects a record if it has already seen a record of a higher epoch (§2).
     NewestRecord,
@@ -69,8 +69,8 @@ pub enum Rule {
     InitialiseOnlyUninitialised,
     /// A fence token is void once the member has sealed itself against the token's epoch (§2, I2).
     SealBindsToken,
-    /// A watch may show a candidate that it has won before the response to its swap arrives. The winner then
-    /// waits for the fence token instead of sealing itself (§4 step 5).
+    /// A candidate's watch may report its win while the response to its swap is still on the way. The winner
+    /// then waits for the fence token instead of sealing itself (§4 step 5).
     WaitForProof,
     /// A leader starts as a primary only once per epoch, even if a lease renewal gives it a new token (§4).
     StartOnce,
@@ -96,7 +96,7 @@ pub enum Rule {
     ForceCounts,
 
     // The rules of the generic Lease election:
-    /// The holder's deadline is measured from before it sends a request, not from the response.
+    /// The holder's deadline counts from when a request is sent, not from the response.
     FromRequest,
     /// The holder stops at its deadline, without waiting to hear of another holder.
     OwnDeadline,

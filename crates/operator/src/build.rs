@@ -43,8 +43,8 @@ use plan::{
 pub struct DesiredCluster {
     pub cluster: ValidatedCluster,
     members: DesiredMembers,
-    /// Replaces `members` if the API server refuses the new pod template. A template is good once all members
-    /// have been ready with it (K22).
+    /// Like `members`, but built from the last pod template with which all members were ready. It is used if
+    /// the API server refuses the new template (K22).
     members_with_last_good_template: Option<DesiredMembers>,
     /// All objects that do not depend on the pod template.
     pub objects: Result<DesiredObjects, CertificateError>,

@@ -69,7 +69,7 @@ impl SqlError {
     }
 }
 
-/// An SQL session. Dropping the value closes the connection.
+/// Dropping a session closes its connection.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -116,7 +116,7 @@ impl Session {
         database: &str,
         timeout: Duration,
     ) -> Result<Self, ConnectError> {
-        // PostgreSQL 15 and 16 lack `transaction_timeout` and would reject it as a startup option.
+        // This is a query because PostgreSQL 15 and 16 would reject the setting as an unknown startup option.
         const DISABLE_TRANSACTION_TIMEOUT: &str =
             "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
         let options = SessionOptions {
@@ -217,8 +217,8 @@ impl Session {
         self.run_with_timeout(what, answer).await
     }
 
-    /// Returns a prepared statement for a repeated query, so that PostgreSQL plans it only once. Preparing
-    /// costs a round trip, so a query's first use returns `None`, unless `at_once` is set.
+    /// Prepares a repeated query, so that PostgreSQL plans it only once. Preparing costs a round trip, so the
+    /// first use of a query returns `None`. Queries with parameters set `at_once` and are always prepared.
     async fn prepared(
         &self,
         sql: &'static str,

@@ -64,7 +64,6 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Connects, sends nothing, and connects again when the connection is closed.
 async fn stay_connected(to: SocketAddr) {
     loop {
         if let Ok(mut stream) = TcpStream::connect(to).await {

@@ -1,5 +1,5 @@
 //! The event loop of the elector's simulator. It runs one *world*: a simulated API server, and machines whose
-//! candidates compete for one Lease.
+//! candidates compete for one Lease. `lib.rs` lists the numbered invariants, such as E3.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -94,8 +94,8 @@ fn request_status(
     if let Some((report, backup)) = status.zip(made) {
         return completed(report, backup);
     }
-    // The leader reports only its newest backups, so a full list may omit some that still exist. An omitted
-    // backup then counts as expired only if it is older than the repository's earliest restorable time.
+    // The leader reports only its newest `MOST` backups. If the list is that long, an unlisted backup may
+    // still exist. It then counts as expired only if it is older than the earliest restorable time.
     let is_complete = stored.is_some_and(|stored| stored.len() < RepositoryStatus::MOST);
     let earliest = status.and_then(|status| status.restorable_from.as_ref());
     let is_older = before.backup.as_ref().is_some_and(|backup| Some(&backup.restorable_from) < earliest);
@@ -148,8 +148,8 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
             "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, or delete this object"
         ));
     }
-    // A completed backup keeps the repository in its status, even if `backup.repositories` is reordered. If
-    // neither the spec nor the status names a repository, `find_written` picks the first writable one.
+    // The status names the repository of a completed backup, so reordering `backup.repositories` does not
+    // affect that backup. If neither spec nor status names one, `find_written` picks the first writable one.
     let wanted = object.spec.repository.as_deref().or_else(|| object.status.as_ref()?.repository.as_deref());
     backup.find_written(wanted).map(|repository| &*repository.name).ok_or_else(|| {
         let known: Vec<&str> = backup.written().map(|known| &*known.name).collect();
@@ -172,8 +172,8 @@ fn completed(repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBa
     }
 }
 
-/// Builds a PostgresBackup for a stored backup that has none, such as a scheduled backup. The cluster owns
-/// the new object. So Kubernetes deletes the object with the cluster, and GitOps tools do not prune it.
+/// Builds the missing PostgresBackup for a stored backup, such as a scheduled one. The cluster owns the new
+/// object. So Kubernetes deletes the object with the cluster, and GitOps tools do not prune it.
 fn object_for(
     cluster: &PostgresCluster,
     repository: &RepositoryStatus,

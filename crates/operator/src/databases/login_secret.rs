@@ -73,8 +73,8 @@ pub(super) fn build_secret(
         resource_version: there.and_then(|there| there.metadata.resource_version.clone()),
         ..ObjectMeta::default()
     };
-    // Reuse the stored verifier. A new verifier would have a different salt, which the leader takes for a
-    // password change. The leader would then set the password again, and undo any change made with SQL.
+    // Reuse the stored verifier, because a new one would have a different salt. The leader would see that as
+    // a new password and set it, overwriting any password that a user has set with SQL.
     let verifier = there.and_then(|there| text(there, VERIFIER)).and_then(|kept| Verifier::parse(&kept));
     let verifier = verifier.filter(|kept| kept.accepts(&password) == Some(true));
     let verifier = verifier.unwrap_or_else(|| Verifier::new(&password)).as_str().to_owned();

@@ -18,8 +18,8 @@ use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 use crate::wal::SegmentSize;
 
-/// How many bytes before the wanted WAL record `pg_waldump` starts to read. The program can then validate the
-/// wanted record against the previous record. Without that check, it could mistake stale content of a
+/// `pg_waldump` starts to read this many bytes before the wanted WAL record. The program can then validate
+/// the wanted record against the previous record. Without that check, it could mistake stale content of a
 /// recycled segment for WAL. If no record starts within these bytes, the read is repeated from further back.
 const RUN_UP: u64 = 16 * 1024;
 
@@ -294,7 +294,7 @@ impl WalReader {
     /// Whether the WAL between `replayed` and `received` is only the first part of one record. A partial
     /// record cannot be replayed, so the receive position can stay above the replay position forever (P9).
     ///
-    /// False if the record is complete, or if the file cannot be read.
+    /// False if the record is complete, or if its length was received but is invalid or cannot be read.
     pub fn is_partial_record(&self, timeline: Timeline, replayed: Lsn, received: Lsn) -> bool {
         let start = self.segment.record_start(replayed);
         if received.0 < start.0 + 4 {

@@ -14,7 +14,7 @@ use crate::common::{
     wait_gone, wait_until,
 };
 
-/// A frozen standby delays a stop by `wal_sender_timeout` (5 s). This timeout is shorter than that delay.
+/// Shorter than `wal_sender_timeout` (5 s), which is how long a frozen standby delays a stop.
 const SOON: Duration = Duration::from_secs(4);
 
 each_major!(p17_a_frozen_standby_holds_a_fast_stop_up, async |lab| {
@@ -106,7 +106,7 @@ async fn wait_for_archive_command(session: &Session) {
 each_major!(p17_a_slow_archive_command_holds_a_stop_up_unless_it_is_held, async |lab| {
     let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    // Suspending does nothing while archiving is off.
+    // `archiver::suspend` does nothing while archiving is off.
     archiver::suspend(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
     drop(session);
     one.stop(ShutdownMode::Fast).await;

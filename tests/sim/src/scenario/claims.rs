@@ -1,6 +1,6 @@
 //! The conditions that a scenario waits for or checks. A scenario is a script for the simulated cluster.
 //!
-//! A failed condition is an error even while the expected output of the scenarios is being regenerated.
+//! A failed condition is an error even in a run that rewrites the output stored in the scenario files.
 //! Otherwise a scenario could silently stop testing what it was written for. An unknown condition is an
 //! error, too. If it counted as false, `not` followed by a misspelled condition would always hold.
 
@@ -87,12 +87,12 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
         }
         ["cloning", name] => busy(world, name)? == Some(LongAct::Clone),
         ["acknowledged"] => world.now.saturating_sub(world.oracle.acknowledged_at) <= SECOND,
-        // `name` acknowledged the most recent commit.
+        // `name` is the primary that most recently acknowledged a commit to a client.
         ["acknowledges", name] => {
             let last = world.oracle.acknowledged_on.and_then(|m| world.members.get(m));
             last.map(|member| &member.name) == Some(&find_member(world, name)?.name)
         }
-        // The recorded leader has every acknowledged commit, in a valid order.
+        // The recorded leader has every acknowledged commit, in an order that fits what clients saw.
         ["kept"] => world.client_violation().is_none(),
         // The WAL of `name` is a proper prefix of the WAL of `other`.
         ["behind", name, other] => {

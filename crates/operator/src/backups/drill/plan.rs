@@ -25,7 +25,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(Debug, PartialEq)]
 pub(super) enum DrillStep {
-    /// No drill is due for this long. `None` means: wait for the next watch event.
+    /// The time until the next drill is due. `None` means: wait for the next watch event.
     Wait(Option<Duration>),
     /// A drill is due. This status must be written before the temporary cluster is created.
     Begin(RestoreDrillStatus),

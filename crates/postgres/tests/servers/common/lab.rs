@@ -81,8 +81,8 @@ impl PgLab {
     }
 }
 
-/// Creates a data directory. If [`SERVERS_VARIABLE`] is set, the test run has a private `/tmp`. To save time,
-/// `initdb` then runs only once per major version, in `/tmp`, and each test copies the result.
+/// Creates a data directory. `cargo xtask` sets [`SERVERS_VARIABLE`] and gives the run a private `/tmp`. To
+/// save time, `initdb` then runs only once per major version, in `/tmp`, and each test copies the result.
 pub(super) async fn initdb(binaries: &Binaries, layout: &Layout) {
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     if std::env::var_os(SERVERS_VARIABLE).is_none() {

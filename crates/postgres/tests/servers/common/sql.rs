@@ -75,7 +75,7 @@ impl PgMember {
         config
     }
 
-    /// Logs in over TCP. The error is the SQLSTATE of the refusal.
+    /// Logs in over TCP. The error is the SQLSTATE of the refusal, or a message if there is no SQLSTATE.
     pub(crate) async fn login(
         &self,
         role: &str,
@@ -110,9 +110,9 @@ impl PgMember {
         checkpoint(&self.layout, || Sample::fixed(TIMEOUT)).await.unwrap();
     }
 
-    /// Delays the checkpoint after a standby's promotion: with many dirty pages it takes a minute, unless a
-    /// fast checkpoint is requested. Do not freeze the checkpointer instead, because on PostgreSQL 19 a
-    /// promotion can wait for every process.
+    /// Dirties many pages on this primary and its standbys. After a standby's promotion, its checkpoint then
+    /// takes a minute, unless a fast one is requested. Freezing the checkpointer would not work as a delay,
+    /// because on PostgreSQL 19 a promotion can wait for every process.
     pub(crate) async fn write_many_pages(&self) {
         let pages =
             "CREATE TABLE public.pages AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)";
