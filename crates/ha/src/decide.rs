@@ -174,7 +174,7 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
     }
 }
 
-/// Updates the memory from the view: the epoch, seal reports, and the leader's liveness and WAL position.
+/// Updates the memory from the view, for example with the peers' seals and the leader's WAL position.
 fn observe(ctx: &mut DecisionContext<'_>) {
     let (view, now, record) = (ctx.view, ctx.now, ctx.record());
     match &view.postgres {

@@ -1,7 +1,7 @@
 //! Keeps clusters from delaying the deletion of their namespace.
 //!
 //! Kubernetes begins to empty a namespace five seconds after the request to delete it. If member pods still
-//! exist then, Kubernetes may not check again for half their grace period, which is 30 minutes by default.
+//! exist then, Kubernetes may wait half their grace period (15 minutes by default) before it checks again.
 //! Kubernetes also deletes the RBAC Role of a namespaced operator, which then cannot remove its finalizers.
 //! So the operator removes both pods and finalizers within the first five seconds.
 

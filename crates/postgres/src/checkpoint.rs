@@ -9,7 +9,7 @@ use crate::layout::Layout;
 use crate::session::{ConnectError, Session, SessionOptions, SqlError};
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 
-/// Generous, because the server may have to read its catalog from a slow disk.
+/// This timeout is long because the server may have to read its catalog from a slow disk.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]

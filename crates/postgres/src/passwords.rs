@@ -138,7 +138,7 @@ impl StoredPassword {
     }
 
     /// Whether `password` is the role's password; `None` if unknown. The hash is computed on a blocking
-    /// thread, so that it does not delay the agent's heartbeats.
+    /// thread, so that it does not delay the agent's announcements to its peers.
     async fn accepts(&self, password: &str) -> Option<bool> {
         let Some(stored) = self.password.as_deref().and_then(Verifier::parse) else { return Some(false) };
         let password = password.to_owned();

@@ -10,7 +10,7 @@
 //! | P19: the default of `max_locks_per_transaction` | 64 | 64 | 64 | 128 |
 //! | P22: `pg_rewind` recognizes a promotion before its first checkpoint | no | yes | yes | yes |
 //! | `pg_stat_activity` lists clients during authentication | no | no | yes, as `starting` | yes |
-//! | P23: a clean stop need not wait for standbys | no | no | no | yes |
+//! | P23: a clean stop can leave standbys behind | no | no | no | yes |
 //! | logical decoding is possible with `wal_level = replica` | no | no | no | yes |
 //! | all others | same | same | same | same |
 

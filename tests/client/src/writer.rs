@@ -1,8 +1,8 @@
 //! Makes numbered write attempts at a steady pace.
 //!
 //! A writer normally simulates one client, and logs each attempt before it begins the next. A writer that
-//! opens a fresh connection per attempt can also simulate many clients, by letting its attempts overlap.
-//! Waiting for a hanging attempt would hide what new clients experience (coordinated omission).
+//! opens a fresh connection per attempt can also simulate many clients, by letting its attempts overlap. It
+//! then measures what new clients experience even while an attempt hangs, which avoids coordinated omission.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The model checker's compact form of the record on the Lease, and its conversion from and to `ha::Record`.
 //!
-//! No decision in the model depends on nodes, UIDs, the count of past terms or their epochs, so the compact
-//! form omits them. A term is one leader's epoch. Terms that started no new timeline are omitted too, because
-//! they change neither the timeline history nor the highest timeline.
+//! The record has a history of terms, one for each epoch. The compact form keeps only the terms that started
+//! a new timeline, because the others change neither the timeline history nor the highest timeline. It also
+//! omits nodes, UIDs, and the count and epochs of past terms, because no decision in the model needs them.
 
 use std::sync::Arc;
 

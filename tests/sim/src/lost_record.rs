@@ -162,9 +162,9 @@ impl World {
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // `check_record_restored` reports `Silent` as a violation, but accepts the reasons that need
-                // a human. So after the last fault (`calm`), a late answer must not replace such a reason
-                // with `Silent`.
+                // An attempt fails with `Silent` if an answer is merely late. After the last fault (`calm`),
+                // keep any other reason from an earlier attempt, because `check_record_restored` reports
+                // `Silent` as a violation.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {

@@ -21,7 +21,7 @@ pub(crate) struct Arguments {
     /// Major version of PostgreSQL.
     #[arg(long, default_value_t = 17)]
     major: u8,
-    /// `--clients`, `--seconds`, `--reps`, `--idle`, `--scale`, `--storage`, `--table`; see `--help`.
+    /// Options for the benchmark program, such as `--clients` and `--seconds`. `--help` lists them all.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     options: Vec<String>,
 }

@@ -1,8 +1,7 @@
 //! Checks the rendered text of the operator's chart, without a cluster.
 //!
-//! A running cluster would not reveal that the following parts are missing, so they are checked here: the
-//! admission policy that restricts members (K18), and the operator's disruption budget and security context.
-//! Another check ensures that a namespaced installation asks for no cluster-wide rights.
+//! A cluster runs even without some parts of the chart, so this module checks that they are there: the
+//! operator's disruption budget and security context, and the admission policies (K18).
 
 /// Values that the chart's schema must refuse, each with the reason.
 pub(super) const REFUSED: [(&str, &str); 7] = [

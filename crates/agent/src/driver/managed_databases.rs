@@ -6,8 +6,8 @@ use std::time::Duration;
 use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
 
-/// The time between the starts of two attempts, if the first skipped an object, the wanted objects have
-/// changed, or PostgreSQL has restarted.
+/// The shortest interval between the starts of two attempts. It applies after a change of the resources,
+/// after a restart of PostgreSQL, and after an attempt that skipped a role or database.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while PostgreSQL refuses a role or database. The agent must retry, because it does not
 /// notice when a user fixes the cause with SQL.
@@ -20,8 +20,8 @@ pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
 #[derive(Debug, Default)]
 struct LastAttempt {
-    /// The run of PostgreSQL (a number that changes at each start), and the version of the wanted objects.
-    /// `None` if the attempt skipped an object.
+    /// The run of PostgreSQL (a number that changes at each start) and the version of [`WantedObjects`] that
+    /// the attempt worked on. `None` if the attempt skipped an object.
     complete_for: Option<(u64, String)>,
     /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,

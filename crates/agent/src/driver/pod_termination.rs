@@ -3,8 +3,8 @@
 //! The pod stays as long as any of these holds:
 //! - PostgreSQL runs.
 //! - The Service `pgwrite` points to the pod.
-//! - The record names this life as leader and does not mark it as stopped. This gives the peers time to
-//!   receive this member's WAL position, which they may need to elect a leader.
+//! - The record names this life as leader and does not say that it has stopped cleanly. The pod stays so
+//!   that the peers can receive this member's WAL position, which they may need to elect a leader.
 //!
 //! Once PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`].
 

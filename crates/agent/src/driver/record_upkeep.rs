@@ -1,4 +1,4 @@
-//! Maintains the record: keeps a copy on the volume, adjusts how often it is read, and renews the Lease.
+//! Copies the record to the volume, adjusts how often the agent reads the record, and renews the Lease.
 //!
 //! The Lease is never renewed while a swap is running. The copy is never replaced by an older record.
 
@@ -13,8 +13,8 @@ use super::context::Context;
 /// alive. The leader's authority does not depend on it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const FAST_READ_INTERVAL: Duration = Duration::from_millis(900);
-/// Applies while no failover is in sight: on a leader for which `is_confirmed` holds, and on a standby that
-/// streams from the leader and suspects no failure.
+/// How often the record is read while no failover is in sight. A leader uses this interval while all its
+/// standbys confirm it. A standby uses it while it streams from the leader and suspects no failure.
 const SLOW_READ_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ impl RecordUpkeep {
     }
 }
 
-/// Also requests a read at once if a peer has seen a newer record.
+/// Chooses the slow or the fast read interval. Requests a read at once if a peer has seen a newer record.
 fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: Instant) {
     let settled = match (&view.record, &view.postgres) {
         (RecordView::Known { record, .. }, Postgres::Standby(standby)) => {
@@ -102,12 +102,12 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
     }
 }
 
-/// Whether this leader knows, without reading the record, that it still leads. That is so when every standby
-/// of the electorate has recently confirmed it, and none has promised to reject its epoch. No election can
-/// succeed without such promises (seals) from these standbys.
+/// Whether this leader knows, without reading the record, that it still leads. An election needs seals from
+/// the electorate, so it is enough that all its standbys have recently confirmed the leader and none has
+/// sealed against the leader's epoch. Always false in asynchronous mode and during a switchover.
 ///
-/// If a standby falls silent, this returns false. The read interval then changes, which triggers a read at
-/// once. That is long before the leader would have to stop itself after `failover.fence` (I14).
+/// If a standby falls silent, the result turns false, and the change of interval triggers a read at once. So
+/// the leader reads the record long before `failover.fence` expires and forces it to stop (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };
     let lately = |member: &MemberId| {

@@ -5,7 +5,7 @@
 //! login fails with error 28000 (invalid authorization), and they reconnect (P25).
 //!
 //! The gate stays closed while the EndpointSlice of the Service `pgwrite` ("the slice") points to this pod.
-//! If another member leads, the gate also waits until kube-proxy has had time to apply the new slice.
+//! If another member leads, the gate stays closed until kube-proxy has had time to apply the new slice.
 //!
 //! If the slice does not change, the gate opens after a timeout, so that readers are not locked out forever.
 //! A standby that was not the leader keeps its gate open, so that reads do not depend on the API server.

@@ -46,8 +46,8 @@ impl ServicePointer {
                 () = lead.lost() => continue,
             };
             self.publish_while_leading(&slices, &route, &mut lead, boot, retry).await;
-            // Remove the endpoints before the Lease is released. Do not retry, because the next leader
-            // overwrites them anyway.
+            // Remove the endpoints while `lead` still delays the release of the Lease. Do not retry, because
+            // the next leader overwrites them anyway.
             for family in self.families() {
                 let retracted = slices.retract(&route, family, Epoch(lead.epoch()), boot).await;
                 if let Err(error) = retracted {

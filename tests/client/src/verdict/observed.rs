@@ -2,7 +2,7 @@
 //!
 //! Two primaries on the same timeline are a violation, because a promotion always starts a new timeline. Two
 //! primaries on different timelines are reported, but are not a violation: an isolated old primary runs until
-//! it is fenced, and is harmless as long as it acknowledges nothing. [`super::members`] checks that.
+//! it is fenced. It is harmless as long as it acknowledges nothing, which [`super::members`] checks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

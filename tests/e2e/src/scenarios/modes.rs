@@ -51,8 +51,8 @@ pub(crate) async fn examples(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-/// Tests a cluster with a single standby. Fails if the primary waits forever for the lost standby, or if the
-/// standby becomes leader after it was removed from the electorate.
+/// Tests a cluster with a single standby. Fails if writes do not resume after the loss of either member, or
+/// if the loss of the standby changes the leader.
 pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("two").await?;
     let cluster = Cluster::from_example(world, &namespace, "two-instances.yaml", &json!({})).await?;

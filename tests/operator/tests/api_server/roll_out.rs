@@ -1,8 +1,8 @@
 //! Tests roll-outs of a new pod template, and upgrades of the operator.
 //! - If a bad template halts a roll-out, the operator uses the last good template until the spec changes
 //!   (K12).
-//! - An existing cluster keeps its major version and agent image under a newer operator. But a new default
-//!   PostgreSQL image is rolled out in a maintenance window, together with the new agent image (K24).
+//! - A newer operator keeps a cluster's major version. It rolls out a new default PostgreSQL image in a
+//!   maintenance window, and changes the agent image only when members are replaced anyway (K24).
 
 use std::time::Duration;
 

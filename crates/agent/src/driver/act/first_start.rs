@@ -1,9 +1,9 @@
 //! Starts PostgreSQL for the first time on a new data directory, before the record names this member.
 //!
 //! This start reveals every part of the spec that PostgreSQL refuses: parameters, libraries, access rules,
-//! excessive memory settings, role and database names, and the user's SQL. The record still marks the cluster
-//! as uninitialised, so the user can correct any of these. This start must never admit a client or leave a
-//! process running.
+//! excessive memory settings, role and database names, and the user's SQL. The user can still correct any of
+//! these, because the record marks the cluster as uninitialised. This start must never admit a client or
+//! leave a process running.
 
 use anyhow::{bail, ensure};
 use ha::{Names, StopMode};
