@@ -155,8 +155,8 @@ impl Driver {
         }
     }
 
-    /// Waits for a probe of PostgreSQL that is newer than the last act, because older probes do not show the
-    /// act's changes. Meanwhile, the peers keep receiving the state that this member last announced.
+    /// Waits briefly for a probe of PostgreSQL that is newer than the last act, because older probes do not
+    /// show the act's changes. Meanwhile, the peers keep receiving the state that this member last announced.
     async fn wait_for_new_probe(&mut self) {
         let last_act_ended_at = self.context.last_act_ended_at();
         let _ = tokio::time::timeout(
@@ -190,9 +190,9 @@ impl Driver {
         }
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
-        // To rebuild a lost record, the operator asks each member for the newest record that it knows. A swap
-        // would make the answer stale, so this member answers only while the record is missing and no swap
-        // runs. This call also withdraws an earlier answer, so it must come before `start_swap`.
+        // To rebuild a lost record, the operator asks each member for the newest record that it knows. This
+        // call sets that answer, or withdraws it if the record is not missing. It must come before
+        // `start_swap`, because a swap would make an earlier answer stale.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -207,8 +207,8 @@ impl Driver {
         if announcement.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view)
         {
             // Announce a standby with a closed gate as `Starting`, to keep it out of the read Service. The
-            // successor in a switchover stays in that Service, because removing it would delay its route in
-            // the write Service: kube-proxy applies changes at most once a second (K4).
+            // successor in a switchover is exempt: kube-proxy applies changes at most once a second, so a
+            // change of the read Service would delay the successor's route in the write Service (K4).
             announcement.condition = Condition::Starting;
         }
         self.context.channel.announce(announcement.clone());
@@ -281,12 +281,12 @@ impl Driver {
             Some(SlotAct::Protocol(ServerActionKind::Stop) | SlotAct::Upkeep(Upkeep::Restart))
         );
         match self.probe.get().postgres {
-            // Hide `Stopped` while the stopping act still runs, because the next act could not start yet.
+            // Hide `Stopped` until the act that stops PostgreSQL ends, because the next act must wait for it.
             Postgres::Stopped(_) if stopping => Postgres::Unknown { why: "it is being stopped".to_owned() },
             Postgres::Standby(_) | Postgres::Primary(_) | Postgres::Starting if gone => {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
             }
-            // The probe may predate the stop request. A server that is stopping is reported as `Starting`.
+            // The probe may predate the request to stop. `Starting` also stands for a stopping server.
             Postgres::Standby(_) | Postgres::Primary(_) if self.context.server_facts.get().stopping => {
                 Postgres::Starting
             }

@@ -10,7 +10,7 @@ pub mod types {
     pub const PROGRESSING: &str = "Progressing";
     /// True while a member is missing, is not ready, or reports a problem.
     pub const DEGRADED: &str = "Degraded";
-    /// True while enough standbys are ready to acknowledge commits. A failover may need more of them.
+    /// True while enough standbys are ready to acknowledge commits. A failover may need more standbys.
     pub const QUORUM_AVAILABLE: &str = "QuorumAvailable";
     /// False if the operator refuses a spec that the API server has admitted.
     pub const SPEC_VALID: &str = "SpecValid";
@@ -24,7 +24,7 @@ pub mod types {
     pub const PENDING_RESTART: &str = "PendingRestart";
     /// True while a member keeps diverged WAL, which is WAL that the leader's history lacks (§4 step 10).
     pub const DIVERGED_MEMBER: &str = "DivergedMember";
-    /// True while the password in one of the cluster's Secrets does not work, because SQL changed the role.
+    /// True while the password in one of the cluster's Secrets fails, because the role was changed with SQL.
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
     /// True while the superuser can log in over the network although the spec does not ask for that.
     pub const SUPERUSER_OVER_NETWORK: &str = "SuperuserOverNetwork";
@@ -48,8 +48,8 @@ pub mod reasons {
     pub const INITIALISING: &str = "Initialising";
     /// The first primary cannot be created until a user corrects a problem.
     pub const CANNOT_INITIALISE: &str = "CannotInitialise";
-    /// The record is unusable, or is missing although volumes exist. A missing record is rebuilt once every
-    /// member has reported what it remembers of the record. Otherwise an administrator must restore it (K15).
+    /// The record is unusable, or is missing although volumes exist. The operator rebuilds a missing record
+    /// from the reports of all members. If it cannot, an administrator must restore the record (K15).
     pub const RECORD_LOST: &str = "RecordLost";
     /// A lost record was restored from the reports of all members (§2).
     pub const RECORD_REBUILT: &str = "RecordRebuilt";

@@ -1,9 +1,9 @@
 //! Leader election over a Lease, for any program. Rust programs use this library. Other programs run
 //! `matriarch-elector` as a sidecar.
 //!
-//! The state machine of the election is in [`ha::election`]. This library returns a guard, [`Lead`], which
-//! shows whether this process still leads and until when. A process never counts as the leader after that
-//! deadline. The library does not release the Lease until all guards are dropped or the deadline has passed.
+//! The state machine of the election is in [`ha::election`]. The winner gets a guard, [`Lead`], which shows
+//! whether this process still leads and until when. A process never counts as the leader after that deadline.
+//! The library does not release the Lease until all guards are dropped or the deadline has passed.
 //!
 //! The sidecar replaces Kubernetes' old `leader-elector` sidecar. `tests/sidecar/defects.rs` has one test for
 //! each known defect of the old sidecar.

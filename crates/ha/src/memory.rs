@@ -33,7 +33,7 @@ pub struct Memory {
     /// A primary that no longer answers its agent may still serve clients.
     pub(crate) was_primary: Option<bool>,
     pub(crate) decision_count: u64,
-    /// The value of `decision_count` when this member last decided as the leader in asynchronous mode.
+    /// Asynchronous mode: the value of `decision_count` at this member's last decision as the leader.
     pub(crate) last_leading_decision: u64,
     /// Since when this member has claimed to lead in every announcement.
     pub(crate) announces_lead_since: Option<Instant>,
@@ -57,7 +57,7 @@ pub struct Memory {
     pub(crate) authority_at: Option<Instant>,
     /// The newest epoch in which the Service `pgwrite` was seen to point to this member.
     pub(crate) published: Option<Epoch>,
-    /// The `synchronous_standby_names` in effect, and a flush position read after that value took effect.
+    /// The `synchronous_standby_names` in effect, and a flush position from after that value took effect.
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
     /// Whether the gate has been seen open since PostgreSQL last became a primary.
     pub(crate) gate_opened: bool,
@@ -65,7 +65,7 @@ pub struct Memory {
     pub(crate) standbys: BTreeMap<Incarnation, StreamHealth>,
     /// When this member first saw a switchover in the record, or first wanted to start a switchover.
     pub(crate) switchover_since: Option<Instant>,
-    /// When this epoch's leader, after stopping PostgreSQL, first reported where its WAL ends.
+    /// When the leader of this epoch first reported where the WAL of its stopped PostgreSQL ends.
     pub(crate) ended_since: Option<(Epoch, Instant)>,
     /// When the last switchover failed.
     pub(crate) switchover_failed: Option<Instant>,
@@ -116,15 +116,15 @@ pub(crate) struct Reported {
     /// The epoch in which the sender announced that it had stopped leading. The sender announces this only if
     /// its PostgreSQL is down and none of its older lives can still run.
     pub(crate) released: Option<Epoch>,
-    /// Whether an older life of the sender may still lead. If so, the sender's seal counts only in
-    /// electorates that list the sender as a standby.
+    /// Whether an older life of the sender may still lead. If so, the sender's seal counts in electorates
+    /// that list the sender as a standby, but not in those that name it as their leader.
     pub(crate) older_life: bool,
 }
 
 impl Reported {
-    /// Whether the seal in this report counts as the leader's own seal. It does if it comes from the life
-    /// that the record names. A seal from a later life counts only with `released`, which shows that all
-    /// older lives have ended (§2).
+    /// For a report from the leader: whether its seal is valid for the life that the record names. It is if
+    /// that life sent the report. A later life must also have set `released`, which shows that all older
+    /// lives have ended (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)
@@ -136,9 +136,9 @@ impl Reported {
 pub(crate) struct StreamHealth {
     /// Since when the standby has streamed without a break.
     pub(crate) streaming_since: Option<Instant>,
-    /// The leader's flush position at `healthy_at`. When the standby flushes this far, both fields advance.
+    /// The standby's next target: the position that the leader had flushed at `healthy_at`.
     pub(crate) mark: Lsn,
-    /// When the standby was last healthy: it was streaming and had flushed up to the previous `mark`.
+    /// When the streaming standby last reached its target. `mark` then moves on.
     pub(crate) healthy_at: Instant,
 }
 
@@ -149,9 +149,9 @@ impl Memory {
         Self { rules, ..Self::default() }
     }
 
-    /// Restores the start of the leader's lease, which the previous agent saved ([`Self::lease_from`]). An
-    /// agent needs this time when it starts beside a running PostgreSQL. Without it, a leader in asynchronous
-    /// mode would consider its lease expired and would stop PostgreSQL before it could renew the lease.
+    /// Restores the time at which the leader's lease began, as saved by the previous agent
+    /// ([`Self::lease_from`]). Without this time, an agent that starts beside a running primary in
+    /// asynchronous mode would consider the lease expired, and would stop PostgreSQL before renewing it.
     #[must_use]
     pub fn resumed(self, lease_from: Option<Instant>) -> Self {
         Self { lease_from: lease_from.map(|at| (Version(String::new()), at)), ..self }
@@ -160,9 +160,9 @@ impl Memory {
     /// Stores the fence token of a confirmed swap ([`crate::Swap::won`]). The driver calls this before the
     /// next `decide`. A newer token replaces an older one.
     pub fn won(&mut self, token: FenceToken) {
-        // In asynchronous mode, the leader's lease counts from when the swap was first sent. If the action
-        // that needs the token could not begin, the driver passes the same token again. That second call must
-        // not extend the lease.
+        // In asynchronous mode, the leader's lease counts from when the swap was first sent. A second call
+        // with the same token must not extend the lease. The driver makes such a call if the action that
+        // needs the token could not begin.
         if self.rules.hold(Rule::DeadlineBeforeRequest)
             && self.lease_from.as_ref().is_none_or(|(known, _)| known != token.version())
             && let Some((_, at)) = self.swapped.take()

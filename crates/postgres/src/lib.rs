@@ -2,9 +2,9 @@
 //!
 //! This crate knows the files, processes and SQL of a server, and the PostgreSQL behavior that the protocol
 //! relies on (P1–P30 in `docs/protocol-facts.md`). It knows nothing about elections or Kubernetes. Every wait
-//! ends at a timeout or when the work stalls ([`stall`]). If the protocol needs a file after a crash, the
-//! file and its directory are flushed. A state that could not be observed is reported as unknown, never as a
-//! default value.
+//! ends at a timeout or when the work stalls ([`stall`]). A file that must survive a crash is flushed
+//! together with its directory. A state that could not be observed is reported as unknown, never as a default
+//! value.
 //!
 //! | modules | content |
 //! |---|---|

@@ -34,7 +34,7 @@ struct StoreContent {
     version: u64,
     objects: BTreeMap<(String, String), Value>,
     events: Vec<WatchEvent>,
-    /// Describes the last write of each writer and kind. A kind is a verb and a resource: `update leases`.
+    /// Describes the last write for each writer and operation. An example of an operation is `update leases`.
     last_writes: BTreeMap<(String, String), String>,
 }
 

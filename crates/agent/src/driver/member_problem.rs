@@ -1,4 +1,4 @@
-//! Builds the text that explains why this member is not serving. A condition of the PostgresCluster shows it.
+//! Builds the text that describes this member's problem. A condition of the PostgresCluster shows the text.
 //!
 //! The text has up to four parts:
 //! - why the readiness probe fails (K7);
@@ -58,7 +58,7 @@ impl LastingProblem {
 }
 
 /// A standby may reject connections because the leader has an open transaction with more than 64 savepoints.
-/// Only the leader can see such transactions, so it adds them to that standby's problem text (P29).
+/// Only the leader can see such a transaction, so the leader names it in that standby's problem text (P29).
 pub(crate) fn explain_rejected_connections(
     view: &View,
     found: &Findings,

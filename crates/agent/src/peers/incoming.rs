@@ -20,8 +20,8 @@ use crate::clock;
 
 /// The limit for connections that have not proved membership yet. Each costs a TLS handshake.
 const MAX_UNAUTHENTICATED: usize = 64;
-/// The limit for connections that have proved membership. A cluster has at most 16 members. The limit is
-/// higher, because the old connection of a restarted member stays open for a while.
+/// The limit for connections that have proved membership. It is well above the maximum of 16 members, because
+/// the old connection of a restarted member stays open for a while.
 const MAX_AUTHENTICATED: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer sends five messages per second, so this much silence means that the connection is dead.

@@ -1,7 +1,7 @@
 //! Runs the user's commands when this pod becomes the leader and when it becomes a follower.
 //!
 //! The two commands never overlap: a command and all its children have ended before the next command starts.
-//! The release of the Lease waits for the commands, too, but only until the term's deadline.
+//! The sidecar also waits for the commands before it releases the Lease, but only until the term's deadline.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Stores the state of an election in a Lease. Holder, duration and renewal time are in the spec, where other
 //! tools can read them. An annotation holds the rest of the state.
 //!
-//! Another program, for example one based on client-go, may hold the same Lease and update only the spec.
-//! This module also detects when such a program renews the Lease
+//! Another program, for example one based on client-go, may hold the same Lease. It updates only the spec, so
+//! a renewal time that differs from the annotation's copy counts as a renewal
 //! (`tests::renewals_by_another_program_count`).
 
 use ha::{
@@ -73,7 +73,7 @@ fn annotation(lease: &Lease) -> Annotation {
     text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
-/// Builds a Lease with this content, preserving the metadata of `known`.
+/// Builds a Lease with this content. `known` is the existing Lease, if any, and its metadata is preserved.
 pub(super) fn build_lease(known: Option<&Lease>, namespace: &str, name: &str, content: &Content) -> Lease {
     let mut metadata = known.map_or_else(
         || ObjectMeta {

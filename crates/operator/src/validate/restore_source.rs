@@ -15,8 +15,8 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     else {
         return Ok(cluster);
     };
-    // A restore needs pgBackRest, and pods have pgBackRest only if `spec.backup` is set. Set the field even
-    // when the restore is over, because omitting it would change the pod template and replace all pods.
+    // A restore needs pgBackRest, and pods have pgBackRest only if `spec.backup` is set. Keep `spec.backup`
+    // set after the restore, because removing it would change the pod template and replace all pods.
     let backup = spec.backup.get_or_insert_default();
     if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
         return Ok(cluster);
@@ -39,7 +39,7 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     if restore.cluster_uid.is_none() {
         restore.cluster_uid = Some(status.backup.ok_or_else(|| refuse(NO_BACKUP))?.cluster_uid);
     }
-    // A user's repository names cannot contain a slash, so this name cannot collide with them.
+    // This name contains a slash, so it cannot collide with a repository name that a user chose.
     let own_name = restore.repository.insert(format!("{name}/{}", repository.name)).clone();
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
     spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));

@@ -1,7 +1,7 @@
 //! Renders `synchronous_standby_names`.
 //!
 //! An empty value makes PostgreSQL acknowledge every waiting commit. So the value is empty only if the leader
-//! is known to need no standby for its commits (P5, I7). Also tested by `tests/servers/standby_names.rs`.
+//! is known to need no standby for its commits (P5, I7). See also `tests/servers/standby_names.rs`.
 
 use ha::Names;
 
@@ -22,7 +22,7 @@ pub fn render_names(names: &Names) -> Result<String, UnknownNames> {
                 members.iter().map(|m| format!("\"{}\"", ha::types::application_name(*m))).collect();
             Ok(format!("ANY {acks} ({})", list.join(", ")))
         }
-        // A quorum with no members or zero `acks` blocks commits. Only `Alone` lets the leader commit alone.
+        // A quorum with no members or zero `acks` blocks commits.
         Names::Placeholder | Names::Quorum { .. } => Ok(format!("ANY 1 (\"{NOBODY}\")")),
     }
 }

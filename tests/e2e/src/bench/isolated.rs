@@ -46,8 +46,8 @@ impl IsolatedClient {
         ClientPod::start(world, cluster, &options).await.map(|client| Some(Self(client)))
     }
 
-    /// Stops the client and counts the writes that were acknowledged during the isolation. Its start (`cut`)
-    /// and end (`mended`) are microseconds since 1970. The client's node must be reachable again.
+    /// Stops the client and counts the writes that were acknowledged during the isolation, which lasted from
+    /// `cut` to `mended` (microseconds since 1970). The client's node must be reachable again.
     pub(crate) async fn acknowledgements(&self, world: &E2eWorld, cut: u64, mended: u64) -> Result<Isolated> {
         self.0.stop(world).await?;
         let acks = timeline::acknowledged(&self.0.log(world).await?)?;

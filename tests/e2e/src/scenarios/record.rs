@@ -1,4 +1,4 @@
-//! The Lease with the record is deleted: writes continue, and the record is restored.
+//! Scenarios that delete the record's Lease. Writes must continue, and the record must be restored.
 //!
 //! These scenarios fail if:
 //! - the restored record lacks a member;

@@ -1,8 +1,8 @@
 //! Tests the two uses of a PostgresBackup object. The operator creates one for each backup that the leader
 //! reports. A user creates one to request a backup.
 //!
-//! Fails if the operator cannot create an object for a reported backup, or if the admission policy lets the
-//! operator create a request.
+//! The test fails if the operator cannot create an object for a reported backup, or if the admission policy
+//! lets the operator itself request a backup.
 
 use api::PostgresBackup;
 use api::backups::{BackupPhase, BackupRequest};

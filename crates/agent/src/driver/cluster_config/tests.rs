@@ -61,7 +61,7 @@ async fn kept_settings_and_certificates_are_used() {
             identity.authority = authority.certificate_pem().to_owned();
             std::fs::write(places.kept_path(&name), serde_json::to_vec(&identity).unwrap()).unwrap();
         }
-        // The first start moves the certificates from `kept` to `memory`. The second start finds them there.
+        // The first start moves the certificates to the in-memory volume. The second start finds them there.
         for _ in 0..2 {
             let known = load_copies(&places).await;
             assert!(known.settings.is_some() && known.settings_refused.is_none());

@@ -1,8 +1,8 @@
 //! Decides which member restarts PostgreSQL next, for parameters that a reload cannot change.
 //!
 //! A member restarts only while all other members are ready. Standbys go first, in reverse order of name. The
-//! leader goes last and restarts in place, which means about a second of downtime. We do not switch over,
-//! because a standby can lower some parameters only after its primary has restarted with them (P19).
+//! leader goes last and restarts in place, which means about a second of downtime. A switchover would not
+//! always avoid that restart, because a standby cannot lower some parameters before its primary has (P19).
 
 use crate::dereference::facts::ClusterFacts;
 

@@ -55,7 +55,7 @@ pub(crate) async fn wait_for_child(parent: u32, words: &str) -> i32 {
     }
 }
 
-/// Waits until no process has `data` in its command line, because a child can outlive a killed program.
+/// Waits until no command line contains the path `data`. The children of a killed program may still use it.
 pub(crate) async fn wait_until_unused(data: &Path) {
     let data = data.to_str().unwrap().as_bytes();
     let uses_it = |entry: std::fs::DirEntry| {
