@@ -1,4 +1,4 @@
-//! Prints the record that this member has stored, as a Lease manifest for an administrator to create.
+//! Prints this member's stored record as a manifest, from which an administrator can recreate the Lease.
 //!
 //! An administrator needs this command if the cluster's Lease was deleted and a member is permanently gone.
 //! The operator rebuilds a lost record only after *all* members have sent it their stored record, so it would

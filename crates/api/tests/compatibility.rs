@@ -54,8 +54,8 @@ const FIXED: [&str; 7] = [
     "x-kubernetes-map-type",
 ];
 
-/// A field that was released as int-or-string may now accept any scalar, which is compatible. This function
-/// turns such a schema back into int-or-string, so that `narrowed` reports no change.
+/// Turns a schema that accepts any scalar into an int-or-string schema. Widening a released int-or-string
+/// field to any scalar is compatible, so the comparison must not report it as a change.
 fn without_other_scalars(schema: &Value) -> Value {
     let mut schema = schema.clone();
     // The schema for any scalar has these contradictory limits, which exclude lists and objects.

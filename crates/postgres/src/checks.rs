@@ -1,9 +1,9 @@
 //! Runs users' SQL checks on a restored database. A check is a query that must return true.
 //!
 //! Checks log in as an ordinary role. `SET ROLE` in a superuser's session would not be enough, because SQL
-//! there can always regain superuser rights. The gate stays closed to all other clients, and `pg_hba.conf`
-//! gets one extra line for this role (`Hba::checked`). Each check must be a single statement and runs in a
-//! read-only transaction. Tested by `tests/servers/checks.rs`.
+//! there can always regain superuser rights. The gate is closed while checks run, so `pg_hba.conf` gets one
+//! extra line that admits this role. Each check must be a single statement and runs in a read-only
+//! transaction. Tested by `tests/servers/checks.rs`.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::layout::Layout;
 use crate::session::{APPLICATION_NAME, ConnectError, classify_connect_error};
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 
-/// Disables any timeouts that are set on the role or database, because they are meant for the application.
-/// All other settings, in particular `search_path`, keep the values that the application sees.
+/// Disables these timeouts, because values that are set on the role or database are meant for the
+/// application. Other settings, in particular `search_path`, keep the values that the application sees.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0";
 
 /// Why a check failed or could not be run.
@@ -28,7 +28,7 @@ pub enum CheckError {
         "the role {0:?} is a superuser, and checks run only as an ordinary role: ALTER ROLE … NOSUPERUSER"
     )]
     Superuser(String),
-    /// PostgreSQL rejected the statement.
+    /// The statement has parameters, PostgreSQL rejected it, or the connection failed.
     #[error("{0}")]
     Refused(String),
     #[error("it returns {0}, not one row whose first column is true")]

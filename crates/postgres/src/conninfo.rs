@@ -54,8 +54,8 @@ impl UpstreamServer {
     /// The connection string for this server. `incarnation` identifies the connecting member.
     ///
     /// The member logs in with its certificate, as its own role (`m_…`). A streaming connection detects an
-    /// unreachable server within 5 s, so that the standby can follow another leader. A clone or rewind waits
-    /// two minutes, because giving up means starting the copy over.
+    /// unreachable server within 5 s, so that the standby can follow another leader. A clone or rewind gives
+    /// up on such a server only after two minutes, because it would have to start over.
     pub fn conninfo(
         &self,
         incarnation: Incarnation,

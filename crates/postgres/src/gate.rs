@@ -82,8 +82,8 @@ async fn write_closed_gate(
 
 /// Opens the gate. `settings.hba.gate` must be `Open`.
 ///
-/// Unlike [`close`], this does not terminate sessions, because the closed gate has admitted no client. It
-/// does not wait for sessions to end either: clients keep reconnecting, so the wait might never end.
+/// Unlike [`close`], this terminates nothing, because the closed gate has admitted no client. Nor does it
+/// wait for pending connections to end: clients keep reconnecting, so the wait might never end.
 pub async fn open(
     layout: &Layout,
     session: &Session,
@@ -131,12 +131,12 @@ SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsen
 /// Terminates all client sessions. Call this after the server has reloaded the closed `pg_hba.conf`.
 ///
 /// A backend uses the `pg_hba.conf` that was in effect when it was forked. So a backend that exists when this
-/// function begins may still authenticate with the old file, and must be terminated too. Backends that are
-/// forked later are ignored: the new file rejects their clients, and waiting for them might never end.
+/// function begins may still authenticate with the old file, and must be terminated too. There is no wait for
+/// later backends: the new file rejects their clients, and new ones may keep coming.
 ///
-/// A process counts as authenticating if it has a socket and is missing from `SESSIONS`. The check for a
-/// socket spares background workers that have no database connection, which are missing there too. Process
-/// titles are not used, because users can turn `update_process_title` off.
+/// A process counts as authenticating if `SESSIONS` does not list it and it has a socket. Background workers
+/// without a database connection are not listed either, but they have no socket. Process titles cannot tell
+/// the two apart, because users can turn `update_process_title` off.
 async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> Result<(), GateError> {
     let mut forked_before_reload: Option<BTreeSet<i32>> = None;
     loop {

@@ -33,7 +33,6 @@ use serde::{Deserialize, Serialize};
 use crate::lines::ResultsFile;
 use repetition::{OverheadBench, OverheadResult};
 
-/// Where the servers keep their data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum StorageKind {
@@ -58,7 +57,7 @@ pub(crate) struct Arguments {
     /// The numbers of concurrent clients to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 32], value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: Vec<u32>,
-    /// Seconds of load per primary and number of clients. The primaries take turns of two seconds.
+    /// Seconds of load on each primary, for each value of `--clients`. The primaries alternate every 2 s.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(2..=3600))]
     seconds: u64,
     /// How long the idle agents are measured, in seconds.

@@ -1,9 +1,9 @@
 //! Reserves loopback ports for the servers that tests start.
 //!
-//! Binding to port 0 is unreliable, because it yields an ephemeral port. Once the port is released, the
-//! kernel may assign it to an outgoing connection. The server then cannot start or restart. So this crate
-//! returns ports below the ephemeral range. Each port stays reserved until the test process exits, even while
-//! its server is stopped.
+//! Binding to port 0 would yield an ephemeral port. While the server is not listening, the kernel may give
+//! that port to an outgoing connection, and the server then cannot start. So this crate returns ports below
+//! the ephemeral range. Each port stays reserved until the test process exits, even while its server is
+//! stopped.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};

@@ -24,7 +24,6 @@ use crate::faults::supervisor::LIVENESS_TIMEOUT;
 use crate::member::Member;
 use crate::world::World;
 
-/// The state that the invariant checks keep about a world.
 #[derive(Debug, Default)]
 pub struct Oracle {
     /// The ids of the WAL records that clients may rely on, from the beginning of the log.
@@ -111,8 +110,8 @@ impl World {
         }
     }
 
-    /// Checks that two primaries do not both have open gates for longer than `settings.fence` plus a margin
-    /// (I15). A leader that nobody confirms stops itself after `settings.fence`. Frozen members are exempt.
+    /// Checks that two open gates overlap for at most `settings.fence` plus a margin. After that time, a
+    /// leader that nobody confirms must have stopped itself. Frozen members are exempt (I15).
     fn check_one_primary(&mut self) {
         let now = self.now;
         let open: BTreeSet<usize> = (0..self.members.len())
@@ -278,14 +277,14 @@ impl World {
         }
     }
 
-    /// Checks the opening of a gate. From now on, clients can read the log up to the first WAL record that
-    /// the server wrote after it became a primary (P6, I13, S8).
+    /// Checks the opening of a gate. Clients can now read everything that the server had when it became a
+    /// primary, and the first WAL record that it wrote afterward (P6, I13, S8).
     pub fn judge_opened(&mut self, m: usize) {
         let Some(first) = self.members.get(m).and_then(|member| Some(member.primary()?.first)) else {
             return;
         };
-        // Only the current leader is checked here. A leader that was replaced while frozen may still open
-        // its gate, because it only shows old data.
+        // These two checks apply only to the current leader. A leader that was replaced while frozen is
+        // allowed to open its gate, because it shows only old data.
         if self.names_life_of(m) {
             self.judge_gate(m);
             self.must_hold_all(m, "S1");
@@ -365,23 +364,23 @@ impl World {
         self.oracle.published = Epoch(0);
     }
 
-    /// Checks that no electorate needs the data directory that is being wiped, and that this directory is not
-    /// the last copy (S6).
+    /// Checks the wipe of a data directory. If the record depends on the directory, it must be an unusable
+    /// copy on a standby, and the leader must have all WAL that clients rely on (S6).
     pub fn judge_wiped(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let id = member.id();
         let record = self.newest();
         let needed = record.phase == Phase::Running
             && (record.names(&id) || record.electorates.iter().any(|e| e.members.contains(&id)));
-        // A directory does not count as a copy if it is half-rewound, or if the record does not know of its
-        // initdb. Such a directory may be wiped if the leader's copy is complete.
+        // A directory is not a usable copy from the start of a rewind until it is consistent again. Nor is a
+        // fresh one from initdb that no record has named yet.
         let half = member.promise.rewinding
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // The record may name a zombie (an old server that kept running after its member restarted) that has
-        // since ended. Data that only the zombie held is then lost, but not through this wipe. A human must
-        // handle that loss (§2).
+        // Skip the check of the leader's log if the leader was a zombie (an old server that ran beside its
+        // replacement) and has ended. What only the zombie held is lost, but not through this wipe. A human
+        // must handle that loss (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {
@@ -500,9 +499,8 @@ impl World {
     }
 
     /// The member that holds the data of the leader that `record` names. This is usually `m`, the sender of
-    /// the swap. But the volume may have moved to another member while the swap was in flight. Or the sender
-    /// may have become a zombie: an old server that keeps running, with newer data, after its member
-    /// restarted.
+    /// the swap. But while the swap was in flight, the volume may have moved to another member. Or `m` may
+    /// have restarted while its old server kept running. That server (a zombie) then has the newer data.
     fn holder(&self, m: usize, record: &ha::Record) -> usize {
         let Some(leader) = &record.leader else { return m };
         let holds = |member: &Member| member.promise.incarnation == leader.incarnation;

@@ -20,7 +20,7 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// How many entries of `FAULTS` draw their weights from the main random generator (see `weights`).
+/// This many entries at the start of `FAULTS` get their random frequency from the world's own `Dice`.
 const FIRST_FAULTS: usize = 19;
 
 /// A trace line appears in a scenario's transcript if it contains one of these texts.
@@ -63,9 +63,9 @@ pub struct World {
     pub trace: bool,
     /// The first violated invariant.
     pub violation: Option<String>,
-    /// The invariants whose violation does not stop the scenario, each with whether it has been violated.
+    /// The invariants whose violation does not stop the scenario. The value is true once one was violated.
     pub(crate) past: BTreeMap<String, bool>,
-    /// No more faults are injected.
+    /// If true, no more faults are injected.
     pub calm: bool,
     pub events: u64,
     /// Per mille of commits that do not wait for a standby, and so have no durability guarantee (P15).
@@ -80,12 +80,12 @@ pub struct World {
     pub skip: BTreeSet<u64>,
     /// Whether agents keep decision logs.
     pub logs: bool,
-    /// If true, `notes` collects the trace lines that match `TRANSCRIPT_KEYWORDS`. If false, only faults.
+    /// If true, `notes` collects the trace lines that match `TRANSCRIPT_KEYWORDS`, not just the faults.
     pub transcript: bool,
     /// The collected trace lines. `None` turns collecting off.
     pub notes: Option<RefCell<Vec<String>>>,
-    /// The run may end without a leader, because it needs a manual repair that is not simulated. Either the
-    /// leader's pod has moved to another node and its volume lacks commits, or volumes were mixed up.
+    /// If true, the run may end without a leader, because a fault needs a manual repair that is not modeled.
+    /// Such faults mix up volumes, or move the leader to another node with a volume that lacks commits.
     pub lost_leader: bool,
     /// The relative frequency of each kind of fault in this world.
     pub weights: [u64; FAULTS.len()],
@@ -93,13 +93,13 @@ pub struct World {
     pub(crate) slow_names: BTreeSet<usize>,
     /// The two members whose volumes a fault has swapped.
     pub(crate) mixed_up: Option<(usize, usize)>,
-    /// A standby that a fault keeps from seeing the leader's lease renewals, until the standby seals.
+    /// A standby from which a fault hides the leader's lease renewals. The fault ends when the standby seals.
     pub(crate) blind: Option<usize>,
     /// A member whose agent was killed. The member is cut off as soon as its new agent has read the record.
     pub(crate) forgetful: Option<usize>,
     /// A hash of everything that happened, to compare two runs of one seed.
     pub(crate) digest: Option<RefCell<DefaultHasher>>,
-    /// Faults come at longer intervals, so that they rarely overlap.
+    /// If true, faults come at longer intervals, so that they rarely overlap.
     pub sparse: bool,
     /// Faults that will be injected when a certain event happens, such as a step of a promotion.
     pub(crate) triggers: BTreeMap<Moment, Trigger>,
@@ -261,7 +261,7 @@ impl World {
         self.members.get_mut(m)?.pod.as_mut()
     }
 
-    /// Member `m`'s agent, if `life` is still the id of its agent process. This is not the member's life.
+    /// Member `m`'s agent, if the agent has not restarted. Here `life` is the id of one agent process.
     pub(crate) fn agent_mut(&mut self, m: usize, life: u64) -> Option<&mut Agent> {
         self.members.get_mut(m)?.agent_mut(life)
     }
@@ -360,7 +360,7 @@ impl World {
             | Event::NamesInForce { m, .. } => pg(*m),
             Event::Wal { conn, .. } => self.conns.get(conn).map_or(0, |conn| pg(conn.standby)),
             Event::Reply { conn, .. } => self.conns.get(conn).map_or(0, |conn| pg(conn.primary)),
-            // The supervisor also counts as frozen while the agent and PostgreSQL are both frozen.
+            // If both the agent and PostgreSQL are frozen, the whole node is, including the supervisor.
             Event::Supervise { m, .. } => agent(*m).min(pg(*m)).max(supervisor(*m)),
             Event::AgentStart { m, .. } => supervisor(*m),
             _ => 0,

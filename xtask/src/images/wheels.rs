@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::{command, packages};
 
-/// The Python version in the default PostgreSQL image's Debian suite. Wheels must be built for this version.
+/// The Python version of the Debian release in the default PostgreSQL image. Wheels must be built for it.
 pub(super) const PYTHON: &str = "3.13";
 
 /// Installs the wheels listed in `requirements` into `library`. Each must be pinned by version and hash.

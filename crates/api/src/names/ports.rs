@@ -17,6 +17,6 @@ pub const HTTP_NAME: &str = "http";
 pub const PEER: u16 = 8009;
 /// The name of [`PEER`].
 pub const PEER_NAME: &str = "peer";
-/// pgBackRest's server, with mutual TLS. It runs on standbys that serve as the source of a backup. It also
-/// runs in the pod that serves a backup repository from a volume.
+/// pgBackRest's server, with mutual TLS. It runs on standbys from which a backup is taken, and in the pod
+/// that serves a backup repository from a volume.
 pub const BACKUP: u16 = 8010;

@@ -82,7 +82,7 @@ pub(super) fn execute_command(arguments: &[OsString]) -> Option<ExitCode> {
     Some(ExitCode::from(NOT_STARTED))
 }
 
-/// Runs the command under this watchdog, and returns its exit code. `None` if there is no command.
+/// Runs the command under this watchdog, and returns its exit code. `None` if `arguments` is empty.
 pub(super) fn run_watchdog(arguments: &[OsString]) -> Option<ExitCode> {
     let (grace, command) = arguments.split_first()?;
     let grace =
@@ -127,7 +127,7 @@ fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus
             kill_descendants(Some(&mut child));
             return child.wait();
         }
-        // If the Lease is not renewed, the command gets SIGTERM early enough to end by itself.
+        // SIGTERM comes `grace` before the deadline, so that the command has time to exit cleanly.
         let terminate_at = until.map(|until| earlier(until, grace));
         if !terminated && (kill_at.is_some() || terminate_at.is_some_and(|at| now >= at)) {
             terminated = true;

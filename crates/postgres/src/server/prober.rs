@@ -16,8 +16,8 @@ use crate::session::{ConnectError, Session, SqlError, column, lsn_column};
 /// The state of the server at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
-    /// No process listens on the socket. Backends can outlive a killed postmaster, and only the supervisor
-    /// knows whether any still run (P7).
+    /// No process listens on the socket. This does not prove that the server has stopped: backends can
+    /// outlive a killed postmaster, and only the supervisor knows whether any still run (P7).
     NotListening,
     /// The server runs but does not accept connections.
     Starting {

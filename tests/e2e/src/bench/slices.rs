@@ -18,7 +18,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const NAME: &str = "elsewhere";
 
-/// Returns the namespace that it has created.
+/// Creates a Service and its EndpointSlice in a new namespace, and returns the namespace's name.
 pub(crate) async fn create(world: &E2eWorld) -> Result<String> {
     let namespace = world.namespace("slices").await?;
     let ports = json!([{"name": "any", "port": 5432, "protocol": "TCP"}]);

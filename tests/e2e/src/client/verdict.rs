@@ -49,7 +49,7 @@ pub(crate) struct Judgement {
     /// Rows that exist more than once.
     #[serde(default)]
     pub(crate) duplicated: u64,
-    /// Rows that exist although they were refused or never attempted.
+    /// Rows that have wrong content, or that exist although they were refused, deleted or never attempted.
     #[serde(default)]
     pub(crate) phantom: u64,
     /// Appends that are out of order in their list: append B began after append A was acknowledged, but B is
@@ -65,7 +65,7 @@ pub(crate) struct Judgement {
     /// Account balances that do not match the stored transfers. A wrong sum of all balances counts too.
     #[serde(default)]
     unbalanced: u64,
-    /// Writes that a former primary acknowledged after a member on a later timeline had acknowledged a write.
+    /// Writes that began after a newer primary's first acknowledgement, but that an old primary acknowledged.
     #[serde(default)]
     stale: u64,
     /// Acknowledged rows that are in the database.
@@ -128,9 +128,9 @@ impl fmt::Display for Judgement {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Verdict {
     pub(crate) writers: Vec<Judgement>,
-    /// Overlaps between members that acknowledged writes.
+    /// Whether two members acknowledged writes at the same time.
     members: Members,
-    /// Overlaps between members that were observed out of recovery.
+    /// Whether two members were observed out of recovery at the same time.
     primaries: Members,
     /// For each client whose log could not be included: its pod name and the error.
     #[serde(skip)]

@@ -23,7 +23,7 @@ const WRITE_DURATION: Duration = Duration::from_secs(3);
 pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup-history", 3).await?;
     let namespace = original.namespace.clone();
-    // A later step cuts off the leader's node. It must spare the node of the backup store.
+    // A later step cuts off the leader's node, so the leader must not be on the backup store's node then.
     let spared = store::node(world, &namespace).await?;
     let options = ClientOptions { node: Some(spared.clone()), ..ClientOptions::default() };
     let client = ClientPod::start(world, &original, &options).await?;
