@@ -82,7 +82,7 @@ fn peer_image(arguments: &[String]) -> Option<&str> {
     named.filter(|named| *named != "matriarch")
 }
 
-/// Returns the image to load if an argument mentions the PostgreSQL image with an adjustable wall clock.
+/// Returns the name of the PostgreSQL image whose wall clock is adjustable, if an argument mentions it.
 fn clock_image(arguments: &[String]) -> Option<&'static str> {
     arguments.iter().any(|argument| argument.contains(clock::REFERENCE)).then_some("clock")
 }

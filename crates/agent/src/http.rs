@@ -1,8 +1,8 @@
 //! The agent's HTTP server: `/readyz` (K7), `/status` and `/metrics`.
 //!
 //! Readiness is computed from the `View` that the driver last published. Publishing a view only replaces a
-//! pointer, so it never blocks the driver. Elections do not depend on readiness. The supervisor answers the
-//! liveness probe (`supervisor::livez`).
+//! pointer, so it never blocks the driver. Readiness has no effect on elections. The liveness probe is not
+//! answered here, but by the supervisor (`supervisor::livez`).
 
 mod findings;
 mod metrics;

@@ -18,8 +18,8 @@ pub struct Settings {
     pub name: String,
     /// The pod's UID, which distinguishes this candidate from a later pod of the same name.
     pub uid: Option<String>,
-    /// How long a leader may go without renewing the Lease before another candidate takes over, from 1 s to
-    /// 1 h. The candidates of one election may use different TTLs.
+    /// How long a leader may go without renewing the Lease before another candidate takes over. Must be
+    /// between 1 s and 1 h. The candidates of one election may use different TTLs.
     pub ttl: Duration,
     /// The candidate with the highest priority acquires a free Lease first. Priority 0 means never to lead.
     pub priority: u32,

@@ -145,7 +145,7 @@ async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: O
     })
 }
 
-/// An agent that is killed in the middle of an action must leave no extra files on the volume.
+/// Describes the files on the volume, to detect any that a killed agent has left behind.
 fn files(layout: &Layout, record: &Record) -> Value {
     let names = |directory: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -239,8 +239,8 @@ fn without_identities(value: &Value, cluster: &TestCluster, promises: &BTreeMap<
     }
     text = text.replace(&cluster.root().display().to_string(), "<cluster>");
     let mut value: Value = serde_json::from_str(&text).unwrap();
-    // Ignore lines about stopped members, such as their replication slots. An agent creates a slot only for a
-    // peer that it has heard from since the agent started. So a stopped peer's slot may be missing.
+    // Ignore lines about stopped members, such as their replication slots. Such a slot may be missing,
+    // because a restarted agent creates slots only for the peers that it has heard from since its restart.
     let gone: Vec<String> =
         cluster.members.iter().filter(|it| !it.runs()).map(|it| format!("<{}>", it.name)).collect();
     sort_lines(&mut value, &gone);

@@ -1,8 +1,8 @@
 //! Fixed sequences of operations for comparing the simulator's model of PostgreSQL with real servers. They
 //! test the facts about PostgreSQL that the model relies on.
 //!
-//! Random sequences may miss simple cases, so the fixed ones always run, on every major version. Fixed
-//! sequences also bypass `Model::allows`, the filter for the operations of random sequences.
+//! Random sequences may miss simple cases, so the fixed ones always run, on every major version. They may
+//! also contain operations that are not allowed in a random sequence.
 //!
 //! A [`Misreading`] is a deliberate error in the model. The tests in this file show that each such error
 //! changes the expected result of some sequence. A comparison with real servers would therefore expose it.
@@ -116,7 +116,7 @@ fn a_fast_stop() -> Vec<Operation> {
         write(2, 1),
         Stop { m: 0, fast: true },
         write(3, 1),
-        // This rewind copies nothing: the control files of both servers still show the same timeline (P22).
+        // This rewind copies nothing, because both control files show the same timeline (P22).
         Rewind { m: 0, from: 1 },
         StartStandby { m: 0, of: None },
     ]

@@ -9,7 +9,7 @@
 //!
 //! The model computes the final state of each operation immediately. Real servers get a generous timeout to
 //! reach that state, so that a slow machine does not fail the test. If a sequence of operations shows a
-//! difference, the test shrinks it to the operations that cause the difference.
+//! difference, the test shrinks the sequence to the operations that cause the difference.
 //!
 //! `cargo xtask differential --seed N` shows one sequence, and `--sequences 500` is a long run. A difference
 //! means that the model must be corrected (`docs/decisions/0009-where-the-model-differed.md`).

@@ -4,15 +4,14 @@
 //! It runs `ha::decide`, the same code that the agent and the simulator run, in a minimal environment. Where
 //! the model is not exact, it allows more behaviors than reality does:
 //!
-//! - Time is not modeled. At each decision, everything in the agent's memory is at least an hour old. Each
+//! - Time is not modeled. At each decision, every timeout in the agent's memory has already expired. Each
 //!   peer's announcement (the state that it sends to the other members) has either just arrived or been lost.
 //!   So a member may suspect at any moment that the leader has failed, and safety cannot depend on a timeout
 //!   ([`knowledge`]).
 //! - The agent's memory is rebuilt for each decision. The model's state holds only the parts that cannot be
-//!   rebuilt: fence tokens, the log position at which `synchronous_standby_names` took effect, and earlier
-//!   seal reports (a member's announcement of its seal and of the end of its log).
-//! - Outdated announcements are not modeled, except for their seal reports. After a member's report has
-//!   changed, any peer may still remember the previous report (`outlived` in [`state`]).
+//!   rebuilt, such as fence tokens.
+//! - Outdated announcements are not modeled, except for the part that reports a member's seal and the end of
+//!   its log. After this report has changed, any peer may still remember the previous one.
 //! - A compare-and-swap of the record takes effect at once or never. Its answer arrives at any later time or
 //!   never. An agent's copy of the record may stay outdated for any time.
 //! - Each action of a decision is a separate step. A member seals and reports the seal in a single step. A

@@ -1,5 +1,5 @@
-//! Builds the images of the product and of the test client. The images hold statically linked programs, have
-//! no shell, and do not run as root.
+//! Builds the images of the product and of the test client. Our programs are statically linked. The images
+//! have no shell, and do not run as root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -63,7 +63,7 @@ pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
             path.display()
         );
     }
-    // In a joint build, the products would also get the test and benchmark features that `more` enables.
+    // Build `more` separately, so that the products do not get its test and benchmark features.
     if more.is_empty() { Ok(directory) } else { build(profile, more) }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the members that were removed for good, so that their slots and replication roles may be dropped.
+//! Decides which members keep their slots and replication roles. Those of removed members may be dropped.
 //!
 //! A slot is named after an incarnation, so its name does not show which pod it belongs to. Once the
 //! incarnation of every member in the spec is known, the slots of all other incarnations belong to removed
@@ -16,8 +16,8 @@ pub(crate) fn members_to_keep<'a>(
     heard: &BTreeMap<MemberName, Peer>,
     own: &MemberId,
 ) -> Option<BTreeSet<Incarnation>> {
-    // The leader writes `fence_xid` to the record after its gate has first opened in this epoch. Until then,
-    // a member of an older electorate may still take over, so drop nothing.
+    // Without a `fence_xid`, the epoch is not committed yet. A member of an older electorate may then still
+    // take over, so drop nothing.
     record.fence_xid?;
     for name in wanted {
         if *name != own.name.0 && !heard.contains_key(&MemberName(name.clone())) {

@@ -19,8 +19,8 @@ use super::context::DecisionContext;
 use super::divergence::{Relation, agreement, relation};
 use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 
-/// The interval between the rewinds of different members, while the new leader has not committed its epoch
-/// (§4 step 9). The interval gives each member time to hear that another member has begun to rewind.
+/// Until the new leader has committed its epoch, members begin their rewinds this far apart. That gives each
+/// member time to hear that another member has begun to rewind (§4 step 9).
 const REWIND_STAGGER: Duration = Duration::from_secs(2);
 /// How long a standby must seem to have diverged before it counts as diverged.
 const DIVERGENCE_DELAY: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ pub(super) fn repair_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) -
         Some((_, Repair::Rewind)) if stopped.clean => order_rewind(ctx),
         Some((_, Repair::Reclone { diverged })) => {
             let Some(from) = clone_source(ctx) else {
-                // The leader is gone: this copy may be needed to elect another one.
+                // A clone is not allowed now. Start this copy again, because an election may need it.
                 ctx.memory.repair = None;
                 return false;
             };
@@ -50,7 +50,7 @@ pub(super) fn repair_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) -
     true
 }
 
-/// Replaces an unusable directory with a new clone, as soon as the leader may be cloned.
+/// Replaces an unusable directory with a new clone, as soon as `clone_source` allows that.
 pub(super) fn clone_anew(ctx: &mut DecisionContext<'_>) {
     if let Some(from) = clone_source(ctx) {
         order_reclone(ctx, from, true);
@@ -100,7 +100,7 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
         replace_copy(ctx, false);
         return true;
     }
-    // The WAL files may hold more than was replayed. So seal first, which finds where they end.
+    // The WAL files may hold more than was replayed. Seal first, because sealing finds the end of the log.
     ctx.because(Reason::WaitingForEndOfLog);
     if standby.upstream.is_some() {
         ctx.order(ServerAction::Seal { below: ctx.epoch() });
@@ -155,9 +155,9 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 
 /// Stops PostgreSQL, so that a clone can replace this copy.
 ///
-/// The copy is intact, and an election may depend on it. So this member first waits until the leader removes
-/// it from the electorate for not streaming. The wait has a timeout, because with `whenShort: block` the
-/// leader keeps the member if too few other standbys stream. After a timeout the clone begins anyway, but the
+/// The copy is intact, and an election may depend on it. So this member first waits to be removed from the
+/// electorate, like any standby that does not stream. That may never happen if the spec says
+/// `whenShort: block` and too few other standbys stream. So the clone begins anyway after a timeout, and the
 /// driver keeps the old copy until the new copy is complete.
 fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
@@ -175,8 +175,8 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
 /// Whether this member may rewind before the epoch is committed (before the record has a `fence_xid`).
 ///
 /// Members rewind one at a time, so that only one copy is lost if the leader dies meanwhile. The leader does
-/// not assign turns, so each member waits for its own time slot, in order of name. The members that are
-/// needed to commit the epoch go before the other electable members.
+/// not assign turns, so each member waits for its own time slot, in order of name. Members of the newest
+/// electorate go first, because the leader needs them to commit the epoch.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let before = settings.electable.iter().filter(|name| **name < ctx.me().name).count();
@@ -213,7 +213,7 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
         Some(from) => {
             ctx.because(Reason::Rewinding { leader: from.member.clone() });
             if ctx.memory.paced(ServerActionKind::Rewind, ctx.now, RETRY_INTERVAL) {
-                // The next start checks the log again. If the rewind fails, `promise.rewinding` stays set.
+                // The next start checks the log again. An unfinished rewind leads to a new clone instead.
                 ctx.memory.repair = None;
                 ctx.memory.repair_attempts += 1;
                 ctx.order(ServerAction::Rewind { from });
@@ -228,9 +228,9 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 /// Returns the leader if this directory may be replaced with a clone of it.
 ///
 /// Usually another standby must be streaming from the leader (S6). After a timeout, the leader alone is
-/// enough if it has committed its epoch, or needs this member to commit the epoch. Either way, the leader's
-/// log holds every transaction that was ever acknowledged. Elections stay safe during the clone, because this
-/// member reports no position until its new copy is consistent.
+/// enough if it has committed its epoch, or if this member is in the newest electorate. In all these cases,
+/// the leader's log holds every transaction that was ever acknowledged. Elections stay safe during the clone,
+/// because this member reports no position until its new copy is consistent.
 fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {
         return None;

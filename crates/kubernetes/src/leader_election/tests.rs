@@ -30,7 +30,7 @@ struct RunningCandidate {
     cut_off: Arc<AtomicBool>,
 }
 
-/// A watch sends the Lease if it is newer than the requested resourceVersion, and ends at once.
+/// Mocks the API server. A watch gets the Lease if that is newer than the requested version, and then ends.
 fn answer(store: &MockStore, request: &MockRequest) -> MockResponse {
     if request.method != "GET" || request.path != LEASES {
         return store.answer(request);

@@ -25,7 +25,7 @@ impl ReplicaLeadership {
         let mut settings = Settings::new(LEASE, namespace, identity);
         settings.ttl = TTL;
         // The Helm chart creates an empty Lease. Let the first replica acquire it at once, instead of after
-        // `TTL`. This is safe because two leading operators would do no harm.
+        // `TTL`. If the Lease is ever recreated, two replicas may then lead briefly, which does no harm.
         settings.fresh_is_free = true;
         Ok(Self { elector: Elector::start(clients, settings)?, lead: None })
     }

@@ -20,13 +20,13 @@ pub struct StatusInputs<'a> {
     pub halted: Option<String>,
     /// A member whose pod or volume should be replaced but may not be: the pod's name, and the reason.
     pub held: Option<(String, String)>,
-    /// The condition's reason and message, if the spec or one of the cluster's objects was refused.
+    /// Reason and message for the condition `SpecValid`, if the spec or an object of the cluster was refused.
     pub refusal: Option<(&'static str, String)>,
     /// Why a lost record was not restored.
     pub lost_record: Option<String>,
     pub image: ImageReport,
-    /// The condition's reason and message, if the superuser can log in over the network although the spec
-    /// does not ask for that.
+    /// Reason and message for the condition `SuperuserOverNetwork`. Set if the superuser can log in over the
+    /// network although the spec does not ask for that.
     pub superuser: Option<(&'static str, String)>,
     /// Describes the current step of a rotation of the certificate authority.
     pub rotation: Option<String>,

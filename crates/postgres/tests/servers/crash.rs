@@ -1,4 +1,4 @@
-//! Crashes the agent (by dropping its future) or the server (by killing it) after each step of an operation.
+//! Crashes the agent (by dropping its future) or the server (by killing it) in the middle of an operation.
 //! A retry must finish the operation, or a rollback must undo it, without losing an acknowledged commit.
 
 use std::cell::Cell;
@@ -55,8 +55,8 @@ const EVERY_STEP: &str = "MATRIARCH_EVERY_STEP";
 /// The most steps that one operation may take. On a busy disk, waiting for a promotion takes many polls.
 const MAX_STEPS: usize = 5000;
 
-/// Yields, for each attempt, the number of steps to run before the crash. It skips more and more numbers,
-/// because an operation's late steps only repeat one loop. With [`EVERY_STEP`], it skips none.
+/// Yields, for each attempt, the number of steps to run before the crash. The number grows ever faster,
+/// because an operation's late steps only repeat one loop. With [`EVERY_STEP`], it always grows by one.
 struct CrashPoints {
     next: usize,
     every: bool,
@@ -67,7 +67,7 @@ impl CrashPoints {
         Self { next: 0, every: std::env::var_os(EVERY_STEP).is_some() }
     }
 
-    /// The step count for the next attempt. `None` if the last attempt was `done` before it could crash.
+    /// The step count for the next attempt. `None` if `done`, which means that the last attempt finished.
     fn after(&mut self, done: bool) -> Option<usize> {
         if done {
             return None;
@@ -191,7 +191,7 @@ fn crash_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
 
 each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
     let (mut one, mut two) = PgMember::pair(&lab).await;
-    // Make the WAL end in the middle of a segment, so that `planted_files::write` copies that segment, too.
+    // Make the WAL end in the middle of a segment. Planting then also writes a copy of that segment.
     one.make_table().await;
     two.wait_replayed(one.flushed().await).await;
     let end = two.seal().await;

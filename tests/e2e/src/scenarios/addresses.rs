@@ -14,8 +14,8 @@ use crate::steps::{connect_verified, expect_condition, set_secret, sql};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// This scenario fails if a listener or an EndpointSlice covers only one IP family. It also fails if the host
-/// names in the server certificate lack the DNS domain of the Kubernetes cluster.
+/// Connects to every address of both Services. Detects a listener or EndpointSlice that covers only one IP
+/// family, and a server certificate whose host names lack the DNS domain of the Kubernetes cluster.
 pub(crate) async fn reach_services(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

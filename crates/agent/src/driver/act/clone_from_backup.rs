@@ -1,8 +1,8 @@
 //! Clones a member from a backup and the archived WAL instead of from the leader.
 //!
 //! Such a clone puts no load on the leader, copies files in parallel, and works even if the leader's files
-//! are unreadable. Standbys have no `restore_command`, so the agent fetches all WAL before PostgreSQL starts
-//! (P17). The result looks like the data directory of a lagging standby.
+//! are unreadable. The agent fetches the archived WAL before PostgreSQL starts, because standbys have no
+//! `restore_command` (P17). The result looks like the data directory of a lagging standby.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaying one byte of WAL is assumed to take as long as copying this many bytes of the database.
 const REPLAY_COST: u64 = 4;
-/// With at most this much WAL to replay, a backup may be preferred to the leader regardless of `REPLAY_COST`.
+/// Up to this much WAL always counts as little to replay, whatever the size of the database.
 const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 
 /// A backup from which this member can be cloned.
@@ -186,8 +186,8 @@ impl CloneSource {
             // also holds the WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // The leader keeps writing and removing WAL. So fetch up to its current position: it may already
-            // have removed the WAL that follows an earlier position.
+            // Read the leader's position again, because the leader writes and removes WAL during the fetch.
+            // If the fetch ended at an old position, the leader might no longer have the next segment.
             written = leader_position(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);

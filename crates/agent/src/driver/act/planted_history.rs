@@ -21,9 +21,8 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// Makes the planted files permanent after a promotion to `chosen`, because standbys fetch each of them. It
-/// clears their list in the promise, so that [`remove_planted_history`] no longer finds them. Does nothing
-/// unless all planted timelines are below `chosen` (P11).
+/// Clears the promise's list of planted files after a promotion to `chosen`, so that they are never removed.
+/// Standbys need each of these files. Does nothing unless all planted timelines are below `chosen` (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

@@ -17,7 +17,7 @@ use crate::peers::MemberNotes;
 /// The maximum length of `parametersRefused` in the PostgresCluster's schema.
 const MAX_REFUSAL_CHARS: usize = 1000;
 
-/// The status reports a problem once a member's agent is silent this long. An agent restarts in less time.
+/// The status reports an agent that is silent this long. A mere restart takes less time and is not reported.
 const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 
 /// Builds the status that a leader writes. It contains no WAL position, lag or age, so that it is not

@@ -5,7 +5,7 @@ use crate::settings::DurabilityMode;
 
 const LEASE: Duration = Duration::from_secs(15);
 
-/// The record of an asynchronous term led by `pg-0`.
+/// The record of an epoch that `pg-0` leads in asynchronous mode.
 fn leads_record() -> Record {
     let electorates = vec![electorate(0, &[], 0)];
     Record { lease_millis: Some(15_000), written: Some(Lsn(90)), electorates, ..record() }
@@ -109,8 +109,8 @@ fn a_renewal_counts_from_its_first_try() {
     assert!(decide(&mut memory, &view, last).actions.iter().any(stops));
 }
 
-/// The second after `NOW` at which the leader `pg-0` stops itself, or `None` if it lasts for `seconds`. It
-/// renews its lease only at `NOW`. Every second, both peers confirm it, and then `change` edits the view.
+/// How many seconds after `NOW` the leader `pg-0` stops itself, or `None` if not within `seconds`. It renews
+/// its lease only at `NOW`. Every second, both peers confirm the leader, and then `change` edits the view.
 fn stops_after(seconds: u64, change: impl Fn(u64, &mut View)) -> Option<u64> {
     let (mut memory, mut view) = renewed_leader();
     (1..seconds).find(|second| {
