@@ -57,7 +57,7 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
 }
 
 /// Refuses the spec's storage class if a bound claim has a different class, because a volume cannot change
-/// its class. Once the cluster has data, the CRD forbids a change of the class, and this check is skipped.
+/// its class. This check is needed only until the cluster has data. From then on, the CRD forbids the change.
 fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     let Some(wanted) = &observed.cluster.spec.storage.storage_class else { return Ok(()) };
     if !observed.facts.uninitialised {

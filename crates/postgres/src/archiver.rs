@@ -51,7 +51,7 @@ pub async fn suspend(
     held.protocol.archive = ArchiveMode::Held;
     held.write_protocol(layout).await?;
     reload(layout, session, timeout).await?;
-    // The archiver reloads its settings later than the postmaster. Until then, it may run the old command
+    // The postmaster has reloaded its settings, but the archiver may not have, and may run the old command
     // again. So keep terminating commands until none is running and the archiver is idle (P13).
     loop {
         let archivers = find_archivers(session).await?;

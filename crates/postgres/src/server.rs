@@ -43,8 +43,8 @@ pub enum ServerError {
 }
 
 impl StartCommand {
-    /// Fails after an unfinished rewind, because no server may start on such a data directory (P22). The
-    /// command passes no settings: they are all in the configuration files.
+    /// Builds a command without settings, because they are all in the configuration files. Fails after an
+    /// unfinished rewind, because no server may start on such a data directory (P22).
     pub fn new(binaries: &Binaries, layout: &Layout) -> Result<Self, ServerError> {
         if !layout.has_data() {
             return Err(ServerError::NoData);

@@ -36,7 +36,7 @@ pub(crate) struct CheckReport {
     pub(crate) violations: Vec<String>,
     /// A description of everything that could not be checked.
     pub(crate) unjudged: Vec<String>,
-    /// One entry per log, including those of readers.
+    /// One entry for each writer and each reader.
     pub(crate) writers: Vec<Judgement>,
     /// The longest time that any writer went without an acknowledgment, by kind of writer. The key is the
     /// workload and the connection mode, such as `transfers kept`. For [`Workload::Rows`], the key is only

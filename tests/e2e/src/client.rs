@@ -25,10 +25,9 @@ const PORT: u16 = 8080;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for writes to resume after a fault. Only a hang takes this long.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for the client to compare many rows with the database.
 const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between fresh connections, each of which makes one write. A shorter interval would measure
-/// gaps more precisely, but a machine with two cores cannot sustain a much higher rate.
+/// gaps more precisely, but a machine with two cores cannot open connections much faster.
 const FRESH_INTERVAL: &str = "50ms";
 /// How many fresh connections may be open at once. With this limit, the client can open a connection every
 /// `FRESH_INTERVAL` even if each connection hangs for two seconds.
@@ -61,8 +60,8 @@ pub(crate) struct ClientOptions {
     pub(crate) only_kept: bool,
     /// Also runs transfers between accounts, appends to lists and deletions, besides inserting single rows.
     pub(crate) all_workloads: bool,
-    /// Whether the client restarts, with its logs, after a failure of its node. Set this only with
-    /// `only_kept`, because the attempts that fresh connections have in flight at the failure are not logged.
+    /// Whether the client restarts after a failure of its node, and keeps its logs. Set this only with
+    /// `only_kept`, because the logs would lack the unfinished attempts of fresh connections.
     pub(crate) returns: bool,
     /// Stores the password with a single SCRAM iteration, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,

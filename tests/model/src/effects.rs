@@ -222,7 +222,7 @@ impl ModelState {
                 let epoch = self.record_at(known).map(|record| record.epoch);
                 let member = self.members.of_mut(who);
                 member.clean = *fast;
-                // The model never removes a member, so a standby stops cleanly only for a rewind.
+                // In the model, a standby stops cleanly only for a rewind, because no member is ever removed.
                 member.to_rewind = epoch.filter(|_| *fast && standby);
             }
             ModelAction::Rewind(from) | ModelAction::Reclone(from) => {

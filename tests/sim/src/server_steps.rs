@@ -10,9 +10,9 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// Appends a commit with the WAL record ID `record` on primary `m`, and flushes it after the delay
-    /// `flush`. The commit waits for the synchronous standbys, unless it is `weak`, which stands for
-    /// `synchronous_commit = local`. Returns the end position of the record, or `None` if the write failed.
+    /// Appends a commit to the WAL of primary `m`. `record` is the commit's ID, and `flush` is the delay
+    /// until it is flushed. A `weak` commit waits for no standby, as with `synchronous_commit = local`.
+    /// Returns the commit's end position, or `None` if the write failed.
     pub(crate) fn commit_on(&mut self, m: usize, record: u64, weak: bool, flush: u64) -> Option<usize> {
         let now = self.now;
         let weak = weak && self.misreading != Some(Misreading::WeakCommitsWait);
@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Returns the leader, from which a rewound member must stream WAL to become consistent. `None` if the
-    /// member was rewound to another timeline than the leader's, or if its promise names a newer epoch.
+    /// leader's timeline has changed since the rewind, or if the member's promise is newer than the record.
     pub(crate) fn catch_up_from(&self, m: usize) -> Option<Upstream> {
         let member = self.members.get(m)?;
         let timeline = member.promise.catching_up?;

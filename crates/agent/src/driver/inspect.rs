@@ -33,8 +33,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let is_standby = in_recovery(&session).await?;
     let mut foreign_settings = Vec::new();
-    // Skip the check of `postgresql.auto.conf` until its expected content is known. A restarted agent does
-    // not know a standby's upstream or a primary's `synchronous_standby_names` at first.
+    // Skip the check of `postgresql.auto.conf` until its expected content is known. An agent that has just
+    // restarted does not yet know a standby's upstream or a primary's `synchronous_standby_names`.
     let known = if is_standby { facts.upstream.is_some() } else { facts.names != Names::Unknown };
     if known {
         let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
@@ -43,9 +43,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         let changed = changed_parameters(&actual, &settings.protocol.render()?);
         if !changed.is_empty() {
             if !is_standby && changed.iter().any(|name| name == "synchronous_standby_names") {
-                // Mark `synchronous_standby_names` as unknown, so that this leader sets and verifies it
-                // again. Restoring the file is not enough. If somebody had emptied the value, commits do not
-                // wait for standbys until every process has reloaded (§4 step 7a).
+                // Somebody may have emptied the value. Then restoring the file is not enough, because commits
+                // wait for no standby until every process has reloaded. Mark the value as unknown, so that
+                // this leader sets it again and verifies that commits wait (§4 step 7a).
                 context.server_facts.update(|facts| facts.names = Names::Unknown);
             }
             settings.write_protocol(&context.layout).await?;
@@ -66,8 +66,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         }
     }
     if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
-        // This standby had raised parameters such as `max_connections` to its primary's values, and those
-        // minimums have changed. Forget which configuration the server has loaded, so that the agent writes
+        // A standby needs at least its primary's values (the floors) for parameters like `max_connections`.
+        // The floors have changed. Forget which configuration the server has loaded, so that the agent writes
         // it again. Lower values apply after the standby's next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
@@ -93,7 +93,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the announcement comes from a standby that rejects connections (P29).
+/// Whether the sender is a standby that rejects connections. Other starting servers report no timeline (P29).
 pub(crate) fn rejects_connections(announced: &Announcement) -> bool {
     announced.condition == Condition::Starting && announced.timeline.is_some()
 }

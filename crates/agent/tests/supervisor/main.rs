@@ -28,7 +28,7 @@ fn zombies_of(parent: u32) -> usize {
     all_pids().filter(is_zombie).filter(|number| stat_field(*number, 1) == Some(parent.to_string())).count()
 }
 
-/// The kill includes orphans and backends that called `setsid`. The supervisor keeps running (§5, P7, K8).
+/// The supervisor also kills orphans and backends that called `setsid`, and stays alive (§5, P7, K8).
 #[test]
 fn a_frozen_agent_gets_every_postgres_process_killed() {
     let pod = SupervisedPod::with_scene("freeze");

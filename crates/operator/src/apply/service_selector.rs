@@ -1,10 +1,10 @@
-//! Removes any selector from the Services `pgwrite` and `pgread`, and deletes the selector's endpoints (K1).
+//! Removes any selector from the Services `pgwrite` and `pgread`, and the endpoints that it selected (K1).
 //!
 //! With a selector, Kubernetes routes clients to every matching pod, which may be a standby or another
 //! application. Removing it takes a patch, because server-side apply keeps fields that somebody else added.
 //!
-//! The selector's Endpoints object and EndpointSlices outlive the selector. The Endpoints object is deleted
-//! first, because Kubernetes would recreate the slices from it. The slices of the leader's agent are kept.
+//! Kubernetes leaves an Endpoints object and EndpointSlices behind when a selector is removed. The Endpoints
+//! object is deleted first, because Kubernetes would recreate the slices from it. Our own slices are kept.
 
 use api::names::labels;
 use k8s_openapi::api::{

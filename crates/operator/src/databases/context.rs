@@ -29,7 +29,6 @@ impl DatabasesContext {
         self.referenced_clusters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers that a role or database in `namespace` refers to `cluster`, and returns the cluster's key.
     pub(super) fn note_reference(&self, namespace: String, cluster: ClusterReference) -> ClusterKey {
         let key = (cluster.namespace.unwrap_or_else(|| namespace.clone()), cluster.name);
         self.referenced_clusters().entry(key.clone()).or_default().insert(namespace);

@@ -37,7 +37,7 @@ each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promo
     assert!(matches!(two.observe().await, Observation::Starting { .. }), "{:?}", two.observe().await);
     two.stop(ShutdownMode::Immediate).await;
 
-    // Restart `two` without an upstream, as after a seal. It never learns that the transaction has ended.
+    // Restart `two` without an upstream, as after a seal. `two` never learns that the transaction has ended.
     let flushed = one.flushed().await;
     one.kill().await;
     drop(open);
@@ -58,7 +58,7 @@ each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promo
         request.signal().unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // The agent may repeat the signal after the promotion has begun. No `promote` file may remain.
+    // The agent may repeat the signal after the promotion has begun. That must not recreate `promote`.
     request.signal().unwrap();
     assert!(!layout.data().join("promote").exists(), "the request outlives the promotion");
     assert_eq!(two.count("t").await, 1, "the open transaction's rows are not there");

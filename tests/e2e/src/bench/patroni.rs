@@ -78,8 +78,8 @@ pub(crate) struct Patroni<S> {
 struct Terms {
     count: u64,
     last: Option<Serving>,
-    /// The `status` annotation that the previous container left on the leader's pod. Empty unless the same
-    /// pod led the previous term. The leader counts as running only once it writes a different status.
+    /// The `status` annotation that an earlier container left on the leader's pod, or empty. The leader
+    /// counts as running only once it has written a different status.
     stale: String,
 }
 
@@ -127,8 +127,8 @@ impl<S: Setting> System for Patroni<S> {
         &self.cluster
     }
 
-    /// Patroni has no operator and none of Matriarch's objects, such as the record. The clock of its image
-    /// cannot be changed.
+    /// Patroni has no operator and none of Matriarch's objects, such as the record. Its image offers no way
+    /// to change PostgreSQL's clock.
     fn supports(fault: Fault) -> bool {
         let operator =
             matches!(fault, Fault::DeleteOperatorDown | Fault::OperatorDown | Fault::OperatorKilled);
@@ -136,7 +136,7 @@ impl<S: Setting> System for Patroni<S> {
     }
 
     /// Under Patroni, PostgreSQL restarts by itself when one of its child processes dies, so writes only
-    /// pause. `AgentKilled` kills Patroni, which is PID 1, so the container ends and a new term begins.
+    /// pause. `AgentKilled` kills Patroni itself, so the container ends and a new term begins.
     fn expected(fault: Fault) -> Expected {
         match fault {
             Fault::Postmaster if S::RESTARTS_IN_PLACE => Expected::Pause,
@@ -217,8 +217,8 @@ impl<S: Setting> System for Patroni<S> {
 impl<S> Patroni<S> {
     fn victim(&self, state: &PatroniState) -> Result<Victim> {
         let primary = state.primary().context("no primary")?;
-        // Patroni has two processes: PID 1 stands for `supervisor`, and its child for `agent`. Both have the
-        // same command line, so they share one shell pattern.
+        // Patroni runs as PID 1 and one child process, which correspond to our supervisor and our agent. Both
+        // have the same command line, so they share one shell pattern.
         let program = "*python3' '-m' 'patroni*".to_owned();
         Ok(Victim {
             namespace: self.cluster.namespace.clone(),

@@ -1,7 +1,7 @@
 //! The Helm chart's admission policies restrict members and the operator, but no other user. The policies
 //! also apply in all other API server tests, which shows that they allow every write that the operator needs.
 //!
-//! Fails if the chart lacks the policies.
+//! These tests fail if the chart lacks the policies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -8,16 +8,16 @@ use ha::{Handover, Record};
 use crate::dice::SECOND;
 use crate::world::World;
 
-/// `maxLag` for this seed, in WAL records. A limit of 40 can bar a member from winning, because clients write
-/// that many records in about two seconds. A limit of 2^20 never bars one.
+/// `maxLag` for this seed, in WAL records. Clients write 40 records in about two seconds, so a lagging member
+/// can exceed that limit. No member ever exceeds 2^20.
 pub(crate) fn max_lag(seed: u64) -> u64 {
     if seed.is_multiple_of(3) { 1 << 20 } else { 40 }
 }
 
-/// How many WAL records the leader may write between two of its heartbeats.
+/// How many WAL records the leader may write between two of its announcements.
 const RECORDS_PER_HEARTBEAT: u64 = 20;
-/// A member that wins within this time after the start of a switchover must have all WAL. The protocol makes
-/// a member that lacks WAL wait ten seconds. This window is shorter, because the member's clock may run fast.
+/// A member that wins within this time after the start of a switchover must have all WAL. A member that lacks
+/// WAL has to wait ten seconds. The check allows two seconds less, because that member's clock may run fast.
 const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
@@ -30,8 +30,8 @@ impl World {
         let Some((_, written)) = self.api.record.lease_millis.zip(self.api.record.written) else {
             return false;
         };
-        // The record has the leader's WAL position as of the last lease renewal. Standbys also compare their
-        // WAL with the position in the leader's heartbeats, which may be later.
+        // A standby measures its lag from the highest WAL position of the leader that it knows. The record
+        // has the position at the last lease renewal. The leader's last announcement may have a higher one.
         let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
         let left = self.members.iter().filter(|member| !member.zombie).filter_map(|it| it.data.as_ref());
         let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();

@@ -1,9 +1,9 @@
 //! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
 //! A rewind may begin only when the leader's control file shows the leader's new timeline (P22). The leader's
-//! epoch must also be committed. The exception is `whenShort: block`, where committing the epoch may be
-//! impossible until a member has rewound (I12). Before `pg_rewind` runs, the agent sets `rewinding` in the
-//! promise, so that PostgreSQL never starts on half-rewound data (§4 step 10).
+//! epoch must also be committed, unless too few standbys can flush its first WAL record without a rewind
+//! (I12). Before `pg_rewind` runs, the agent sets `rewinding` in the promise, so that PostgreSQL never starts
+//! on half-rewound data (§4 step 10).
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::driver::context::Context;
 use crate::driver::findings::update_diverged_wal;
 
 /// How long `pg_rewind` may go without progress, for example while the source server lists its files. The
-/// timeout is long because killing `pg_rewind` forces the member to clone.
+/// timeout is long, because a member whose `pg_rewind` was killed needs a new clone.
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result<()> {

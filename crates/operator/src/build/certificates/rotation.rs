@@ -1,8 +1,8 @@
 //! Replaces the cluster's certificate authority in two phases, without a restart (K10).
 //!
 //! The first phase publishes the new authority (the *successor*) beside the old one. The second phase signs
-//! certificates with the successor. The operator never signs with an authority that some member does not
-//! trust. It never removes an authority while a member still uses a certificate from that authority.
+//! certificates with the successor. The operator signs with it only once the members trust it, and removes
+//! the old authority only once no member uses its certificates. A user can exempt members from both checks.
 //!
 //! All state is in Secrets. One Secret holds the current authority and its successor. The Secret of each
 //! certificate also holds the *bundle*, which lists the trusted authorities. A member acknowledges a bundle
@@ -60,7 +60,7 @@ pub(super) struct Authorities {
     pub(super) next: Option<Authority>,
     /// The value for [`ROTATED_FOR`].
     pub(super) rotated_for: Option<String>,
-    /// When every member was first seen to trust the successor.
+    /// The value for [`PUBLISHED_AT`].
     pub(super) published_at: Option<Timestamp>,
     /// The authorities that members and clients trust.
     pub(super) bundle: Bundle,
@@ -97,17 +97,16 @@ pub(super) fn rotate(
             None => (Authority::create(&cluster.name, now).map_err(made)?, cluster.rotate_ca.clone()),
         };
     let next = stored.map(|secret| read_authority(cluster, secret, NEXT)).transpose()?.flatten();
-    // A Secret that a user has restored may hold the same authority as current and as next. In that case
-    // there is no successor.
+    // In a Secret that a user has restored, `CURRENT` and `NEXT` may be equal. Then there is no successor.
     let next = next.filter(|next| next.fingerprint() != current.fingerprint());
     let published_at = stored.and_then(|secret| annotation(secret, PUBLISHED_AT));
     // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.
     let published_at = published_at.and_then(|at| at.parse::<Timestamp>().ok()).filter(|at| *at <= now);
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
-    let silent = silent_members(existing, members);
     // A member is *silent* if it has not acknowledged the bundle. The rotation skips the silent members that
     // are listed in the annotation `rotate-ca-without`. They read the current Secrets when they return.
+    let silent = silent_members(existing, members);
     let left_behind = &silent & &cluster.rotate_ca_without;
     let silent = &silent - &left_behind;
     let mut in_use = issuers(&trusts);
@@ -223,8 +222,8 @@ fn trusting_members(authorities: &Authorities) -> String {
     }
 }
 
-/// Returns a message with the deadline for clients to read the bundle, or `None` once it has passed. The
-/// deadline counts from `published_at`, which the first call sets.
+/// Returns a status message while clients still have time to read the bundle, and `None` afterwards. Their
+/// time counts from `published_at`, which the first call sets.
 fn wait_for_clients(
     cluster: &ValidatedCluster,
     authorities: &mut Authorities,
