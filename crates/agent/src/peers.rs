@@ -136,8 +136,8 @@ impl Channel {
     }
 
     /// Sets this member's answer to [`wire::Question::LostRecord`]. If the Lease has been deleted, the
-    /// operator asks each member for the record that it has stored. `None` means that this member cannot
-    /// confirm the deletion.
+    /// operator asks each member for the newest record that the member knows. `None` means that this member
+    /// cannot confirm the deletion.
     ///
     /// `at` is the start of the driver iteration that computed the answer. The answer expires 2 s after `at`.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {

@@ -37,8 +37,8 @@ fn data_option(data: &Path) -> OsString {
     ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
-/// How much a backup copies. The variants must stay ordered from most to least complete, because a backup
-/// also counts as one of each less complete kind. For example, a full backup also counts as a differential.
+/// How much a backup copies. The variants must stay ordered from most to least complete, because the agent
+/// compares them. For example, a full backup also satisfies a schedule that asks for a differential one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum BackupKind {
     /// All files.

@@ -102,7 +102,7 @@ pub enum Reason {
     },
     /// A switchover is under way.
     HandingOver,
-    /// The leader raises its epoch after a restart, or because a member's seal is above that epoch (§4).
+    /// The leader raises its epoch after a restart, or because a seal is above the current epoch (§4).
     RaisingEpoch {
         to: Epoch,
     },
@@ -134,7 +134,7 @@ pub enum Reason {
     /// The cluster is paused (`spec.paused`), so this member ignores the operator's request to leave.
     /// Elections still take place.
     Paused,
-    /// A human has requested a forced promotion. This member waits first, as a safe election may succeed.
+    /// A human has requested a forced promotion. This member waits, in case a safe election succeeds first.
     ForceWaits {
         /// The epoch that the request names.
         epoch: Epoch,
@@ -194,7 +194,7 @@ pub struct Decision {
     /// For the next announcement: this leader's PostgreSQL is down, so its peers may elect without waiting
     /// for a timeout.
     pub released: bool,
-    /// For the next announcement: peers may use this member as the source of a rewind. The announcement says
-    /// so only once this member's control file shows the new timeline (I12).
+    /// For the next announcement: peers may use this member as the source of a rewind. The announcement holds
+    /// this offer back until this member's control file shows the new timeline (I12).
     pub rewind_source: bool,
 }

@@ -12,7 +12,7 @@ use crate::program::{PgProgram, ProgramError};
 use crate::session::{Session, SqlError, column};
 use crate::settings::{SettingError, UserParameters};
 
-/// The parameters whose new value needs a restart. Open `session` after the configuration was reloaded.
+/// The parameters whose new value needs a restart. `session` must have been opened after the last reload.
 pub async fn pending_restart(session: &Session) -> Result<BTreeSet<String>, SqlError> {
     const WHAT: &str = "list parameters that wait for a restart";
     let query = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";

@@ -108,8 +108,8 @@ impl RealServers {
                 let parent = words.next().context("no timeline")?.parse()?;
                 let end = parse_lsn(words.next().context("no position")?).context("no position")?;
                 // The test makes some promotions skip timelines, by writing history files beforehand. A
-                // skipped timeline ends where it begins. Ignore it, because timing decides whether the
-                // history lists it.
+                // skipped timeline ends where it begins. The history lists it in some runs and not in
+                // others, so ignore it.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }

@@ -25,7 +25,7 @@ const MAX_EXPLAINED_LINES: usize = 300;
 const NOISE: [&str; 4] =
     ["waiting for WAL", "recovery has paused", "Execute pg_wal_replay_resume", "received SIGHUP"];
 
-/// Prints what the members logged during `when`, except messages from client backends. Errors are ignored.
+/// Prints what the members logged during `when`, except `NOISE` and client backends. Errors are ignored.
 pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     let seconds = Timestamp::now().as_second().saturating_sub(when.start.as_second()).saturating_add(1);
     let mut lines = Vec::new();

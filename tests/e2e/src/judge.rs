@@ -11,7 +11,7 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Waits until the cluster is whole, and queries to each member and to `pgwrite` confirm the roles.
+/// Waits until the cluster is whole and SQL queries confirm the role of each member and the `pgwrite` route.
 pub(crate) async fn wait_for_one_primary(
     world: &E2eWorld,
     cluster: &Cluster,

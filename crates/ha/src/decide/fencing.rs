@@ -122,7 +122,7 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
 }
 
 /// The latest instant at which `acks` standbys had heard from this leader and had not sealed against its
-/// epoch. No successor was elected before that instant, because the other standbys are too few to elect one.
+/// epoch. No successor was elected before that instant, because an election needs a seal from one of them.
 fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> Option<Instant> {
     let newest = ctx.record().current_electorate()?;
     let (members, acks): (BTreeSet<Incarnation>, u32) = match primary.map(|primary| &primary.names) {

@@ -4,7 +4,7 @@
 //! - `GRANT` runs no user code.
 //! - An extension that PostgreSQL marks as `trusted` is created with the owner's rights.
 //! - The script of any other extension runs as the superuser and may use any object in the extension's
-//!   schema. So the superuser must own that schema, unless the resource (the PostgresDatabase) names it.
+//!   schema. So the superuser must own that schema, unless the user set it in the PostgresDatabase resource.
 //!
 //! Tested by `tests/servers/databases.rs`.
 

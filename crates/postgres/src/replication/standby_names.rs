@@ -1,8 +1,8 @@
 //! Changes `synchronous_standby_names` and proves that the new value is in effect (§4 step 7a, I7, P5).
 //!
 //! `SHOW` is no proof. A backend waits for standbys only if a flag in shared memory is set, and only the
-//! checkpointer updates that flag. The proof is a test commit that is *seen* waiting in `pg_stat_activity`.
-//! A change needs this proof if commits did not wait before. Tested by `tests/servers/standby_names.rs`.
+//! checkpointer updates that flag. So a change that turns the waiting on is proven by a test commit that is
+//! *seen* waiting in `pg_stat_activity`. Tested by `tests/servers/standby_names.rs`.
 
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ pub enum NamesError {
 
 /// Applies `settings.protocol.names` on a primary. `from` is the previous value, or [`Names::Unknown`].
 ///
-/// - If commits must wait from now on and may not have waited before, there are three steps. This function
-///   sets a placeholder name that no standby has, proves that commits wait, and then sets the real names.
+/// - If commits must wait from now on and are not known to wait already, this function first sets a
+///   placeholder name that no standby has. It proves that commits wait, and then sets the real names.
 /// - Otherwise it only writes the configuration file and reloads. After a change from one quorum to another,
 ///   processes may use either quorum for a while. That is safe, because the record lists both (§6).
 ///

@@ -69,15 +69,15 @@ pub(crate) struct ResultLine {
     /// How long it took to inject the fault. `epoch_ms` includes this time, so it may be that much too high.
     #[serde(default)]
     pub(crate) made_ms: u64,
-    /// Milliseconds from just before the fault until the record showed a new epoch whose gate had opened. It
-    /// is missing if no new epoch began.
+    /// Milliseconds from just before the fault until the record showed that the leader of a new epoch had
+    /// opened its gate. `None` if that did not happen.
     #[serde(default)]
     pub(crate) epoch_ms: Option<u64>,
     /// For each connection mode of the clients, the longest time without an acknowledged write. It is
     /// measured from the start of the fault until writes resumed. If the fault must not cause a failover, it
     /// is measured until the fault ended.
     pub(crate) gap_ms: BTreeMap<String, u64>,
-    /// Like `gap_ms`, but for the following period, which lasts until the cluster has healed. It has healed
+    /// Like `gap_ms`, but from the end of that measurement until the cluster has healed. It has healed
     /// when the record, the pod labels, the write Service and the databases agree again.
     #[serde(default)]
     pub(crate) healing_gap_ms: BTreeMap<String, u64>,

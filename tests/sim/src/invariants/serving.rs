@@ -1,6 +1,6 @@
-//! Checks that a primary does not serve clients too early, because a failover could then lose acknowledged
-//! commits. The primary's commits must wait for an electorate in the record. Enough standbys of that
-//! electorate must have the first WAL record of the primary's epoch (I7, I13).
+//! Checks that a primary serves clients only when a failover can no longer lose acknowledged commits. For
+//! that, the primary's commits must wait for an electorate in the record, and enough standbys of that
+//! electorate must have flushed the first WAL record of the primary's epoch (I7, I13).
 //!
 //! The checks run when a leader sets `synchronous_standby_names` and when it opens its gate. They read the
 //! state of PostgreSQL and the disks, because the agent's own view may be wrong.

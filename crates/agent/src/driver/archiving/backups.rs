@@ -121,7 +121,7 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
 }
 
 /// A successful backup stays in `status.running` until the next `run_backup_step` finds it in the repository.
-/// If it were removed earlier, its request would briefly appear as pending again.
+/// Clearing `status.running` earlier would make the backup's request briefly appear as pending again.
 async fn back_up(
     context: &Context,
     destination: &Destination,

@@ -12,7 +12,7 @@ fn asked(epoch: u64) -> View {
     view
 }
 
-/// The decision after ten seconds of an unchanged `view`. Before those, the leader announced WAL position 90.
+/// Lets the leader announce WAL position 90. Then returns the decision after ten seconds of the same `view`.
 fn ten_seconds(view: &View) -> Decision {
     let mut memory = Memory::default();
     let mut before = view.clone();
@@ -181,7 +181,7 @@ fn the_proof_of_a_renewal_starts_nothing() {
     assert_eq!(decide(&mut memory, &down, NOW).actions, [], "the others may elect first");
 }
 
-/// An election needs the seals of the electorate's members, even of those that may not lead (patroni#3662).
+/// An election needs the seals of the electorate's members, even of those that may not lead.
 #[test]
 fn a_voter_that_is_not_electable_seals_but_does_not_win() {
     let mut view = view(1, record(), standby(None, Some(upstream(0, 1))));
