@@ -54,8 +54,8 @@ impl RecordSnapshot {
     }
 }
 
-/// An empty Lease that stands in for a lost record. The write that restores the record requires this version
-/// of the Lease, so that a delayed request cannot overwrite a newer record.
+/// An empty Lease that stands in for a lost record. The write that restores the record succeeds only if the
+/// placeholder is unchanged, so that a delayed request cannot overwrite a newer record.
 #[derive(Debug, Clone)]
 pub struct Placeholder {
     lease: Arc<Lease>,
@@ -137,7 +137,7 @@ pub enum Swapped {
 #[derive(Debug, Clone)]
 pub enum Created {
     Made(RecordSnapshot),
-    /// Another Lease already existed. Contains the result of reading it.
+    /// Somebody else has created, changed or deleted the Lease. Contains the result of reading it afterwards.
     Existed(RecordRead),
 }
 

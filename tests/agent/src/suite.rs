@@ -111,7 +111,7 @@ pub(crate) fn main() -> ExitCode {
     if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs the tests without crashes, or just `only`. Returns how many passed and how many failed.
+/// Runs the tests in `Only` except `Slow`, or just `only`. Returns how many passed and how many failed.
 async fn run_without_crashes(only: Option<Only>, binaries: &Binaries) -> (usize, usize) {
     let (mut passed, mut failed) = (0, 0);
     if matches!(only, None | Some(Only::Corrections)) {
@@ -165,8 +165,8 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
             run_with_kills(number, spread, &references, &binaries, verbose).await
         });
     };
-    // Each cluster kills its agent at a different step number. The clusters for the numbers in `first` start
-    // at once, without waiting for the reference runs. Before each scenario, they wait for its reference run.
+    // Each cluster kills its agent after a different step. The first clusters run alongside the reference
+    // cluster, and begin each scenario as soon as the reference cluster has finished it.
     let first = match arguments.step {
         Some(step) => step..=step,
         None if arguments.all => {
@@ -261,8 +261,8 @@ fn replays(cluster: &TestCluster) -> bool {
 }
 
 /// Runs a cluster whose agent is killed once in each scenario, after step `number`. If `spread` is `Some(n)`,
-/// `n` evenly spaced steps are picked from the scenario, and `number` selects one of them. Returns how many
-/// scenarios succeeded, how many failed, and in how many the step never occurred.
+/// `number` counts only `n` evenly spaced steps of the scenario. Returns how many scenarios succeeded, how
+/// many failed, and in how many the step never occurred.
 async fn run_with_kills(
     number: usize,
     spread: Option<usize>,

@@ -25,8 +25,8 @@ pub(crate) struct StartedRig {
 }
 
 impl StartedRig {
-    /// Starts the rig `name`, or the default rig. Returns `None` if that rig is already running and healthy.
-    /// The rig then stays up when this command ends.
+    /// Starts the rig `name`, or the default rig. If that rig is already running and healthy, returns `None`
+    /// and leaves the rig up when this command ends.
     pub(crate) fn unless_running(name: Option<&'static str>, arguments: &[&str]) -> Result<Option<Self>> {
         if command::succeeds(&mut rig(name, "status")?)? {
             return Ok(None);

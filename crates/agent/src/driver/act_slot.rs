@@ -16,7 +16,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// An act is reported as failing after this many failures in a row.
 const FAILURES_BEFORE_REPORT: u32 = 3;
-/// A failure is reported for this long. An act that is not retried within this time is no longer needed.
+/// If a failed act is not retried for this long, we assume that it is not needed and stop reporting it.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// The kind of work that runs in the slot.
@@ -79,8 +79,8 @@ pub(crate) struct EndedAct {
 }
 
 impl ActSlot {
-    /// Starts one act that runs `actions` in order, and returns whether the act was started. If another act
-    /// is running, the new act starts only if it is more urgent or makes the running act obsolete.
+    /// Starts one act that runs `actions` in order, and returns whether it did. A busy slot accepts the act
+    /// only if it is more urgent or makes the running act obsolete. An idle slot refuses an act in backoff.
     pub(crate) fn offer_actions<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
         &mut self,
         actions: Vec<ServerAction>,
@@ -93,7 +93,7 @@ impl ActSlot {
         self.start_unless_less_urgent(act, actions, now, work)
     }
 
-    /// Starts a maintenance task, unless the running act is at least as urgent. A more urgent act of the
+    /// Offers a maintenance task under the same rules as [`Self::offer_actions`]. A more urgent act of the
     /// protocol may later replace the task.
     pub(crate) fn offer_upkeep<F>(&mut self, due: Upkeep, now: Instant, work: F) -> bool
     where

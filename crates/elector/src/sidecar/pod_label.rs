@@ -40,7 +40,7 @@ pub async fn keep_current(
             () = set_label(&calls, &pod, &label, true, retry) => lead.lost().await,
             () = lead.lost() => {}
         }
-        // Holding `lead` delays the release of the Lease, so hold it no longer than one API call may take.
+        // The release of the Lease waits for the guard `lead`. Limit that wait to one API call's timeout.
         let bound = calls.bound();
         let done = tokio::time::timeout(bound, set_label(&calls, &pod, &label, false, retry)).await.is_ok();
         drop(lead);

@@ -30,7 +30,7 @@ each_major!(a_temporary_table_does_not_stand_in_for_one_of_the_catalogs, async |
 each_major!(a_verifier_is_never_seen_in_the_list_of_sessions, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     let (session, monitor, user) = (one.session().await, one.session().await, one.client().await);
-    // `pg_stat_activity` shows the last statement of an idle session.
+    // A verifier could stay visible after `apply`: `pg_stat_activity` shows an idle session's last statement.
     assert!(apply(&session, Account::Superuser, "secret").await.unwrap());
     assert!(!sees_a_verifier(&monitor).await);
 

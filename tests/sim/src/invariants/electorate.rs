@@ -28,7 +28,7 @@ impl World {
     }
 
     /// How many of `members` have flushed the WAL record `rec` at position `at`. A member whose volume is
-    /// lost cannot be checked, so it is counted too.
+    /// lost cannot be checked, and is assumed to have flushed it.
     pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: SimWalRecord) -> usize {
         let has = |member: &Member| {
             member.data.as_ref().is_some_and(|data| data.wal.flushed >= at && data.wal.at(at) == Some(rec))
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Checks a swap that removes the old electorates. In the remaining electorate, `acks` standbys must have
-    /// flushed the first WAL record of the epoch, and all WAL that clients rely on (I8).
+    /// flushed all WAL that clients rely on, and for `CommitEpoch` the first WAL record of the epoch (I8).
     fn judge_narrowing(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let Some(newest) = new.current_electorate() else { return };
         if new.electorates.len() != 1 || old.current_electorate() != Some(newest) {

@@ -33,12 +33,12 @@ pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let empty = match context.promise.get().bootstrap {
         Bootstrap::Empty => true,
-        // This member began to initialize the cluster but did not create the directory.
+        // This member began to initialize the cluster, but may have stopped before it created a directory.
         Bootstrap::Unrecorded => !context.layout.has_data(),
         Bootstrap::Member => false,
     };
     ensure!(empty, "this volume is not empty");
-    // Remove any leftover data directory. According to the promise it was never complete, so nothing is lost.
+    // Remove any leftover data directory. Nothing is lost, because the promise lists no complete copy.
     remove_replaced(&context.layout).await?;
     fetch_copy(context, &record, from).await?;
     let identifier = check_system_identifier(context, &record).await?;
@@ -102,8 +102,8 @@ fn free_percent(context: &Context) -> anyhow::Result<u64> {
     Ok(volume.f_bavail.saturating_mul(100) / volume.f_blocks.max(1))
 }
 
-/// Removes the data directory, or sets it aside if `diverged`. Sets `rewinding` in the promise first, so that
-/// after a crash the member clones again instead of starting a half-removed directory.
+/// Removes the data directory, or sets it aside if `diverged`. First marks it as unusable in the promise
+/// (`rewinding`), so that after a crash the member clones again instead of starting a half-removed directory.
 async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
     context.promise.update(|promise| promise.rewinding = true).await?;
     if diverged {
@@ -123,7 +123,7 @@ async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyh
     let Some(source) = Box::pin(find_source(context, record, from)).await else {
         return copy_leader(context, from).await;
     };
-    // Prefer the backup only once. A second clone probably means that the backup was too old to catch up.
+    // Prefer the backup only once. If this member must clone again, the backup was probably too old.
     if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())

@@ -1,9 +1,9 @@
 //! Creates the first data directory of a cluster, and removes it again if another member was faster.
 //!
 //! Before the record names this member, PostgreSQL is started once on the new directory (`first_start.rs`,
-//! `init_sql.rs`). This start reveals mistakes in the spec while the directory holds no user data, so it can
-//! be created again from the corrected spec. This module must never touch a directory that the promise marks
-//! as part of a running cluster (S6).
+//! `init_sql.rs`). This start reveals mistakes in the spec while the directory holds no user data. So the
+//! directory can be created again from the corrected spec. This module must never touch a directory that the
+//! promise marks as part of a running cluster (S6).
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! `bench backup` makes two comparisons, each with two sides:
+//! `bench backup` makes two comparisons:
 //! - a backup through Matriarch against a manual pgBackRest run,
 //! - pgbench with WAL archiving against pgbench without archiving.
 //!
-//! The machine's speed varies, and this must not favor either side. So the two backups take turns at going
+//! The machine's speed varies, and this must not bias the results. So the two backups take turns at going
 //! first. The two pgbench runs happen at the same time, in two pods with equal CPU shares. The CPU time for
 //! archiving counts against the share of the pod that archives.
 
