@@ -7,7 +7,7 @@ use crate::repository::BackupKind;
 /// In seconds.
 const DAY: i64 = 24 * 3600;
 
-/// How long backups are kept. The last full backup is always kept.
+/// How long backups are kept. The last undamaged full backup is always kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RetentionPolicy {
     /// Keep this many full backups, and the backups that depend on them.
@@ -18,7 +18,7 @@ pub struct RetentionPolicy {
 
 impl RetentionPolicy {
     /// Returns the names of the full backups that neither rule keeps, oldest first. `now` is Unix time in
-    /// seconds. A backup with page checksum errors can expire, but does not help to satisfy a rule.
+    /// seconds. A damaged backup, one with page checksum errors, counts toward neither rule but can expire.
     pub fn expired<'a>(&self, info: &'a Info, now: i64) -> Vec<&'a str> {
         let begin = now.saturating_sub(DAY.saturating_mul(self.days.into()));
         let (mut kept, mut reaches_back) = (0, false);

@@ -66,7 +66,7 @@ pub(crate) async fn label(
     match calls.send("label pod", api.patch_metadata(name, &params, &Patch::Merge(&patch))).await {
         Ok(_) => Ok(Labelled::Set),
         Err(error) => match error.class() {
-            // If the pod has a different UID, the API server answers with 409 or 422. That 422 names the
+            // If the pod has a different UID, the API server answers with 409, or with a 422 that names the
             // immutable field `metadata.uid`. Any other 422 is a real error.
             ErrorClass::NotFound | ErrorClass::Conflict => Ok(Labelled::OtherPod),
             ErrorClass::Invalid if error.names_field("metadata.uid") => Ok(Labelled::OtherPod),

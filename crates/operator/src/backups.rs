@@ -1,4 +1,4 @@
-//! Shows each backup as a PostgresBackup, forwards backup requests to the leader, and runs restore drills.
+//! Creates a PostgresBackup for each backup, forwards backup requests to the leader, and runs restore drills.
 //!
 //! The leader lists the backups of each repository in the status of the PostgresCluster. The operator
 //! creates the PostgresBackups from that list, so members need no access to PostgresBackups. Backups have

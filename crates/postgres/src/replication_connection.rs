@@ -32,8 +32,8 @@ pub struct SystemIdentity {
     pub system_identifier: u64,
     /// The timeline that the server writes or replays.
     pub timeline: Timeline,
-    /// On a primary, the flush position. On a standby, the higher of the receive position and the replay
-    /// position on `timeline`.
+    /// On a primary, the flush position. On a standby, how far the WAL of `timeline` has been received or
+    /// replayed, whichever is further.
     pub flushed: Lsn,
 }
 
@@ -88,7 +88,7 @@ impl ReplicationConnection {
         Ok(identity)
     }
 
-    /// Closes the connection. The next command opens another one.
+    /// The next command opens a new connection.
     pub fn close(&mut self) {
         self.connection = None;
     }
@@ -157,8 +157,8 @@ impl WalsenderSocket {
         let mut out = BytesMut::new();
         let start = format!("START_REPLICATION SLOT \"{slot}\" PHYSICAL {from}");
         frontend::query(&start, &mut out)?;
-        // A hot standby feedback message has 24 bytes: a timestamp, then `xmin` and `catalog_xmin`, each with
-        // its XID epoch. Zero means that there is no `xmin`.
+        // A hot standby feedback message is the tag `h` and 24 bytes: a timestamp, then `xmin` and
+        // `catalog_xmin`, each with its XID epoch. Zero means that there is no `xmin`.
         let mut feedback = BytesMut::from(&b"h"[..]);
         feedback.extend_from_slice(&[0; 24]);
         frontend::CopyData::new(feedback)?.write(&mut out);

@@ -26,7 +26,7 @@ pub enum WantedNames {
     Any(u32, BTreeSet<usize>),
 }
 
-/// One operation. Servers (`m`, `on`, `of`, `from`) are numbered from 0, and rows from 1.
+/// Rows are numbered from 1. The `usize` fields identify servers, which are numbered from 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     /// A client writes a row and commits. A weak commit does not wait for standbys.
@@ -53,7 +53,6 @@ pub enum Operation {
     Follow { m: usize, of: usize },
     /// Stops a running standby's streaming.
     Detach { m: usize },
-    /// Cuts the link between two servers.
     Cut { a: usize, b: usize },
     /// Restores the link between two servers.
     Mend { a: usize, b: usize },
@@ -66,7 +65,6 @@ pub enum Operation {
     Clone { m: usize, from: usize },
     /// Pauses WAL replay.
     Pause { m: usize },
-    /// Resumes WAL replay.
     Resume { m: usize },
     /// Suspends the checkpointer of a primary.
     Hold { m: usize },
@@ -74,7 +72,6 @@ pub enum Operation {
     Release { m: usize },
     /// Suspends every process of a standby.
     Freeze { m: usize },
-    /// Resumes a frozen standby.
     Thaw { m: usize },
 }
 
@@ -172,7 +169,7 @@ impl Model {
             Operation::Cancel { row } | Operation::Terminate { row } => {
                 servers.outcome(*row) == Some(Outcome::Waits)
             }
-            // After the change, waiting commits are released only when a standby reports its position. A
+            // New standby names release waiting commits only when a standby next reports its position. A
             // frozen standby sends no reports.
             Operation::Names { on, names: wanted } => {
                 is(*on, Doing::Primary) && names(*on, wanted) && !has_frozen_standby(*on)
@@ -184,8 +181,8 @@ impl Model {
                     && names(*m, wanted)
                     && !self.fresh.contains(m)
                     && !self.strayed.contains(m)
-                    // The control file must show the WAL's last timeline. If it still shows an older
-                    // timeline, the server may start on either one, depending on which pages were flushed.
+                    // The control file and the end of the WAL must be on the same timeline. If they differ,
+                    // the server may start on either timeline, depending on which pages were flushed.
                     && servers.data(*m).is_some_and(|data| data.control == data.wal.timeline().0)
             }
             Operation::StartStandby { m, of: None } => {
@@ -219,9 +216,9 @@ impl Model {
                 m != from
                     && is(*m, Doing::Down)
                     && is(*from, Doing::Primary)
-                    // The source must be on a higher timeline than `m`, as a later leader always is. If `m`
-                    // were on the higher one, the rewind would leave a segment of that timeline behind, and
-                    // an agent would mistake the segment for unreplayed WAL (§4 step 5).
+                    // The source must be on a higher timeline than `m`, as a later leader always is. A rewind
+                    // to a lower timeline would leave a WAL segment of the higher timeline on `m`. An agent
+                    // would mistake that segment for unreplayed WAL (§4 step 5).
                     && control(*m) < control(*from)
                     // Do not rewind a server whose WAL ends before the fork. It needs no rewind, but
                     // `pg_rewind` would first run crash recovery on it, which writes a checkpoint.
@@ -238,8 +235,8 @@ impl Model {
             // later operation that needs a checkpoint would hang.
             Operation::Hold { .. } | Operation::Release { .. } => false,
             // Freeze only one standby at a time. `Thaw` advances the model's clock, which could make the
-            // stream of a second frozen standby time out. Do not freeze a paused standby, because it would
-            // not reconnect after losing its stream.
+            // stream of a second frozen standby time out. Do not freeze a standby whose replay is paused,
+            // because it would not reconnect after losing its stream.
             Operation::Freeze { m } => {
                 is(*m, Doing::Standby)
                     && !servers.is_paused(*m)
@@ -326,9 +323,9 @@ impl Model {
 
     /// Returns the expected state of server `m`. `read` holds the rows that were read from the real server.
     ///
-    /// A standby may hide a row whose commit has waited for standbys before this standby started. A
-    /// checkpoint during that wait lists the transaction as running. If the standby starts from such a
-    /// checkpoint, the row may stay invisible until another transaction has ended.
+    /// While a commit waits for standbys, a checkpoint lists its transaction as running. A standby that
+    /// starts from that checkpoint may not show the row until another transaction has ended. So on a standby,
+    /// `read` may lack any row whose commit had to wait before that standby's last start.
     pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> ServerObservation {
         let seen = self.servers.seen(m);
         let waited_at_start = self.waited_at_start.get(&m).filter(|_| seen.doing == Doing::Standby);

@@ -73,7 +73,7 @@ pub(crate) async fn set_secret(world: &E2eWorld, namespace: &str, name: &str, da
     applied.map(drop).with_context(|| format!("write the Secret {name}"))
 }
 
-/// Adds the pod-level settings that the `restricted` Pod Security profile requires, and runs the pod as the
+/// Adds pod-level defaults that satisfy the `restricted` Pod Security profile and run the pod as the
 /// PostgreSQL user. Fields of `spec` take precedence.
 pub(crate) fn restricted_pod_spec(spec: &Value) -> Value {
     let mut restricted = json!({

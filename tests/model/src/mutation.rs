@@ -77,8 +77,8 @@ impl ModelMutation {
             name: "start-as-master",
             what: "a recorded leader starts as primary without a fresh authority (§4)",
             bound: None,
-            // `HeardGeneration` makes a member distrust its record when a peer announces a newer one. With
-            // that rule on, the leader would be fenced and restarted forever, which exceeds any bound.
+            // `HeardGeneration` must be off too, or the leader would be fenced and restarted forever, which
+            // exceeds any bound. That rule makes a member distrust its record if a peer has seen a newer one.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {

@@ -29,8 +29,8 @@ pub struct WorldRules {
     /// The agent finds the end of a standby's WAL by reading the WAL. It cannot rely on the replay position,
     /// because PostgreSQL's startup process can sleep while WAL is still unread (P8).
     pub measure_end: bool,
-    /// Timeline history files are written before a promotion, so that PostgreSQL takes the recorded timeline
-    /// (P11).
+    /// The agent writes timeline history files before a promotion, so that PostgreSQL chooses the timeline
+    /// that the record names (P11).
     pub plant_timelines: bool,
     /// The history files of `plant_timelines` are removed if the promotion does not complete (P11).
     pub remove_planted: bool,
@@ -127,7 +127,7 @@ pub enum Serves {
 pub enum Cost {
     /// Time in which nothing is acknowledged.
     Gaps,
-    /// The number of epochs, from elections and from leaders that raise their epoch.
+    /// The number of epochs. A new one begins with each election, and when a leader raises its own epoch.
     Epochs,
 }
 

@@ -25,7 +25,7 @@ pub struct SecretReference {
     pub name: String,
 }
 
-/// Extra keys in the Secret `<cluster>-server-tls`, present while it holds the certificate from `spec.tls`.
+/// Keys that the Secret `<cluster>-server-tls` has only while its certificate comes from `spec.tls`.
 pub mod keys {
     /// The root certificates with which standbys verify their leader.
     pub const ROOTS: &str = "roots.crt";

@@ -1,7 +1,7 @@
 //! Writes or deletes the members' NetworkPolicy.
 //!
-//! NetworkPolicies are additive: traffic is allowed if any policy allows it. The operator's policy could thus
-//! open ports that a user has closed. So the operator deletes its policy if a user's policy selects members.
+//! If a user's policy restricts ingress to a member, the operator deletes its own policy. Kubernetes allows
+//! traffic that any one policy allows, so the operator's policy could open ports that the user has closed.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub(super) async fn apply_or_delete(
     let calls = applier.calls();
     let there: Vec<NetworkPolicy> = match calls.list(&cluster.namespace, "").await {
         Ok(there) => there,
-        // An older Helm chart or a custom Role may lack this permission. That must not block other objects.
+        // An older Helm chart or a custom Role may lack this permission. Still apply the other objects.
         Err(error) if error.class() == ErrorClass::Denied => {
             let cluster = &cluster.name;
             tracing::warn!(cluster, "no NetworkPolicy: the operator has no right to networkpolicies");

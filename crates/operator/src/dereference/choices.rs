@@ -23,7 +23,7 @@ pub struct Choices {
     pub version: i32,
     /// The PostgreSQL image to use if `spec.image` is not set. It changes to the operator's default image
     /// when [`crate::validate::image_update`] allows an update, for example in a maintenance window. The
-    /// image is stored so that an unfinished roll-out can continue after the window has closed.
+    /// image is stored so that an unfinished roll-out can continue when updates are no longer allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Image of the agent. It changes only when members are replaced anyway, so that an upgrade of the
@@ -35,8 +35,8 @@ pub struct Choices {
     /// The [`AGENT_REVISION`] of the agent in `agent_image`.
     #[serde(default)]
     pub agent_revision: u32,
-    /// Whether the platform (OpenShift) assigns the user and group IDs, instead of the spec's defaults. This
-    /// choice never changes once there is data, because PostgreSQL must own its files.
+    /// Whether the platform (OpenShift) assigns the user and group IDs. If false, the spec's defaults apply.
+    /// This choice never changes once there is data, because PostgreSQL must own its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub assigned_user: bool,
 }

@@ -13,7 +13,7 @@ use crate::stock::Stock;
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("migration/source.sql");
 
-/// Runs shell scripts against the old and the new server, with client programs of the same major version.
+/// Runs shell scripts against the old and the new server. Clients and servers have the same major version.
 struct MigrationShell {
     lab: Arc<PgLab>,
     directory: PathBuf,
@@ -45,7 +45,7 @@ impl MigrationShell {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Like `run`, but drops psql's backslash commands from the output, because they contain a random key.
+    /// Like `run`, but drops psql's backslash commands. A dump's `\restrict` has a new random key each time.
     async fn dump(&self, script: &str) -> Vec<String> {
         let text = self.run(script).await;
         text.lines().filter(|line| !line.starts_with('\\')).map(str::to_owned).collect()

@@ -1,7 +1,7 @@
 //! Parses a PostgreSQL connection URI, such as the one in a cluster's app Secret, and resolves its host.
 //!
 //! Parameters have libpq's units: milliseconds for `tcp_user_timeout`, and seconds for other durations. An
-//! unknown parameter is an error, so that no test passes just because its setting was ignored.
+//! unknown parameter is an error, but a few known ones, such as `target_session_attrs`, are ignored.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -123,7 +123,7 @@ impl DatabaseUri {
     }
 }
 
-/// Parses `host`, `host:port`, `address`, `[address]` or `[address]:port`.
+/// Parses `host`, `host:port`, `ip`, `[ip]` or `[ip]:port`.
 fn host_and_port(text: &str) -> Result<(String, Option<u16>)> {
     let (host, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((host, rest)) => (host, rest.strip_prefix(':')),

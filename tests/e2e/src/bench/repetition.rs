@@ -34,7 +34,7 @@ const PICTURE_TAIL_MICROS: u64 = 10_000_000;
 pub(crate) struct Conditions {
     /// The merge patch for the manifest of the cluster under test.
     pub(crate) settings: Value,
-    /// Whether an unrelated EndpointSlice changes continuously.
+    /// Whether an unrelated EndpointSlice keeps changing, to trigger kube-proxy's rate limit (K4).
     pub(crate) slice_changes: bool,
     /// The duration of faults that must not cause a failover, such as an outage of the API server.
     pub(crate) away: Duration,
@@ -64,8 +64,8 @@ impl Conditions {
 
     /// Returns the fixed duration of this fault, if it has one.
     ///
-    /// In asynchronous mode, `CutFromPeers` always gets a fixed duration, because there is no failover to
-    /// wait for. The primary can still renew its lease, so it remains the leader.
+    /// In asynchronous mode, a primary that is cut off only from its peers still renews its lease at the API
+    /// server. There is no failover to wait for, so that fault always gets a fixed duration.
     fn lasts(&self, fault: Fault) -> Option<Duration> {
         let leased = self.settings.pointer("/spec/durability/mode").is_some_and(|mode| mode == "async");
         self.lasts.or((leased && fault == Fault::CutFromPeers).then_some(self.away))
@@ -81,9 +81,7 @@ struct FaultTimes {
     healed: u64,
 }
 
-/// Measures one repetition.
-///
-/// Fails only if the fault could not be caused.
+/// Fails only if the preparation or the injection of the first fault fails.
 pub(crate) async fn measure_once<S: System>(
     world: &E2eWorld,
     system: &S,

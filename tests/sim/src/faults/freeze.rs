@@ -11,7 +11,7 @@ impl World {
         let long = self.dice.millis(300, 12_000);
         let until = self.now + long;
         let what = self.dice.between(0, 3);
-        // Only quorum mode tolerates a stopped clock, so never stop it in asynchronous mode (§1.2).
+        // Never stop the clock in asynchronous mode, which does not tolerate a stopped clock (§1.2).
         let stands = what == 0 && self.dice.permille(400) && self.settings.mode == DurabilityMode::Quorum;
         self.say(|| {
             format!("FAULT pg-{m}: frozen ({what}, clock stands: {stands}) until {:.3}", seconds(until))
@@ -28,7 +28,7 @@ impl World {
         self.thaw_after(m, long, stands);
     }
 
-    /// Resumes the frozen processes after `long` nanoseconds. `clock_stands` models a paused virtual machine,
+    /// Schedules `thaw` for `long` nanoseconds from now. `clock_stands` models a paused virtual machine,
     /// whose clock stops, too.
     pub(crate) fn thaw_after(&mut self, m: usize, long: u64, clock_stands: bool) {
         let Some(member) = self.members.get(m) else { return };
@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Ends a freeze. For a paused virtual machine, sets the clock to `clock`, the value at which it stopped.
-    /// Does nothing if the life `pod` has ended meanwhile, because the next life's clock must never go back.
+    /// Does nothing if the member has restarted meanwhile, because its new life's clock must never go back.
     pub(crate) fn thaw(&mut self, m: usize, pod: Boot, clock: Option<Instant>) {
         let now = self.now;
         let Some(member) = self.members.get_mut(m) else { return };

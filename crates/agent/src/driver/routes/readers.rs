@@ -1,8 +1,8 @@
 //! Decides when the EndpointSlice of `pgread` must be written (K1).
 //!
-//! The readers are the pods that the slice lists. A set of readers is written once it has been stable for
-//! `DEBOUNCE`. It is written again if another API client has changed or deleted the slice. That check pauses
-//! after each write, because the watch may still show the old slice.
+//! The readers are the pods that the slice lists. The slice is written at the start of an epoch, and when a
+//! new set of readers has been stable for `DEBOUNCE`. It is also written if another API client has changed or
+//! deleted it.
 
 use std::time::Duration;
 

@@ -81,8 +81,8 @@ fn s6_a_copy_that_an_electorate_counts_on_waits_for_its_leader_first() {
     let decision = lagging.decide();
     assert_eq!(decision.actions, []);
     assert!(decision.because.contains(&Reason::Waiting { what: Awaited::LeaderWithoutMe }), "{decision:?}");
-    // The wait has a timeout, because the leader may never remove this member from the electorate: the
-    // setting `whenShort: block` can forbid it.
+    // The member waits to be removed from the electorate. The wait has a timeout, because with the setting
+    // `whenShort: block` the leader may never remove the member.
     lagging.memory.cannot_follow_since = Some(NOW.before(lagging.view.settings.shrink_after * 3));
     assert_eq!(lagging.decide().actions, [STOP_FAST]);
 }
