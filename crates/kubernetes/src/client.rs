@@ -66,7 +66,7 @@ impl std::fmt::Debug for Clients {
 }
 
 impl Clients {
-    /// Builds both clients. `read_timeout` applies to `calls`.
+    /// `read_timeout` applies to `calls`.
     ///
     /// This function reads the credentials from disk, so run it again after a 401 to get new ones (K11).
     pub async fn build(origin: Origin, read_timeout: Duration) -> Result<Self, ClientError> {

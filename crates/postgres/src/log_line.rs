@@ -17,7 +17,7 @@ pub enum LogLine<'a> {
         pid: u32,
         /// The backend type, such as `client backend` or `walreceiver`.
         backend: &'a str,
-        /// `00000` if the message is not an error.
+        /// `00000` if the message has no error or warning code.
         sqlstate: &'a str,
         /// `LOG`, `ERROR`, `FATAL`, `DETAIL`, `HINT`, `STATEMENT`, …
         severity: &'a str,

@@ -42,7 +42,6 @@ const QUIET_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
-/// Starts this program again in new namespaces, and prints the result.
 pub(crate) fn main() -> ExitCode {
     let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     let status = Command::new("unshare")

@@ -10,7 +10,7 @@
 //! The watchdog must not kill a postmaster that is only slow, or whose whole machine was frozen. So:
 //! - The timers restart whenever the watchdog itself runs late.
 //! - Several test connections in a row must go unanswered.
-//! - A refused connection counts as an answer, because it means that PostgreSQL is starting or stopping.
+//! - A refused connection counts as an answer, because it means that PostgreSQL is starting or shutting down.
 //!
 //! The tests with real servers are `crates/postgres/tests/servers/lifecycle.rs` and the end-to-end scenario
 //! `postmaster-frozen`.
@@ -43,7 +43,7 @@ struct WatchdogLimits {
     /// That takes milliseconds on a healthy machine, and a second or two on an overloaded one. Ten seconds in
     /// which no client can connect justify a failover.
     max_unanswered: Duration,
-    /// How long the watchdog tolerates a postmaster that is stopped by a signal, as a short stop is harmless.
+    /// How long the watchdog tolerates a postmaster that is stopped by a signal. A short stop is harmless.
     /// If the setting `failover.fence` (3 s by default) is longer, the watchdog uses that setting instead.
     min_stopped: Duration,
     /// A longer gap between two polls means that the machine or the container was frozen or overloaded.

@@ -5,7 +5,7 @@
 //! request by raising the epoch itself.
 //!
 //! The named member first waits, in case a normal, safe election succeeds. It refuses the request while
-//! another member has a longer log. When the named member wins, it notes the data loss in the record.
+//! another member has a longer log. If it forces its promotion, it notes the data loss in the record.
 //!
 //! After the promotion, only the new leader's copy is valid: a member with WAL beyond the end of that copy
 //! has diverged. Until enough standbys have flushed the first WAL of the new epoch, every election needs the
@@ -31,8 +31,8 @@ use super::context::DecisionContext;
 use super::new_term::new_electorate;
 use super::votes::Vote;
 
-/// The time allowed for a safe election. The member named in the request waits this long before it seals
-/// without its peers' support, and again before it forces its promotion.
+/// The time allowed for a safe election. The member named in the request waits this long before it seals,
+/// unless enough peers also think that the leader has failed. It waits again before forcing its promotion.
 const SAFE_ELECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Whether a human has forced this member to lead in the current epoch, and the member accepts.
@@ -139,8 +139,8 @@ fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>,
     leader.into_iter().chain(recorded).chain(others).max().map(|furthest| furthest.0.saturating_sub(kept.0))
 }
 
-/// Voids a request for a forced promotion by raising the epoch, since this leader still serves. A request
-/// that stayed valid could be granted later, when the promotion would lose more commits.
+/// Raises the epoch to void a request for a forced promotion. A leader calls this while it still serves. A
+/// request that stayed valid could be granted later, when the promotion would lose more commits.
 pub(super) fn end_requested_epoch(ctx: &mut DecisionContext<'_>) {
     let epoch = ctx.epoch();
     if ctx.view.settings.forced.as_ref().is_none_or(|forced| forced.epoch != epoch) || !ctx.may_swap() {

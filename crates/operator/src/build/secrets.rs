@@ -61,7 +61,7 @@ const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 /// 2 s in `LIBPQ_TIMEOUTS`.
 const ENVIRONMENT_CONNECT_TIMEOUT: &str = "5";
 
-/// Encrypts connections. The cluster's CA is private, so only programs that load `ca.crt` verify the server.
+/// Encrypts without verifying the server. To verify it, a program must load the cluster's own CA, `ca.crt`.
 const SSL_MODE: &str = "require";
 
 pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) -> Secret {

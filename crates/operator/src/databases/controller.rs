@@ -35,8 +35,8 @@ pub async fn run_controller(
     let roles = note_references(Arc::clone(&context), |role: &PostgresRole| role.spec.cluster.clone());
     let databases =
         note_references(Arc::clone(&context), |database: &PostgresDatabase| database.spec.cluster.clone());
-    // The Secret `<cluster>-databases` lists a cluster's roles and databases for the leader. If they were all
-    // deleted while no operator ran, only the watch on Secrets triggers the deletion of that Secret.
+    // If a cluster's last role or database was deleted while no operator ran, the Secret that listed it,
+    // `<cluster>-databases`, is left over. Only the watch on Secrets then triggers that Secret's deletion.
     let secrets_context = Arc::clone(&context);
     let secrets = move |secret: PartialObjectMeta<Secret>| {
         let of = secret.labels();

@@ -24,7 +24,7 @@ pub(super) fn belongs_to(secret: &Secret, cluster: &PostgresCluster) -> bool {
     secret.labels().get(labels::DATABASES) == Some(&cluster.name_any())
 }
 
-/// Publishes the list. Returns false if the ConfigMap with the members' settings does not exist yet.
+/// Returns false if the ConfigMap with the members' settings does not exist yet.
 pub(super) async fn publish_list(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -51,7 +51,7 @@ pub(super) async fn publish_list(
     settings_entry::write(calls, cluster, names::DATABASES_KEY, Some(&digest)).await
 }
 
-/// Deletes the list. Called once no PostgresRole or PostgresDatabase refers to the cluster any more.
+/// Called when no PostgresRole or PostgresDatabase refers to the cluster any more.
 pub(super) async fn delete_list(
     calls: &Calls,
     cluster: &PostgresCluster,

@@ -4,9 +4,9 @@
 //! [`super::ServerSettings::write`] replaces `postgresql.conf`, so the values are kept in `initdb.conf` in
 //! the data directory. Clones and rewinds copy that file, so all members have the same values.
 //!
-//! A data directory without `initdb.conf` keeps PostgreSQL's defaults. Other values could break text search,
-//! because stored results of `to_tsvector(text)` were computed with the defaults (decision 31). Also tested
-//! by `tests/servers/stock.rs`.
+//! A data directory without `initdb.conf` stays on PostgreSQL's built-in defaults, because its data may
+//! depend on them. For example, it may hold results of `to_tsvector(text)` (decision 31).
+//! `tests/servers/stock.rs` compares a member's settings with those of a server from plain `initdb`.
 
 use std::path::Path;
 

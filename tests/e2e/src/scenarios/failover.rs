@@ -62,10 +62,10 @@ pub(crate) async fn run_fault_on(
 }
 
 /// Kills the current primary's container three times, without waiting for a killed member to recover. Then
-/// kills the container of the last of these members twice more, each time as soon as it is ready.
+/// kills the third victim's container twice more, each time as soon as it is ready.
 ///
-/// A container must restart only when the scenario kills it, because the kubelet waits longer before each
-/// restart: 10 s and 20 s for the last two here, and soon minutes (K8). Fails if:
+/// The kubelet waits longer before each restart of a container: 10 s, then 20 s, and soon minutes. So the
+/// kills must be the only cause of restarts (K8). The scenario fails if:
 /// - the supervisor exits when PostgreSQL exits;
 /// - a liveness probe kills a member in recovery;
 /// - a member needs a new pod to rejoin.
@@ -183,7 +183,7 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
     ensure!(after.leader() != Some(&primary.name), "the cut-off member leads again: {after}");
-    // Count until now, because the former primary must not acknowledge writes after the cut has ended either.
+    // Include the time after the cut has ended: even then, the former primary must acknowledge no write.
     let alone = inside.between(world, cut, now()).await?;
     // The client `inside` must have attempted writes, or the next check would prove nothing.
     ensure!(

@@ -70,7 +70,7 @@ impl World {
             if cut {
                 self.net.isolate(m, false);
                 for other in (0..self.member_count()).filter(|other| *other != left) {
-                    // The isolated members still reach each other, and perhaps the API server.
+                    // The cut-off members still reach each other. Links to the API server do not change.
                     if let Some(link) = self.net.link_mut(m, other) {
                         link.up = true;
                     }

@@ -2,9 +2,9 @@
 //!
 //! The check uses the true state of the network and the promises, not the messages that the primary received.
 //! A primary has authority while it can reach the API server, or as many unsealed peers as a commit needs.
-//! The primary may reach these peers at different moments. Seals are never withdrawn, so all of the peers
-//! were unsealed at the earliest of those moments. Without authority, the primary may keep running for the
-//! duration `settings.fence`, by its own clock.
+//! If it reaches these peers at different moments, the earliest moment counts. All of them were unsealed
+//! then, because a seal is never withdrawn. After it has lost its authority, the primary may keep running for
+//! the duration `settings.fence`, by its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::world::World;
 /// For each electorate, the incarnations of its standbys, and how many of them must confirm the primary.
 type Confirming = Vec<(BTreeSet<Incarnation>, u32)>;
 
-/// When a running primary could last have been confirmed.
+/// The last moments at which the API server or peers were able to confirm a running primary.
 #[derive(Debug, Default)]
 pub(super) struct Confirmed {
     /// Identifies the current runs of the primary's agent and of its PostgreSQL.
@@ -61,7 +61,7 @@ impl World {
                         at.sort_unstable_by(|one, other| other.cmp(one));
                         at.get((*acks as usize).checked_sub(1)?).copied()
                     });
-                    // Never move `known.at` back: no other member can have led before that time.
+                    // `known.at` may already be later, for example if the API server confirmed the primary.
                     known.at = newest.max().unwrap_or_default().max(known.at);
                     if now - known.at > most {
                         self.report_violation(format!(

@@ -22,7 +22,7 @@ use rustix::process::Signal;
 use super::{COPY_TIMEOUT, PgLab, PgMember, TIMEOUT, TestQueries, send_signal};
 
 impl PgMember {
-    /// Starts a primary and a standby. A commit hangs, because it waits for a standby that does not exist.
+    /// Starts a primary and a standby. Commits hang: `synchronous_standby_names` holds only a placeholder.
     pub(crate) async fn pair(lab: &Arc<PgLab>) -> (Self, Self) {
         let mut one = Self::primary(lab, 1).await;
         let two = Self::standby_of(&mut one, 2).await;
