@@ -200,8 +200,8 @@ pub struct PostgresClusterSpec {
     pub deletion_policy: DeletionPolicy,
 }
 
-/// Wraps a CEL rule so that it applies only once the cluster has data. Until then every change is accepted,
-/// so that the user can fix a mistake that prevents the creation of the first primary (K23).
+/// Wraps a CEL rule so that it applies only once the cluster has data. Until then, the user must be able to
+/// fix a mistake that prevents the creation of the first primary (K23).
 fn once_there_is_data(rule: &str) -> String {
     format!("!has(self.status) || !has(self.status.systemIdentifier) || ({rule})")
 }

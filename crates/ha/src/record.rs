@@ -30,8 +30,8 @@ pub struct LeaderId {
     pub pod_uid: String,
     pub boot: Boot,
     pub incarnation: Incarnation,
-    /// The Kubernetes node of this life. Each life holds a lock on its volume, so a later life that gets the
-    /// lock on the same node knows that this life has ended. On another node, the lock proves nothing.
+    /// The node on which this life runs. Each life locks its volume. If a later life gets the lock on this
+    /// node, it knows that this life has ended. Getting the lock on another node proves nothing.
     pub node: String,
     /// Whether this life has stopped PostgreSQL cleanly and sealed itself. If so, a later life that holds the
     /// volume's lock may lead on any node. A leader sets this field when its pod terminates without a
@@ -110,13 +110,13 @@ pub struct Record {
     /// Where `timeline` forked from its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_lsn: Option<Lsn>,
-    /// The electorates, oldest first. An election needs q seals from every electorate. A commit needs w
-    /// acknowledgments, only from the electorate that `synchronous_standby_names` currently lists (§6).
+    /// The electorates, oldest first. An election needs q seals from each of them. A commit needs w
+    /// acknowledgments from just one: the electorate that `synchronous_standby_names` currently lists (§6).
     pub electorates: Vec<Electorate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
-    /// The primary's next transaction id when its gate first opened in this term. Writing this field is
-    /// called *committing the epoch* (§4 step 9).
+    /// The id that the primary's next transaction would get, as read before the gate first opened in this
+    /// term. Writing this field is called *committing the epoch* (§4 step 9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_xid: Option<u64>,
     /// The last terms, oldest first, at most [`HISTORY_KEPT`].
@@ -211,7 +211,7 @@ impl Record {
         self.leader.as_ref().is_some_and(|leader| leader.member() == *member)
     }
 
-    /// Adds an electorate as the newest. If an equal electorate is already listed, removes that entry (§2).
+    /// Adds an electorate as the newest. If it is already listed, it moves to the end of the list (§2).
     pub fn widen(&mut self, electorate: Electorate) {
         self.electorates.retain(|known| *known != electorate);
         self.electorates.push(electorate);

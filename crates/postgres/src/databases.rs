@@ -4,8 +4,8 @@
 //! The [`registry`] records which resource a role or database belongs to, because a name can be reused. If a
 //! registered role or database no longer exists, a user has dropped it, and it is not created again.
 //!
-//! A database's owner can put malicious objects into it, so only [`contents`] runs statements inside users'
-//! databases. Tested by `tests/servers/databases.rs`.
+//! Only [`contents`] runs statements inside users' databases. It guards against malicious objects that a
+//! database's owner may have put there. Tested by `tests/servers/databases.rs`.
 
 mod contents;
 mod registry;
@@ -69,7 +69,7 @@ pub struct DatabaseSpec {
     pub claim: Claim,
     pub name: String,
     pub owner: String,
-    /// The UID of a PostgresRole. If it is set, `owner` must be the role that belongs to this PostgresRole.
+    /// If set, `owner` must be the role that belongs to the PostgresRole with this UID.
     pub owner_uid: Option<String>,
 }
 
@@ -213,8 +213,8 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
 /// OID is added afterwards. After a crash between these steps, the next call recognizes the database by its
 /// name and the owner in the entry.
 ///
-/// Returns true if the registry lists any grant or unfinished `CREATE EXTENSION` for this database. The
-/// caller must then run [`ensure_contents`], even if the resource asks for no grants or extensions.
+/// Returns true if the registry lists granted rights or an unfinished `CREATE EXTENSION` for this database.
+/// The caller must then run [`ensure_contents`], even if the resource asks for no rights or extensions.
 pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Result<bool, DatabasesError> {
     let (kind, uid) = (ObjectKind::Database, &database.claim.uid);
     let mut registry = Registry::read(session).await?;
@@ -228,8 +228,8 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // A grant also sets default privileges for tables that the owner creates later. Revoking them requires
-    // the name of that owner, so the registry keeps the name even if the database gets a new owner.
+    // `ensure_contents` also grants rights on the owner's future tables. Revoking these rights needs that
+    // owner's name, so the registry keeps the name even if the database gets a new owner.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())
@@ -323,7 +323,7 @@ impl ExistingDatabase {
             .transpose()
     }
 
-    /// If a crash kept the OID from being recorded in `entry`, compares the owners instead.
+    /// Compares the OIDs. If a crash left `entry` without an OID, compares the owners.
     fn matches(&self, entry: &RegistryEntry) -> bool {
         entry.oid.map_or_else(|| entry.owner.as_ref() == Some(&self.owner), |oid| oid == self.oid)
     }
@@ -360,7 +360,7 @@ impl ExistingRole {
     }
 }
 
-/// If this future is dropped, `session` is no longer reusable. Closing it rolls the transaction back.
+/// If this future is dropped, the caller must close `session`, which rolls the transaction back.
 async fn in_transaction<T>(
     session: &Session,
     work: impl Future<Output = Result<T, DatabasesError>>,

@@ -57,7 +57,6 @@ impl LocalMember {
         format!("uid-of-{}", self.name)
     }
 
-    /// Starts the container.
     pub fn start(&self) {
         let at = |port: u16| format!("{}:{port}", self.address);
         let log = File::options().create(true).append(true).open(self.directory.join("log")).unwrap();

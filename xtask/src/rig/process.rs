@@ -74,7 +74,7 @@ pub(crate) fn in_netns(inode: u64) -> Vec<ProcessIdentity> {
 
 /// A program of the rig that runs in the background.
 pub(crate) struct Service<'a> {
-    /// The name of the program's log file, and of the program in `rig` commands.
+    /// The name by which `rig` commands refer to the program. Its log file has this name too.
     pub(crate) name: &'a str,
     /// `None` runs the program in the host's network namespace.
     pub(crate) netns: Option<&'a str>,

@@ -66,7 +66,7 @@ fn defect_04_a_deleted_lease_is_not_free() {
     api.delete_lease();
     until("made again by its holder", || api.holder().is_some_and(|holder| holder.starts_with("one_")));
     let now = one.until_leads();
-    // The epoch never decreases. It may increase if the machine stalled until the leader's term expired.
+    // The epoch may be higher: on a slow test machine, the leader's term can expire and a new one begin.
     assert!(now >= epoch, "{now} after {epoch}");
     assert!(!two.leads() || !one.leads());
 }

@@ -161,8 +161,8 @@ fn leaf_secret(
     })
 }
 
-/// Returns the authorities in `of` that may have signed the certificate in `secret`. Normally the annotation
-/// [`MADE_FOR`] identifies the signer. If the annotation matches no authority, all of `of` is returned.
+/// Returns those of the given authorities that may have signed the certificate in `secret`. Normally the
+/// annotation [`MADE_FOR`] identifies the signer. If it matches none of them, all are returned.
 fn issuers_of(secret: Option<&Secret>, leaf: &Leaf, of: &BTreeSet<Fingerprint>) -> BTreeSet<Fingerprint> {
     if secret.is_some_and(|secret| text(secret, api::tls_keys::ROOTS).is_some()) {
         // The user supplied this certificate (`spec.tls`), so none of the cluster's authorities signed it.

@@ -45,8 +45,8 @@ pub(super) const VOLUME_TMP: &str = "tmp";
 const VOLUME_RUN: &str = "run";
 const VOLUME_TOKEN: &str = "matriarch-token";
 
-/// This annotation lets the cluster autoscaler evict the pod despite these local volumes. Their content is
-/// disposable, because a new pod recreates it.
+/// The key of an annotation, and the local volumes that it lists. The annotation lets the cluster autoscaler
+/// evict a pod that has these volumes. That is safe, because a new pod recreates their content.
 pub(super) const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
     "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes",
     [VOLUME_BIN, VOLUME_ETC, VOLUME_TLS, VOLUME_SHM, VOLUME_TMP, VOLUME_RUN],
@@ -190,9 +190,9 @@ fn postgres_container(cluster: &ValidatedCluster) -> Container {
             port(ports::PEER_NAME, ports::PEER),
         ]),
         liveness_probe: Some(Probe {
-            // The kubelet does not reset its count of probe failures when a container restarts
-            // (kubernetes#46371 fixed this only for containers that the kubelet itself killed). Without this
-            // delay, one failed probe during startup could kill the new container.
+            // The kubelet keeps counting probe failures across a container restart, unless it killed the
+            // container itself (kubernetes#46371). One more failure during startup could then kill the new
+            // container, so the first probe is delayed.
             initial_delay_seconds: Some(2),
             termination_grace_period_seconds: Some(1),
             ..probe("/livez", ports::LIVE_NAME, 3)
@@ -281,9 +281,9 @@ fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     }
 }
 
-/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. The reason
-/// is that a quota on limits and the QoS class `Guaranteed` both require limits on every container. The pod
-/// reserves nothing extra, because the two containers never run at the same time.
+/// If the spec has limits, the init container gets the same CPU, memory and ephemeral storage as PostgreSQL's
+/// container. A quota on limits and the QoS class `Guaranteed` both require limits on every container. The
+/// pod reserves nothing extra, because the two containers never run at the same time.
 fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     let mut resources = resources(cluster);
     if resources.limits.is_none() {

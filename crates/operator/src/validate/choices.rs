@@ -34,9 +34,9 @@ impl EarlierChoices {
         let has_data = !facts.uninitialised && !objects.is_new_cluster();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
-        // A user can undo `spec.image` by removing it: the operator then returns to its earlier choice of
-        // image. Forget that choice once every member has been ready with `spec.image`. From then on,
-        // removing `spec.image` selects the newest default image.
+        // While `spec.image` is set, the operator remembers its own earlier image, so that a user can return
+        // to that image by removing the field. The earlier image is forgotten once every member has been
+        // ready with `spec.image`. After that, removing the field selects the newest default image.
         let proved = || image_of(&objects.last_good_pod()?.containers, names::CONTAINER);
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
@@ -86,9 +86,9 @@ pub fn choose(
     Ok((choices, active_image))
 }
 
-/// The lowest agent revision (see [`AGENT_REVISION`]) that supports this spec. The operator replaces members
-/// whose agent is older. `postgres.superuserLogin` needs revision 1 too, but does not trigger a replacement.
-/// For that field, a status condition asks the user to replace the members.
+/// The lowest agent revision (see [`AGENT_REVISION`]) that this spec needs. The operator replaces members
+/// whose agent is older. `postgres.superuserLogin` is left out, although agents of revision 0 ignore it. For
+/// that field, a status condition asks the user to replace the members.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }
@@ -99,8 +99,8 @@ fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
 }
 
 /// Derives the choices for a cluster without stored choices. The major version is read from the status only
-/// as a last resort, because members can forge the status. At worst, a forged version selects a different one
-/// of the operator's own images.
+/// as a last resort, because members can forge the status. A forged version can only select among the
+/// operator's own images.
 fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choices {
     let ObservedCluster { cluster, objects, .. } = observed;
     let settings = objects.member_settings();

@@ -70,7 +70,7 @@ async fn alone(lab: &Arc<PgLab>) -> PgMember {
     one
 }
 
-/// Reads the registry, which records what each resource has created or adopted. It is a comment on a role.
+/// Reads the registry of what each resource has created or adopted. A role's SQL `COMMENT` stores it.
 async fn registry(session: &Session) -> String {
     const QUERY: &str =
         "SELECT shobj_description(oid, 'pg_authid') FROM pg_authid WHERE rolname = 'matriarch_resources'";
@@ -135,7 +135,7 @@ each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {
     assert!(matches!(refused, Err(DatabasesError::Exists { .. })), "{refused:?}");
     assert!(logs_in(&one, "by SQL").await, "nothing has changed");
 
-    // Adoption does not replace the role's password with a generated one. A later change is applied.
+    // Adoption does not apply a generated password. A later change of the resource's password is applied.
     assert!(ensure_role(&session, &role("r", true, "first")).await.unwrap());
     assert!(logs_in(&one, "by SQL").await);
     assert!(!ensure_role(&session, &role("r", true, "chosen")).await.unwrap());

@@ -47,7 +47,7 @@ async fn wait_for_log(member: &PgMember, text: &str) {
 each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let (mut two, mut three, end, _) = planted(&lab).await;
     two.promote(TARGET).await;
-    // Hide timeline 2's history file. A standby needs it, even though the newest file lists all ancestors.
+    // Hide timeline 2's history file. A standby needs it, although timeline 4's file lists all ancestors.
     let between = two.layout.wal().join(file_name(Timeline(2)));
     let aside = lab.path().join("aside");
     std::fs::rename(&between, &aside).unwrap();
@@ -82,9 +82,9 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // Pause the promotion right before it writes the new timeline's history file. At that point PostgreSQL
-    // fetches timeline 3's history file, so let `restore_command` sleep on that file. Recovery fetches the
-    // same file earlier, so first wait until recovery has found timeline 3.
+    // The promotion fetches timeline 3's history file right before it writes the new timeline's file. To
+    // pause it there, let `restore_command` sleep during that fetch. Recovery fetches the same file and must
+    // not be paused, so first wait until recovery has found timeline 3.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

@@ -36,7 +36,7 @@ each_major!(a_primary_refuses_a_tablespace_and_its_standby_goes_on, async |lab| 
 
 each_major!(a_database_with_tablespaces_keeps_them, async |lab| {
     let mut one = PgMember::primary(&lab, 1).await;
-    // Simulate a cluster that has a tablespace already.
+    // Make `pg_tblspc` writable, so that the test can set up a cluster that already has a tablespace.
     let links = one.layout.data().join("pg_tblspc");
     std::fs::set_permissions(&links, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
     make_tablespace(&one, "fast").await.unwrap();
