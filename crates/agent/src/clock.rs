@@ -1,7 +1,7 @@
 //! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
-//! Instants from different machines are never compared. So when a request extends a deadline, as a lease
-//! renewal does, the new deadline counts from a local instant taken *before* the request was sent.
+//! Instants from different machines are never compared, so the agent does not know when a request took
+//! effect. If a request extends a deadline, as a lease renewal does, count from *before* it was sent.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MAX_PACKET: usize = 64 * 1024;
 
 /// The command that starts PostgreSQL. It carries no environment variables, because they might not fit into a
-/// packet. The supervisor builds PostgreSQL's environment from its own
+/// packet. The supervisor derives PostgreSQL's variables from its own environment
 /// ([`postgres::environment::server_environment`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -31,7 +31,7 @@ pub enum ParameterError {
         /// The name as written.
         name: String,
     },
-    /// The parameter matters only for logical replication.
+    /// The parameter is `wal_level`, which users set for logical replication. That is not supported.
     #[error("postgres.parameters.{name}: {NO_LOGICAL_REPLICATION}")]
     LogicalReplication {
         /// The name as written.
@@ -98,7 +98,7 @@ pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
     Ok(())
 }
 
-/// Checks all parameters. Returns every error, in the order of the input.
+/// Checks all parameters. Returns one error for each refused parameter, in the order of the input.
 pub fn check_all<'a>(parameters: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<ParameterError> {
     let mut seen = std::collections::BTreeSet::new();
     let check_one = |(name, value): (&'a str, &'a str)| {

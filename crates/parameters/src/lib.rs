@@ -109,7 +109,7 @@ pub const OWNED: &[&str] = &[
 /// The operator also owns every parameter with one of these prefixes. The CRD's validation rules do not check
 /// prefixes, because iterating over all parameters would exceed the API server's cost limit (K23).
 ///
-/// Two prefixes cover parameters of PostgreSQL 19. `hosts_file` selects certificates by host name.
+/// The prefixes cover two parameters of PostgreSQL 19. `hosts_file` selects certificates by host name.
 /// `wal_sender_shutdown_timeout` can end a primary's clean shutdown before its standbys have all WAL (P23).
 pub const OWNED_PREFIXES: &[&str] = &[
     "debug_",
@@ -124,7 +124,7 @@ pub const OWNED_PREFIXES: &[&str] = &[
     "wal_sender_",
 ];
 
-/// Parameters that users may set, but not below these values. Replication needs them from the first start.
+/// Parameters that users may set, each with the minimum that replication needs from the first start.
 pub const MINIMUMS: &[(&str, u64)] = &[("max_replication_slots", 20), ("max_wal_senders", 20)];
 
 /// Whether the operator owns a parameter. Names are case-insensitive, as in PostgreSQL.

@@ -84,7 +84,6 @@ struct Scanner<'a> {
 struct StatementState {
     /// The first words of the statement, in lower case. They identify the kind of statement.
     words: Vec<String>,
-    /// The previous word in lower case.
     last_word: String,
     /// The number of open parentheses. A semicolon inside them, as in `CREATE RULE`, does not end the
     /// statement.

@@ -66,8 +66,8 @@ impl MemberClient {
         Ok(Self { client: Arc::new(client) })
     }
 
-    /// Sends `question` to the member `host` at the address `at`. All members share one wildcard certificate,
-    /// so another member may answer if it has taken over the address. The answer names its sender.
+    /// Sends `question` to the address `at`. All members share one wildcard certificate, so the answer can
+    /// come from a member other than `host` that has taken over the address. The answer names its sender.
     ///
     /// # Errors
     /// The member did not answer. The caller can conclude nothing about the member's copy of the record.

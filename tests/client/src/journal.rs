@@ -27,7 +27,6 @@ pub(crate) enum SyncPolicy {
     Every(Duration),
 }
 
-/// The content of one writer's or reader's log.
 #[derive(Debug, Clone)]
 pub(crate) struct WriterLog {
     pub(crate) identity: WriterIdentity,
@@ -45,7 +44,6 @@ struct JournalHeader {
     clock: Anchor,
 }
 
-/// An append-only file of JSON lines.
 pub(crate) struct JsonLinesFile {
     pub(crate) path: PathBuf,
     file: File,

@@ -1,7 +1,7 @@
 //! Checks that the diagram in `docs/protocol.md` shows exactly the phase transitions that a member can make.
 //!
 //! The test collects transitions from two sources. The model checker covers a small cluster with few faults.
-//! Some seeds of the simulator add more members, epochs and faults. The union must match the diagram.
+//! Runs of the simulator add more members, epochs and faults. The union must match the diagram.
 
 use std::collections::{BTreeMap, BTreeSet};
 

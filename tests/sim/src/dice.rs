@@ -24,7 +24,7 @@ impl Dice {
         self.0.random_range(low..=high.max(low))
     }
 
-    /// Returns true with a probability of `times` per mille.
+    /// Returns true with a probability of `times / 1000`.
     pub fn permille(&mut self, times: u64) -> bool {
         self.between(0, 999) < times
     }

@@ -59,8 +59,8 @@ pub(crate) struct Context {
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// The Secrets with which the roles' passwords were last compared. The number tells in which run of
-    /// PostgreSQL that was; it grows with each start and stop (`ServerFacts::run`).
+    /// The last comparison of the roles' passwords with their Secrets: the number of PostgreSQL's run at
+    /// that time, and the Secrets. A restart of PostgreSQL begins a new run.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,
@@ -127,9 +127,9 @@ impl Context {
         self.sample_work(what, patience, ProcessWork::of_server)
     }
 
-    /// Like [`Self::sample_server_work`], but the caller chooses the processes: `of` measures them, given the
-    /// postmaster's PID. The first sample measures nothing, to save time: clients may be waiting, and most
-    /// waits end before the second sample.
+    /// Like [`Self::sample_server_work`], but the function `of` chooses and measures the processes. It gets
+    /// the postmaster's PID. The first sample skips the measurement to save time, because clients may be
+    /// waiting and most operations end before the second sample.
     pub(crate) fn sample_work<'a>(
         &'a self,
         what: &'static str,
@@ -191,7 +191,7 @@ impl Context {
         let mut known = self.known_binaries.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = self.settings().ok().and_then(|s| u16::try_from(s.version).ok()).map(Major);
         let has_data = self.layout.has_data();
-        // The spec's version may still change while there is no data.
+        // While there is no data, the spec's version may change and make the cached binaries wrong.
         let chosen = has_data || self.config.pg_bin.is_some();
         let fits = |known: &&Binaries| chosen || wanted.is_none_or(|wanted| wanted == known.major());
         if let Some(binaries) = known.as_ref().filter(fits) {

@@ -1,8 +1,8 @@
 //! Records which role or database belongs to which resource (PostgresRole or PostgresDatabase). This registry
 //! is stored as JSON in the SQL comment (`COMMENT ON ROLE`) of a `NOLOGIN` role.
 //!
-//! That comment is replicated, and can change in the same transaction as the objects that it lists. A table
-//! would show up in users' dumps, and a comment on each object would overwrite the user's own.
+//! That comment is replicated, and can change in the same transaction as the objects that it lists. We use
+//! neither a table, which would show up in users' dumps, nor the objects' comments, which belong to users.
 //!
 //! `pg_dumpall` copies the comment to other clusters. To recognize such a copy, the registry stores its own
 //! cluster's system identifier. Every role can read the comment, so it must contain nothing that helps to
@@ -45,8 +45,8 @@ pub(super) struct RegistryEntry {
     /// The roles that were granted to this role because the resource asked for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The database's owner when `grants` were applied. Revoking them needs this name, because they include
-    /// default privileges on tables that the owner creates later. If `grants` is empty, this is the owner
+    /// The role that owned the database when `grants` were applied. The grants include default privileges on
+    /// this role's future tables, so revoking them needs its name. If `grants` is empty, this is the owner
     /// that the resource asks for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,

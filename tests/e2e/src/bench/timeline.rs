@@ -2,8 +2,8 @@
 //! leader, each member's `role` label, and the number of acknowledged writes.
 //!
 //! The writes come from the clients' logs, and each write counts at the time of its acknowledgement. The
-//! leader and the labels come from the API server. The picture shows them as horizontal *bands*, which are
-//! empty while the API server does not answer.
+//! leader and the labels come from the API server. The picture has one horizontal *band* for the leader and
+//! one for each label. The bands are empty while the API server does not answer.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -65,9 +65,9 @@ impl ViewHistory {
         known.find(|(_, view)| view.term > term && view.open).map(|(at, _)| *at)
     }
 
-    /// Returns the longest disagreement between `from` and `to`, in milliseconds. During a disagreement, the
-    /// record, the labels and the write route do not name the same leader. While the state is unknown, the
-    /// last known state is assumed to continue.
+    /// Returns the longest time, in milliseconds, for which the record, the labels and the write route did
+    /// not name the same leader. Only the period `from..to` counts. While the state is unknown, the last
+    /// known state is assumed to continue.
     pub(crate) fn longest_disagreement(&self, from: u64, to: u64) -> u64 {
         let (mut longest, mut since) = (0, None);
         let views = self.views.borrow();

@@ -35,8 +35,8 @@ pub(crate) async fn volume_full(world: &E2eWorld) -> Result<()> {
     let since = now();
     disk.fill(world).await?;
     wait::until("another primary", HANG_LIMIT, async || {
-        // Switch segments repeatedly, because PostgreSQL uses up its recycled segments first. The command
-        // fails once the server stops.
+        // Switch repeatedly, because PostgreSQL needs new space only after it has used up its recycled
+        // segments. The command fails once the server stops.
         let _ = exec(world, &namespace, &small.name, &NEXT_SEGMENT).await;
         let seen = cluster.snapshot(world).await?;
         wait::when(seen.leader().is_some_and(|leader| leader != small.name), || seen.to_string())

@@ -91,8 +91,8 @@ async fn a_class_that_does_not_allow_growth_is_reported() {
     world.wait_for_condition("pg", "SpecValid", "False", &refusal).await;
     assert_eq!(world.condition("pg", "Ready").await.0, "True", "the cluster goes on");
     assert_eq!(world.pod_uids("pg").await, before);
-    // Despite the refusal, the operator must recreate a StatefulSet that the test deletes. The operator also
-    // replaces the StatefulSet itself, to update the claim template. Wait for that replacement first.
+    // First wait until the operator has replaced the StatefulSet to update the claim template. Then delete
+    // the StatefulSet: the operator must recreate it despite the refusal.
     let set = wait::until("a claim template of the new size", async || {
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
         let size = requested(&set["spec"]["volumeClaimTemplates"][0]).clone();

@@ -148,7 +148,7 @@ impl World {
             Response::State { record, version, route } => {
                 agent.hidden = None;
                 agent.route = Some(route);
-                // Resolve a swap whose outcome is unknown. It succeeded if `record` equals the swap's record.
+                // A swap with an unknown outcome succeeded if a new version holds the swap's record.
                 let resolved = agent.pending.as_ref().is_some_and(|pending| pending.id == Pending::UNKNOWN);
                 if resolved && let Some(pending) = agent.pending.take() {
                     let ours = *pending.swap.record == record && pending.swap.expect != name;

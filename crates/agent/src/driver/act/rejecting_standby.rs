@@ -26,12 +26,12 @@ use super::start::launch_standby;
 use crate::driver::context::Context;
 
 const WAL_READ_STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for each response of the postmaster and for each SQL statement.
+/// Timeout for the postmaster's confirmation of a reload, and for closing the gate.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROMOTION_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Seals this member against epochs below `below`. A server that may be streaming is restarted first.
+/// Seals this member against epochs older than `below`. A server that may be streaming is restarted first.
 pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> {
     let detached = context.server_facts.get().detached;
     if !detached {

@@ -48,8 +48,8 @@ pub(super) struct TlsIdentity {
     pub(super) certificate: String,
     pub(super) key: String,
     pub(super) authority: String,
-    /// The host name and the root certificates with which to verify the server certificate. Set only if the
-    /// user supplied that certificate.
+    /// The host name and the root certificates with which to verify `certificate`. Set only for a server
+    /// certificate that the user supplied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     foreign: Option<(String, String)>,
 }
@@ -62,7 +62,7 @@ impl ConfigPaths {
 }
 
 impl ClusterConfig {
-    /// Returns whether the certificate or the bundle has changed.
+    /// Returns whether the certificate or the trusted authorities (`bundle`) have changed.
     fn remember_certificate(&mut self, kind: CertificateKind, certificate: &str, bundle: &str) -> bool {
         let pair = Arc::new((certificate.to_owned(), bundle.to_owned()));
         if self.certificates.insert(kind, Arc::clone(&pair)).is_some_and(|before| before == pair) {

@@ -15,7 +15,7 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x text)").await.unwrap();
     two.override_setting(LONG_RETRY_INTERVAL).await;
-    // The startup process sleeps only if streaming fails twice in a retry interval. Cause the first failure.
+    // The startup process sleeps only if streaming fails twice in a retry interval. Make it fail once now.
     let first = two.process("walreceiver").await;
     send_signal(first, Signal::TERM);
     wait_gone(first, TIMEOUT).await;

@@ -53,8 +53,8 @@ impl RestorePlan {
         parameters
     }
 
-    /// Whether the restore can succeed even if the archive ends before PostgreSQL finds the target. That
-    /// happens if the cluster was idle and the target lies after its last commit (B6).
+    /// Whether the restore can succeed even if the archive ends before PostgreSQL finds the target. For
+    /// example, PostgreSQL never finds a target time that lies after the last commit of an idle cluster (B6).
     pub(super) fn may_end_with_the_archive(&self) -> bool {
         self.target.time.is_some() || self.target.lsn.is_some()
     }
@@ -95,8 +95,8 @@ impl RestorePlan {
     }
 }
 
-/// Returns the backup that the spec names, or else the newest suitable one. Only a target time or LSN is
-/// compared with the backups' ends.
+/// Returns the backup that the spec names, or else the newest one that ends before the target time or LSN.
+/// A target that is a transaction ID or a restore point does not affect the choice.
 fn choose_backup<'a>(
     info: &'a Info,
     wanted: &Restore,
