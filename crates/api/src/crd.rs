@@ -28,7 +28,7 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
 /// limit the API server refuses them as too costly (K23).
 ///
 /// The API server honors the limit only if `apiVersion`, `kind` and `generateName` are declared too. The
-/// value 253 is Kubernetes' own maximum. Our CEL rules require shorter names.
+/// limit of 253 is just Kubernetes' own maximum. Our stricter limits on names are CEL rules.
 fn declare_metadata_limits(root: &mut JSONSchemaProps) {
     let text =
         |max_length| JSONSchemaProps { type_: Some("string".to_owned()), max_length, ..Default::default() };

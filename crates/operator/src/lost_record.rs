@@ -29,7 +29,7 @@ pub const RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inquiry {
-    /// The members that have a volume and must answer: those within `spec.instances`, or all if that is 0.
+    /// Current members that have a volume. They must answer. If `spec.instances` is 0, none counts as former.
     pub members: BTreeSet<MemberName>,
     /// Former members whose volumes still exist. [`ha::lost_record`] decides whether they must answer.
     pub former: BTreeSet<MemberName>,
@@ -46,7 +46,7 @@ pub enum NoCopyReason {
     NoPod,
     #[error(transparent)]
     Unanswered(#[from] AskError),
-    /// The member still sees the record, is writing to the record, or cannot tell whether the record is gone.
+    /// The member has not seen that the record is gone, or it still has a swap in flight.
     #[error("does not say that the record is gone")]
     NoCopy,
     #[error("has an address at which another member answers")]
@@ -62,7 +62,7 @@ pub enum Restoration {
         epoch: Epoch,
         /// The record's write counter.
         generation: u64,
-        /// How many members answered.
+        /// How many members were to be asked, including those that did not answer.
         members: usize,
     },
     /// A Lease exists now: either the operator's empty placeholder, or a Lease that another writer created.

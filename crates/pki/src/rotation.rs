@@ -29,7 +29,7 @@ pub enum RotationStep {
     Idle,
     /// Create and store the successor, the authority that will replace the current one.
     CreateSuccessor,
-    /// Publish a bundle with exactly these authorities.
+    /// Publish this set as the bundle, the list of authorities that the members trust.
     PublishBundle(BTreeSet<Fingerprint>),
     /// Wait for these members, which do not trust the successor yet.
     AwaitMembers(BTreeSet<String>),

@@ -33,7 +33,7 @@ pub enum ModelStep {
     /// A client begins a commit.
     Write(MemberIndex),
     PostgresDies(MemberIndex),
-    /// The server crashes during a promotion, after writing the first record of the new timeline (P24).
+    /// The server crashes during a promotion, after writing the new timeline's first WAL record (P24).
     PromotionDies(MemberIndex),
     /// An agent dies and starts again.
     AgentDies(MemberIndex),
@@ -147,7 +147,7 @@ impl ProtocolModel {
         steps.push(ModelStep::PodDies(who));
     }
 
-    /// Whether the action stays within `bound` and passes the real agent's last checks before it acts.
+    /// Whether the action stays within `bound` and passes the checks that the real agent makes before acting.
     fn is_possible(&self, state: &ModelState, who: MemberIndex, act: &ModelAction) -> bool {
         let member = state.members.of(who);
         let standby = matches!(member.server, ModelServer::Standby { .. });
@@ -197,8 +197,8 @@ impl ProtocolModel {
 
     pub fn after(&self, state: &ModelState, step: &ModelStep) -> ModelState {
         let mut next = state.clone();
-        // A sealed member announces the end of its log in a report. If the step changes the report, peers may
-        // still rely on the old one, so keep it in `outlived`. A step cannot change another member's report.
+        // A sealed member announces the end of its log in a report. A step can change only the report of
+        // `who`. Peers may still rely on the old report, so `outlived` keeps it.
         let (who, before) = (step.who(), self.decider.announcement(state, step.who()).report);
         next.apply_step(self, step);
         if next.broken.is_none() {

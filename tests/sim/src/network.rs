@@ -71,7 +71,7 @@ impl Network {
         from == to || self.link(from, to).up
     }
 
-    /// Cuts all links to and from this member, or restores them if `up` is set.
+    /// Cuts all links between `m` and the other members, or restores them if `up` is set.
     pub fn isolate(&mut self, m: usize, up: bool) {
         for other in 0..self.links.len() {
             for (from, to) in [(m, other), (other, m)] {

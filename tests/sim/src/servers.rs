@@ -197,7 +197,7 @@ impl ModelServers {
         self.transactions.keys().filter_map(|row| Some((*row, self.outcome(*row)?))).collect()
     }
 
-    /// Stores the outcomes of finished transactions, before their server is stopped.
+    /// Stores the outcomes of finished transactions, which would count as `Lost` once their server stops.
     fn note_outcomes(&mut self) {
         for (row, outcome) in self.outcomes() {
             if let Some(transaction) = self.transactions.get_mut(&row)
@@ -232,8 +232,8 @@ impl ModelServers {
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {
-            // The new value takes effect only when the checkpointer runs (P5). So cancel the `NamesInForce`
-            // event that was just queued: the model ignores the event if the counter `changes` has moved.
+            // The call above has queued an event that puts the new value into effect. Incrementing `changes`
+            // cancels that event, because the value must wait until the checkpointer runs again (P5).
             if let Some(primary) = self.world.primary_mut(m) {
                 primary.changes += 1;
             }
@@ -332,7 +332,7 @@ impl ModelServers {
         self.world.net.passes(a, b)
     }
 
-    /// Promotes a standby. First writes history files that make it skip the next `above` timelines (P11).
+    /// Promotes a standby. `above` is the number of timelines that planted history files make it skip (P11).
     pub fn promote(&mut self, m: usize, above: u32, names: Names) {
         let Some(timeline) = self.data(m).map(|data| data.wal.timeline().0 + 1 + above) else { return };
         self.world.plant(m, Timeline(timeline));

@@ -1,4 +1,4 @@
-//! Probes this member's PostgreSQL: through a session while it runs, and by its control file otherwise.
+//! Probes this member's PostgreSQL. Queries a running server, and reads the control file of a stopped one.
 //!
 //! A failed probe does not prove that PostgreSQL has stopped, because a backend can outlive its postmaster
 //! (P7). Only the supervisor knows which processes are left. Facts that no query can show come from
@@ -28,8 +28,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
 const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A running server that does not answer a probe may be merely busy, so its last result stays valid for this
-/// long. This is shorter than the default `failover.fence` (3 s), after which an isolated leader is fenced.
+/// How long the last result stays valid while a running server does not answer. The server may be merely
+/// busy. The limit is shorter than the time after which an isolated leader is fenced (by default 3 s).
 const MAX_RESULT_AGE: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone, PartialEq)]
@@ -64,7 +64,7 @@ impl PostgresProbe {
         self.0.borrow().clone()
     }
 
-    /// The receiver is notified of every changed result, and of the first result after each act.
+    /// A subscriber is notified of every changed result, and of the first result after each act.
     pub(crate) fn subscribe(&self) -> watch::Receiver<ProbedState> {
         self.0.clone()
     }
@@ -126,9 +126,9 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     }
 }
 
-/// Estimates when the newest WAL arrived. If `seen` shows no new WAL, the previous estimate stays. Otherwise
-/// the estimate is the start of the previous probe or the arrival of the upstream's last message, whichever
-/// is later.
+/// Estimates when the newest WAL arrived, as the time of the upstream's last message. New WAL cannot have
+/// arrived before the previous probe began, so the estimate is never earlier than that. A message without new
+/// WAL, such as a keepalive, does not move the estimate.
 fn last_arrival(seen: &Standby, before: &ProbedState) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {
@@ -192,8 +192,7 @@ async fn probe_running_server(
 }
 
 impl OldestWal {
-    /// Returns the oldest WAL position, and refreshes it periodically. A standby that needs older WAL has to
-    /// be cloned again.
+    /// Returns where this primary's WAL begins. A standby that needs older WAL has to be cloned again.
     async fn find(&mut self, context: &Context, flushed: Lsn) -> Option<Lsn> {
         let (run, now) = (context.server_facts.get().run, clock::now());
         if self.run != run || self.probed_at.is_none_or(|at| now.since(at) >= OLDEST_WAL_INTERVAL) {

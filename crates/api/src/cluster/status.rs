@@ -16,7 +16,7 @@ use crate::databases::Applied;
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PostgresClusterStatus {
-    /// The generation that the operator last acted on.
+    /// The `metadata.generation` that the operator last acted on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
@@ -95,8 +95,8 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 20))]
     pub system_identifier: Option<String>,
 
-    /// The defaults that the operator chose for omitted fields of the spec. For information only: members can
-    /// write to the status, so the operator does not rely on this field (K24).
+    /// The defaults that the operator chose for omitted fields of the spec. This is only a report. The
+    /// operator stores its choices in a ConfigMap, because members can write to the status (K24).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<Pinned>,
 
@@ -117,7 +117,7 @@ pub struct Pinned {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub image: Option<String>,
-    /// Image of the agent. A newer image is used only once the pods are replaced for some other reason (K12).
+    /// Image of the agent. It is updated only when the pods are replaced for some other reason (K12).
     #[schemars(length(max = 512))]
     pub agent_image: String,
 }
@@ -260,9 +260,9 @@ pub struct LastDataLoss {
     pub former: Option<String>,
     /// The epoch that the forced promotion started.
     pub epoch: i64,
-    /// The timeline at the end of the WAL that was kept.
+    /// The timeline on which the member's WAL ended before the promotion.
     pub timeline: i64,
-    /// The end of the WAL that was kept, such as `16/B374D848`.
+    /// Where the member's WAL ended before the promotion, such as `16/B374D848`.
     #[schemars(length(max = 17))]
     pub lsn: String,
     /// Bytes of WAL beyond `lsn` that other members were known to have. At least this much was lost.

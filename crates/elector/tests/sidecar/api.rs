@@ -46,7 +46,6 @@ struct MockObjects {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MockLeaseApi(Arc<(Mutex<MockObjects>, Condvar)>);
 
-/// One listening address of the mock server, with its own `ListenerMode`.
 #[derive(Debug, Clone)]
 pub(crate) struct MockListener {
     api: MockLeaseApi,
@@ -84,7 +83,6 @@ impl MockLeaseApi {
         );
     }
 
-    /// Creates a server with a Lease that looks as if its last holder had released it.
     pub(crate) fn with_free_lease() -> Self {
         let api = Self::default();
         api.put(
@@ -108,7 +106,7 @@ impl MockLeaseApi {
         self.0.1.notify_all();
     }
 
-    /// The verbs and paths of all requests so far. Watches have the verb `WATCH`.
+    /// The verb and path of each request that a `ListenerMode` has let through. A watch has the verb `WATCH`.
     pub(crate) fn requests(&self) -> Vec<(String, String)> {
         self.lock().requests.clone()
     }

@@ -202,7 +202,7 @@ impl SearchState {
 /// candidate 1 leads, and the first state with two leaders, if any.
 fn explore(times: Times, rules: Rules, bounds: SearchBounds) -> (usize, usize, Option<SearchState>) {
     let mut seen = HashSet::new();
-    // Store only a 64-bit hash of each state. With so few states, a collision has a chance of about 10^-12.
+    // Store only a 64-bit hash of each state. With so few states, a collision is very unlikely.
     let hash = |world: &SearchState| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
     let mut taken_over = 0;
     let mut open = vec![SearchState::new(times, rules)];
@@ -328,7 +328,7 @@ fn a_missing_lease_is_waited_for_as_a_silent_holder_is() {
     assert!(one.leads(second(18)) && !one.leads(second(19)));
 }
 
-/// Between two reads that find no Lease, another candidate may have created and held it, and may still act.
+/// Another candidate may have won a Lease that existed only between the two reads, and may still lead.
 #[test]
 fn a_lease_that_is_missing_again_is_waited_for_again() {
     let mut one = candidate();
@@ -339,7 +339,7 @@ fn a_lease_that_is_missing_again_is_waited_for_again() {
     assert_eq!(asked(&one, second(20)), None);
 }
 
-/// Only the version shows that an empty Lease was deleted and recreated. So a new version restarts the wait.
+/// A Lease without content may have been deleted and recreated, and only its new version shows that.
 #[test]
 fn an_empty_lease_in_the_place_of_an_empty_one_is_waited_for_anew() {
     let mut one = candidate();

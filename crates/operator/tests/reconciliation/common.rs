@@ -50,7 +50,6 @@ pub(crate) fn validated(cluster: &PostgresCluster) -> Result<ValidatedCluster, S
     validate_spec(cluster, None, &defaults(), &EarlierChoices::default())
 }
 
-/// The validated minimal manifest with these additional lines in its spec.
 pub(crate) fn accepted(spec: &str) -> ValidatedCluster {
     validated(&with_spec(spec)).unwrap()
 }

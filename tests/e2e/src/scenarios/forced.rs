@@ -27,8 +27,8 @@ use crate::world::{E2eWorld, now};
 
 /// How long the scenario checks that no leader is elected. This is enough time for several elections.
 const LEADERLESS_DURATION: Duration = Duration::from_secs(15);
-/// Timeout from the user's request to the promotion. The operator passes the request to the members. If the
-/// active operator pod was on a lost node, its Lease must expire before the other operator pod takes over.
+/// Timeout from the user's request to the promotion. It includes time for the second operator pod to take
+/// over, because the request passes through the operator, whose active pod may have been on a lost node.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 

@@ -26,7 +26,7 @@ impl World {
         });
         self.kill_pod(m, false);
         self.arm_trigger(Moment::Unkept, 1);
-        // Restart the pod late, so that the leader removes it from the electorate and then adds it back.
+        // Restart the pod late, so that the leader removes `m` from the electorate and later adds it back.
         let shrunk = self.dice.millis(7_000, 10_000);
         self.later(shrunk, Event::PodStart { m });
     }

@@ -1,6 +1,6 @@
 //! Answers PostgreSQL's `archive_command` (`crate::archive_command`), which sends one request per WAL file.
 //!
-//! If the command closes its connection, PostgreSQL is about to stop, and the agent abandons the request.
+//! The agent abandons a request whose connection closes, because that means PostgreSQL is about to stop.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Supports backups that read the files of a standby.
 //!
-//! Even for these backups, the leader runs the pgBackRest command, so that a repository has only one writer.
+//! The pgBackRest command still runs on the leader, so that a repository has only one writer.
 //! A pgBackRest server in the standby's pod reads, compresses and encrypts the files. pgBackRest keeps a
 //! database session open on the standby, so a backup fails if the standby restarts.
 
@@ -27,7 +27,7 @@ fn prefers_standby(config: &ClusterConfig) -> bool {
 }
 
 /// Runs the pgBackRest server while the spec prefers backups from a standby. Restarts the server when a
-/// certificate changes. `ClusterConfig::acknowledgement` is a digest of the installed certificates.
+/// certificate changes, which shows as a new digest in `ClusterConfig::acknowledgement`.
 pub(super) async fn keep_serving(context: Arc<Context>) {
     let mut config = context.cluster_config.subscribe();
     while config.wait_for(|it| prefers_standby(it) && it.acknowledgement.is_some()).await.is_ok() {

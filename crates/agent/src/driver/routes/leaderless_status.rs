@@ -1,4 +1,4 @@
-//! While there is no leader, writes the members' problems and refused parameters to the status (K19).
+//! Writes the members' `problem` and `parametersRefused` to the status while there is no leader (K19).
 //!
 //! One member writes for all: the one with the lowest name among those that were heard recently. The rest of
 //! the status stays as the last leader wrote it.
