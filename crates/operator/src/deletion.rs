@@ -51,7 +51,7 @@ async fn delete_retained_objects(calls: &Calls, namespace: &str, name: &str) -> 
     for claim in calls.list::<PersistentVolumeClaim>(namespace, &cluster_selector(name)).await? {
         calls.delete(&claim, Deletion::SAME).await?;
     }
-    // Delete the record after the claims, because claims without a record would look like a lost record.
+    // Delete the claims before the record. The operator reports a record as lost if only the claims are left.
     if let Some(lease) = calls.get::<Lease>(namespace, &names::lease(name)).await?
         && has_cluster_label(&lease, name)
     {

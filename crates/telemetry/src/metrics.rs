@@ -35,7 +35,7 @@ impl MetricsRegistry {
     /// Renders all metrics in the OpenMetrics text format, to be served with [`CONTENT_TYPE`].
     ///
     /// # Errors
-    /// A collector that the caller registered cannot be encoded.
+    /// Fails if a collector that the caller registered cannot be encoded.
     pub fn text(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::with_capacity(4096);
         encode(&mut text, &self.registry)?;

@@ -14,14 +14,13 @@ use crate::golang::RigPrograms;
 /// The address at which the rig's own programs reach the API server.
 pub(crate) const CONTROL_ADDRESS: &str = V4.control;
 pub(crate) const API_PORT: u16 = 6443;
-/// A relay connects the host to the API server. It tries to listen on this port of 127.0.0.1 first.
+/// The default rig's preferred port on 127.0.0.1 for the relay that connects the host to the API server.
 pub(crate) const RELAY_PORT: u16 = 16443;
 /// The directory that holds the persistent volumes, as seen from inside a node. Each node has its own /run.
 pub(crate) const VOLUMES_IN_NODE: &str = "/run/volumes";
 /// Limited by the IP ranges in [`super::addresses`] and by the size of the machine.
 pub(crate) const MAX_NODES: u8 = 20;
 
-/// The name of the default rig.
 pub(crate) const DEFAULT_RIG: &str = "rig";
 /// The name of the rig without nodes, on which the operator's tests run.
 pub(crate) const CONTROL_PLANE_RIG: &str = "control";
@@ -120,7 +119,7 @@ pub(crate) struct Setup {
     pub(crate) programs: RigPrograms,
     /// A containerd root directory that holds all base images. Each new node gets a copy of it.
     pub(crate) images: PathBuf,
-    /// Whether the first start was completed. If not, the rig must be removed and started again.
+    /// Whether `rig up` has ever finished. If not, the next `rig up` removes the remains and starts anew.
     pub(crate) complete: bool,
 }
 

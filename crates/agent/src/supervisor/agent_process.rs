@@ -27,7 +27,7 @@ const MAX_PACKETS_PER_ITERATION: usize = 64;
 pub(super) struct AgentProcess {
     program: PathBuf,
     running: Option<RunningAgent>,
-    /// When the newest heartbeat was sent, by this agent process or an earlier one.
+    /// When this agent process or an earlier one last sent a heartbeat or asked to start PostgreSQL.
     last_heartbeat: Instant,
     backoff: RestartBackoff,
     buffer: Vec<u8>,

@@ -65,9 +65,9 @@ impl SupervisedPod {
     }
 
     pub(crate) fn start(options: PodOptions) -> Self {
-        // The scripted agent is this test binary. The supervisor starts it with `SCENE` set and with the
-        // argument `run`, which the test harness takes as a name filter. If a second test matched, every
-        // agent would start another supervisor, endlessly.
+        // The scripted agent is a test in this binary. The supervisor starts the binary with `SCENE` set and
+        // with the argument `run`, which selects every test with `run` in its name. No other test may have
+        // such a name, or every agent would start another supervisor, endlessly.
         if std::env::var("SCENE").is_ok() {
             eprintln!("a test with `run` in its name is taken for the scripted agent");
             std::process::abort();

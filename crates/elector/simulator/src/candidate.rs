@@ -47,8 +47,7 @@ impl SimulatedCandidate {
         let clock = self.clock(now);
         match self.candidate.next(clock) {
             Next::Ask(request) => CandidateStep::Send(self.convert_request(request)),
-            // Wait at most one TTL, as the real election loop would. Otherwise a wall clock that was set back
-            // would make the wait too long.
+            // Wait at most one TTL, because a wall clock that was set back can put `until` far in the future.
             Next::Wait(until) => {
                 CandidateStep::Wait(now.boot.after(until.since(clock).min(self.candidate.times().ttl())))
             }

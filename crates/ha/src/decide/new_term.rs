@@ -63,8 +63,8 @@ fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, sta
 }
 
 /// The standbys that must flush the new leader's commits (§4 step 5). Usually these are the live peers, so
-/// that clients do not wait for dead ones. With `everybody` (for `whenShort: block`), they are all electable
-/// members of the old electorate, including its leader, and `acks` does not decrease.
+/// that clients do not wait for dead ones. With `everybody` (for `whenShort: block`), the old electorate's
+/// members and leader are kept as long as they are electable, and `acks` does not decrease.
 pub(super) fn new_electorate(
     ctx: &DecisionContext<'_>,
     next: &Record,
@@ -92,10 +92,10 @@ pub(super) fn new_electorate(
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
         .filter(|said| settings.electable.contains(&said.member.name))
-        // A vote reports where a peer's WAL ends. Leave the peer out if it needs a rewind: it could not help
-        // to commit the epoch, because rewinds wait until the epoch is committed (I12).
-        // In a switchover, a peer may not have voted yet. If it suspects the old leader, it is about to seal.
-        // Include it then, unless its log is longer than the new leader's.
+        // A vote reports where a sealed peer's WAL ends. A diverged peer cannot help to commit the epoch,
+        // because its rewind must wait until the epoch is committed (I12).
+        // In a switchover, a peer may not have voted yet. A peer that considers the old leader failed is
+        // about to seal, so it is included if its log is a prefix of the new leader's.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {

@@ -1,8 +1,8 @@
 //! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
-//! The leader names its successor in the record, stops cleanly, seals itself, and reports where its shutdown
-//! checkpoint ends. All of its commits lie before that position. So the election needs no other seals for
-//! this leader's electorates, and any standby that has the WAL up to that position can win at once.
+//! The leader names its successor in the record and stops cleanly. It then seals, as a standby would, and
+//! reports where its shutdown checkpoint ends. All of its commits lie before that position, so its seal alone
+//! satisfies its electorates. Any standby that has the WAL up to that position can win the election at once.
 //!
 //! The successor is named in advance, so that it can prepare while the leader stops. The other standbys let
 //! the successor try first.
@@ -29,8 +29,8 @@ const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
 /// How many bytes the successor may lag when the shutdown begins. It receives the rest during the shutdown.
 const MAX_SUCCESSOR_LAG: u64 = 16 << 20;
 
-/// Chooses a successor among the standbys that have received nearly all WAL. In quorum mode the successor
-/// must be in the electorate.
+/// Chooses a successor among the standbys that have received nearly all WAL. Except in asynchronous mode, the
+/// successor must be in the electorate.
 ///
 /// A standby with a lot of WAL left to replay would keep clients waiting. So it ranks last, whatever its
 /// priority, and qualifies only if the leader's pod is terminating or the switchover has already begun.

@@ -15,8 +15,8 @@ pub(super) async fn apply(
     repository: &VolumeRepository,
 ) -> Result<(), ApplyError> {
     let VolumeRepository { certificate, service, stateful_set, claim: (claim, size) } = repository;
-    // Apply the Service first, so that the StatefulSet never exists without it. If the user removes the
-    // repository from the spec, `delete_unwanted_services` finds the StatefulSet only through the Service.
+    // Apply the Service first, so that the StatefulSet never exists without it. When a repository is removed
+    // from the spec, the operator deletes its StatefulSet only if it finds the Service.
     applier.apply(cluster, service).await?;
     applier.apply(cluster, certificate).await?;
     let (calls, name) = (applier.calls(), stateful_set.name_any());

@@ -1,7 +1,7 @@
 //! Patches the metadata of objects that outlive their cluster: volume claims, the Lease and password Secrets.
 //!
-//! The claims and the Lease only get annotations, because Kubernetes creates the claims and members write the
-//! record. A user may choose a password by creating its Secret before the cluster. Such a Secret is adopted.
+//! The claims and the Lease only get annotations: Kubernetes creates the claims, and the members write the
+//! record. A password Secret gets the cluster's label if a user has created it in order to choose a password.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;
@@ -58,8 +58,8 @@ pub(super) async fn adopt_secrets(
     Ok(())
 }
 
-/// Whether a Secret has no owner and contains only a password and, optionally, the name of `user`. Any other
-/// Secret may belong to an application, so the operator must not overwrite it.
+/// Whether a Secret has no owner or cluster label, and holds only a password and, optionally, `user` as the
+/// user name. Any other Secret may belong to an application, so the operator must not overwrite it.
 fn is_made_for(secret: &Secret, user: &str) -> bool {
     let belongs_to_nobody =
         secret.owner_references().is_empty() && !secret.labels().contains_key(labels::CLUSTER);

@@ -4,7 +4,7 @@
 //! - The peer port 8009 is open only to members and the operator.
 //! - The backup port 8010 is restricted in the same way if backups are taken from standbys.
 //! - The liveness port 8007 is closed to all pods. Kubernetes always admits the node's kubelet.
-//! - All other ports stay open, because sidecars may use them.
+//! - All other TCP and UDP ports stay open, because sidecars may use them.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub struct OperatorPods {
     pub labels: BTreeMap<String, String>,
 }
 
-/// The policy omits SCTP, because some network plugins ignore a policy that mentions it.
+/// The policy opens no SCTP port, because some network plugins ignore a policy that mentions SCTP.
 pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPolicy {
     let members = metadata::member_selector(cluster);
     let serves_backups = cluster.spec.backup.as_ref().is_some_and(api::Backup::prefers_standby);

@@ -37,12 +37,12 @@ pub enum Rewound {
         /// The point of divergence, if `pg_rewind` reported it.
         diverged: Option<(Timeline, Lsn)>,
     },
-    /// `pg_rewind` found no divergence. If the source server was just promoted, this result is reliable only
-    /// once its control file shows the new timeline (P22).
+    /// `pg_rewind` found no divergence. This result is unreliable if the source server was just promoted and
+    /// its control file still shows the old timeline (P22).
     NotRequired,
 }
 
-/// After `Prepare` and `Run`, the marker file remains, so the directory cannot be started.
+/// The errors `Prepare` and `Run` leave the marker file in place, so the directory must not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum RewindError {
     #[error("cannot write or remove the marker of a rewind")]

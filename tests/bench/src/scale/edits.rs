@@ -77,7 +77,7 @@ pub(super) async fn edit(world: &OperatorWorld, clusters: &[String], count: u32)
         let at =
             if clusters.len() >= count { number * clusters.len() / count } else { number % clusters.len() };
         let name = clusters.get(at).context("no cluster to edit")?;
-        // Use a value that no earlier edit has set, even in an earlier repetition.
+        // Use a value that no earlier edit has set, even in an earlier repetition of the benchmark.
         let milliseconds = 1_000_000 + (jiff::Timestamp::now().as_millisecond() % 1_000_000_000);
         let value = format!("{milliseconds}ms");
         let settings = names::settings(name);

@@ -13,7 +13,7 @@ use super::targets::target;
 use crate::faults::Fault;
 
 const MIN_REPETITIONS_FOR_P99: usize = 100;
-/// Settings are a JSON merge patch for the cluster's manifest, so the empty patch means the defaults.
+/// A result's `settings` is a JSON merge patch for the cluster's manifest. An empty patch means the defaults.
 const DEFAULT_SETTINGS: &str = "{}";
 
 /// Renders one row per fault and series (a system with its settings and options). Rows follow the order of

@@ -13,7 +13,7 @@ use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::world::E2eWorld;
 
 /// Deletes everything on the volume and kills the container. The container is frozen meanwhile, so that no
-/// process writes to the empty volume. The next container finds an empty disk.
+/// process writes to the empty volume.
 pub(super) async fn erase(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let directory = directory(world, victim).await?;
     freeze(world, victim).await?;

@@ -20,7 +20,7 @@ use crate::world::{E2eWorld, now};
 /// nodes share one machine while they start.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 
-/// All boot orders. Index 0 is the primary, and 1 and 2 are the standbys.
+/// All boot orders. In each, 0 stands for the primary, and 1 and 2 for the standbys.
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [1, 0, 2], [1, 2, 0], [0, 2, 1], [2, 0, 1], [2, 1, 0]];
 
 pub(crate) async fn in_every_order(world: &E2eWorld) -> Result<()> {

@@ -54,7 +54,7 @@ pub(crate) async fn bad_parameter(world: &E2eWorld) -> Result<()> {
 }
 
 /// Sets an image that no node has, and disables pulling so that no node waits for an unreachable registry.
-/// Then deletes a pod while the roll-out is halted. Its replacement must get the last working pod template.
+/// Then deletes a pod while the roll-out is halted. The new pod must get the last working pod template.
 pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

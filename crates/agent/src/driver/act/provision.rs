@@ -1,8 +1,8 @@
 //! Creates the roles, first passwords and first database of a new cluster.
 //!
-//! Clients must not see these objects before they are replicated. The gate opens only after enough standbys
-//! have flushed the WAL up to the position [`ha::Primary::first_record`]. While the gate is closed, this act
-//! therefore moves that position past its own writes (I13).
+//! Clients must not see these objects before they are replicated. [`ha::Primary::first_record`] is the WAL
+//! position that enough standbys must flush before the gate opens. So if the gate is still closed, this act
+//! moves that position past its own writes (I13).
 //!
 //! [`super::passwords`] applies later password changes.
 
@@ -40,8 +40,8 @@ pub(super) async fn provision(context: &Context) -> anyhow::Result<()> {
     let init = &context.settings()?.init;
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
     ensure_member_group(&session).await?;
-    // Skip the password statements if the database already exists. They would delay clients that wait for the
-    // gate, and a preloaded library may refuse the statements.
+    // Set no passwords in a cluster that is already provisioned. Setting them would delay the clients that
+    // wait for the gate, and a preloaded library may refuse the statements.
     if !is_provisioned(context, &session).await? {
         if !StoredPassword::read(&session, Account::Superuser).await?.was_applied() {
             apply(&session, Account::Superuser, &superuser.password).await?;

@@ -2,7 +2,7 @@
 //!
 //! Each repository's task lists the finished files itself, instead of waiting for `archive_command`.
 //! PostgreSQL runs that command for one file at a time, and the command waits until every repository has the
-//! file. Pushing only that file would let one unreachable repository hold up all the others.
+//! file. If the tasks pushed only that file, one unreachable repository would hold up all the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,8 +67,8 @@ impl<'a> Pusher<'a> {
         Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None }
     }
 
-    /// Pushes until an error occurs. Returns `Ok` when a backup has failed, so that the caller connects again
-    /// and thereby checks the repository.
+    /// Pushes until an error occurs, or until a backup to this repository fails. A failed backup returns
+    /// `Ok`, so that the caller connects again at once, which checks the repository.
     async fn connect_and_push(&mut self) -> anyhow::Result<()> {
         let size = self.context.segment_size().await?;
         let repository = self.connect().await?;
@@ -126,7 +126,7 @@ impl<'a> Pusher<'a> {
         }
         let earlier = size.parse_file_name(file).filter(|(timeline, _)| *timeline < self.timeline);
         let Some((timeline, number)) = earlier else { return Ok(true) };
-        // Skip an earlier timeline's last segment: like a `.partial` file, it differs between members (B4).
+        // Skip the segment in which the earlier timeline ends, because it differs between members (B4).
         let fork = History::load(&layout.wal(), self.timeline)?.and_then(|history| history.fork_of(timeline));
         Ok(fork.is_none_or(|fork| size.segment(fork) != number))
     }

@@ -54,7 +54,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     let Observation::Primary(seen) = two.observe().await else { panic!("no primary") };
     assert_eq!(seen.timeline, Timeline(1), "it writes on the old leader's timeline");
     two.kill().await;
-    // As a guard, the agent creates `standby.signal` before every start, unless the member may lead.
+    // To prevent this, the agent creates `standby.signal` before every start, unless the member may lead.
     std::fs::remove_file(&file).unwrap();
     standby_mode::prepare_standby_start(&two.layout).await.unwrap();
     two.start_standby(None).await;

@@ -37,7 +37,6 @@ pub(super) struct Serving {
     pub(super) transitions: String,
 }
 
-/// Patroni's state at one moment.
 #[derive(Debug, Clone)]
 pub(super) struct PatroniState {
     /// The member that holds the leader lock.
@@ -114,8 +113,8 @@ impl PatroniState {
     }
 
     /// Describes why the cluster is not whole (fully healthy), or returns `None`. A cluster is whole if:
-    /// - the write Service, whose addresses are in `route`, points to the primary;
-    /// - all members are ready;
+    /// - the primary holds the lock, and the write Service (whose addresses are `route`) points to it;
+    /// - there are `member_count` members, and all are ready;
     /// - all standbys stream synchronously on the primary's timeline.
     pub(super) fn deficiency(&self, member_count: usize, route: &[String]) -> Option<String> {
         let Some(primary) = self.primary() else { return Some("nobody holds the lock".to_owned()) };
