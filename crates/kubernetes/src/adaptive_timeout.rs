@@ -1,8 +1,8 @@
 //! A timeout that adapts to the API server: twice the duration of the last call, within limits.
 //!
-//! A call without an answer must time out eventually, because its connection may be dead. But a fixed timeout
-//! would fail every call to a slightly slower API server, including the swap that ends an election. So each
-//! call that times out doubles the next timeout, up to a limit.
+//! A call without an answer must time out eventually, because its connection may be dead. But if the API
+//! server took slightly longer than a fixed timeout, every call would fail, including the swap that ends an
+//! election. So each call that times out doubles the next timeout.
 //!
 //! `bench failover --faults api-slow --then postmaster` tests this: it kills a postmaster while the API
 //! server answers two seconds late.

@@ -17,10 +17,10 @@ pub enum ErrorClass {
     /// An object of that name already exists.
     AlreadyExists,
     NotFound,
-    /// The API server refuses the request as invalid (400, 422) and has written nothing.
+    /// Nothing was written, because the request is invalid: it could not be built, or got a 400 or 422.
     Invalid,
-    /// 401 or 403. This says nothing about the object, because the caller's token may be invalid. A token
-    /// becomes invalid as soon as its pod is deleted (K11).
+    /// 401 or 403. This says nothing about the object: the cause may be the caller's token, which becomes
+    /// invalid as soon as the caller's pod is deleted (K11).
     Denied,
     /// The outcome is unknown: a timeout, a broken connection, 410, 429, 5xx or an unreadable body.
     Unknown,

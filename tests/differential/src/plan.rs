@@ -2,8 +2,8 @@
 //! the simulator's model of them. When the test removes operations to shorten a failing plan, the later
 //! operations that depended on them are removed too.
 //!
-//! Plans favour commits, and operations that block a commit or interrupt streaming. A seed always gives the
-//! same plan.
+//! The generator favours two kinds of operation: commits, and those that block a commit or interrupt
+//! streaming. A seed always gives the same plan.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ impl OperationPlan {
     }
 
     /// Appends the operation and applies it to `model`. Returns false instead if the operation is not
-    /// allowed, or if it would make a standby stream from a primary whose WAL differs on the same timeline.
+    /// allowed, or if a standby and its upstream would then have conflicting WAL on one timeline.
     fn push_if_allowed(&mut self, model: &mut Model, operation: Operation) -> bool {
         if !model.allows(&operation) {
             return false;

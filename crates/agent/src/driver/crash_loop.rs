@@ -12,8 +12,8 @@ use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
 const CRASH_LOOP_EXITS: u32 = 3;
-/// A crash loop is reported for this long after the last exit. The report expires because the cause may have
-/// been fixed, and the member may be unready only because of a long replay.
+/// A crash loop is reported for this long after the last exit. The report must expire: once the cause is
+/// fixed, a long replay can still keep the member unready.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl CrashLoop {
     }
 
     /// Call this in every iteration of the main loop. `errors` returns what the last postmaster has logged.
-    /// Returns the cause of the exit that brings the count to [`CRASH_LOOP_EXITS`], and `None` otherwise.
+    /// Returns the cause of the last exit, but only once: when the count reaches [`CRASH_LOOP_EXITS`].
     pub(crate) fn observe(
         &mut self,
         state: PostmasterState,

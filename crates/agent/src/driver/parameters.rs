@@ -1,4 +1,4 @@
-//! Validates the user's part of PostgreSQL's configuration, and tracks which version of it is used.
+//! Validates the user's part of PostgreSQL's configuration, and tracks which values are in use.
 //!
 //! New values are used only if PostgreSQL accepts them. Otherwise the last good values stay, so that the
 //! server keeps running and can still restart. A refusal is reported until the user corrects the values.
@@ -141,7 +141,7 @@ impl Parameters {
         Ok(false)
     }
 
-    /// Writes the `pg_hba.conf` options that come from a Secret. Returns the problems with the Secret.
+    /// Writes a file for each `pg_hba.conf` option whose value is in a Secret. Returns the Secret's problems.
     async fn write_hba_options(
         &self,
         wanted: &PostgresSettings,
@@ -150,8 +150,8 @@ impl Parameters {
         let in_effect = self.get().accepted;
         let secret = match &wanted.hba_secret {
             None => None,
-            // The wanted `pg_hba.conf` lines are already in effect, so do not wait for the Secret. Their
-            // options keep the current values until the agent has read the Secret.
+            // `wanted` has been accepted before, so do not wait for the Secret. The option files keep their
+            // values until the agent has read the Secret.
             Some(_) if in_effect.as_ref() == Some(wanted) => cluster_config.get().hba_secret,
             Some(name) => match cluster_config.hba_secret(name).await {
                 Ok(secret) => Some(secret),
@@ -213,7 +213,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// Records that PostgreSQL refuses `wanted`. If no values were ever fully in effect, clears `accepted`.
+    /// Records that PostgreSQL refuses `wanted`. Also clears `accepted`, unless `proved` holds values.
     pub(crate) fn refuse(&self, wanted: &PostgresSettings, problems: Vec<String>) {
         tracing::warn!(problems = problems.join("; "), "PostgreSQL refuses the new parameters");
         self.update(|state| {

@@ -14,11 +14,11 @@ const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 pub struct Findings {
     /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
     pub lowered_durability: Vec<String>,
-    /// The protocol's own settings that were changed by `ALTER SYSTEM` or have unexpected values (P15).
+    /// The protocol's PostgreSQL parameters that `ALTER SYSTEM` changed or that have unexpected values (P15).
     pub foreign_settings: Vec<String>,
     /// The leader only: transactions with so many savepoints that a standby rejects connections (P29).
     pub many_savepoints: Vec<String>,
-    /// The leader only: a message that names each Secret whose password does not work, the cause and the fix.
+    /// The leader only: a message about each Secret whose password does not work, with the cause and the fix.
     pub passwords_differ: Option<String>,
     /// Diverged WAL that the agent saved before a rewind or clone. Only the user deletes it (§4 step 10).
     pub diverged_wal: Vec<DivergedWal>,

@@ -1,8 +1,8 @@
 //! Pauses the reconciliation of a cluster while its members elect a leader.
 //!
-//! A change of leader triggers several reconciliations. Their API requests would slow down the members' own
-//! requests, so clients would wait longer. Members need nothing from the operator for an election. Each
-//! election causes only one pause, so that the status is still updated during a long election.
+//! A change of leader triggers several reconciliations. Without the pause, their API requests would slow down
+//! those of the members, and clients would wait longer. Members need nothing from the operator for an
+//! election. The operator pauses only once per election, so it still updates the status during a long one.
 //! `tests/operator/tests/api_server/slices.rs` measures the pause.
 
 use std::{
@@ -15,12 +15,12 @@ use ha::{Epoch, Phase, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
-/// The pause is longer than most elections, and as long as the kubelet needs to stop a force-deleted pod.
+/// The pause outlasts most elections. It also covers the time in which the kubelet stops a force-deleted pod.
 ///
-/// If the leader's pod was force-deleted, the EndpointSlice keeps pointing to it during the pause. Until the
-/// pod has stopped, it refuses connections, so clients retry at once. With an empty slice, clients would wait
-/// longer: Linux would reject them with ICMP errors, which it limits to one per client per second. After the
-/// pause, the operator empties the slice unless the new leader has rewritten it (K3).
+/// If the leader's pod was force-deleted, the EndpointSlice keeps pointing to it during the pause. This helps
+/// clients: the stopping pod refuses their connections, so they retry at once. An empty slice would delay
+/// them, because Linux would answer with ICMP errors, and sends a client only one of those per second. After
+/// the pause, the operator empties the slice unless the new leader has rewritten it (K3).
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers when the operator first saw each running election, by the cluster's UID.

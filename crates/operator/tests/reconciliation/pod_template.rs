@@ -34,7 +34,7 @@ const POD: [(&str, &str); 8] = [
     ),
 ];
 
-/// Fields that both a pod and a container have.
+/// Forbidden fields that both a pod and a container have.
 const BOTH: [(&str, &str); 6] = [
     (
         "securityContext: {seccompProfile: {type: Unconfined}}",
@@ -138,7 +138,7 @@ fn ordinary_side_cars_are_accepted() {
     validated(&with_spec(spec)).unwrap();
 }
 
-/// Whether the operator keeps the pod template `remembered` for rollbacks while the members run `running`.
+/// Whether the operator keeps the template `remembered` for rollbacks if the members' template is `running`.
 fn is_trusted(running: &str, remembered: &str) -> bool {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let accepted =

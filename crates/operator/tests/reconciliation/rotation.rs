@@ -217,8 +217,8 @@ fn k10_a_rotation_skips_a_listed_silent_member_which_can_return_later() {
         completed.extend(world.next().rotation.completed);
         world.reconcile();
         world.now += SignedDuration::from_hours(1);
-        // The annotation also lists pg-2, which is present and therefore still takes part in the rotation.
-        // Only pg-1 is absent, so hide it from `reload_all`.
+        // pg-1 is absent, so hide it from `reload_all`. pg-2 is present, so it takes part in the rotation
+        // although the annotation lists it.
         world.members.remove("pg-1");
         world.reload_all();
         world.members.insert("pg-1".into(), away.clone());

@@ -19,7 +19,7 @@ use crate::world::{self, OperatorWorld};
 /// An upper bound for the operator's writes after one [`UserAction`].
 const MAX_WRITES: usize = 80;
 const CONCURRENT_RUNS: usize = 4;
-/// The distance between the writes that are tested as crash points. The current minute selects the first.
+/// Only one write in this many is tested as a crash point. The clock's current minute selects which one.
 /// Set `MATRIARCH_EVERY_STEP` to test every write.
 const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.

@@ -1,7 +1,7 @@
 //! Applies changed password Secrets on the leader, and reports passwords that were changed by SQL.
 //!
-//! `postgres::passwords` explains how the two kinds of change are distinguished. This task runs after the
-//! gate has opened, so that clients do not wait for the task. Messages must never contain a password.
+//! `postgres::passwords` explains how the two kinds of change are distinguished. The agent opens the gate
+//! before it applies the Secrets, so that clients need not wait. Messages must never contain a password.
 
 use std::sync::PoisonError;
 use std::time::Duration;

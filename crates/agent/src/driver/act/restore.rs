@@ -62,8 +62,8 @@ pub(super) async fn restore(
     }
 }
 
-/// Copies the backup that `RestorePlan` chooses. pgBackRest rejects a backup that is not in the history of
-/// the timeline to restore (B7). The next choice is then tried, unless the spec names the backup.
+/// Copies the backup that `RestorePlan` chooses. pgBackRest rejects a backup that the target timeline does
+/// not descend from (B7). This function then tries another backup, unless the spec names one.
 async fn copy_backup(
     context: &Context,
     source: &PgBackRest,
@@ -148,7 +148,7 @@ async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
         }
         let (heard, now) = (context.channel.heard(), clock::now());
         let restores = heard.iter().any(|(name, peer)| {
-            // A peer with data is either restoring, or has finished and is about to write the record.
+            // Wait for a peer that has data: it is restoring, or has finished and will write the record.
             let is_empty = matches!(peer.announcement.condition, Condition::Unknown | Condition::Empty);
             let first = (name.ordinal(), name) < (me.ordinal(), &me);
             first && !is_empty && now.since(peer.heard_at) < RESTORING_PEER_TIMEOUT

@@ -5,9 +5,9 @@
 //! standbys. Each walsender exits once its standby has that record. The agent kills the server if walsenders
 //! remain 200 ms after the checkpoint, except in asynchronous mode. It also kills a server whose stop stalls.
 //!
-//! A walsender whose standby reads nothing can block the checkpoint. The agent terminates such a walsender
-//! only if another standby keeps up, because a standby needs the checkpoint record to take over
-//! (`crates/postgres/tests/servers/planned_stop.rs`).
+//! A walsender whose standby reads nothing can block the checkpoint. Terminating that walsender leaves its
+//! standby without the checkpoint record, which a standby needs to take over. So the agent does it only if
+//! another standby keeps up (`crates/postgres/tests/servers/planned_stop.rs`).
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
 use crate::postmaster::StopOutcome;
 
-/// How long a clean stop may go without progress. A shutdown checkpoint that makes progress has no time
-/// limit. This is also the longest wait for the standbys after that checkpoint (P17).
+/// How long a clean stop may go without progress, and how long it may wait for the standbys after the
+/// shutdown checkpoint. The checkpoint itself has no time limit while it makes progress (P17).
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a running archive command may take to end.
@@ -84,9 +84,9 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
         }
     };
     let (asked, final_push) = (clock::now(), FinalPush::plan(context));
-    // Make the agent's probe report now that PostgreSQL is stopping. In a switchover, the standbys seal as
-    // soon as their streams end. If the leader still saw itself as serving, it would mistake those seals for
-    // an attempt to replace it. It would then raise its epoch, and the switchover would start over.
+    // The agent must notice at once that PostgreSQL is stopping. In a switchover, the standbys seal as soon
+    // as their streams end. If the leader still saw itself as serving, it would mistake those seals for an
+    // attempt to replace it. It would then raise its epoch, and the switchover would start over.
     let _stopping = context.server_facts.mark_stopping();
     context.probe_now.notify_one();
     let how = tokio::select! {
@@ -141,8 +141,8 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
 }
 
 /// Kills the server once the shutdown checkpoint is durable and the responsive standbys have received it.
-/// Otherwise the server would keep waiting for a frozen standby. During that wait, it would reject each
-/// client after a TLS handshake.
+/// Without the kill, the server would keep waiting for a frozen standby. Meanwhile, each client would go
+/// through a TLS handshake only to be rejected.
 ///
 /// Never resolves in asynchronous mode, because the kill would lose commits that no standby has received. In
 /// that mode, only `wait_for_stop_timeout` cuts the stop short.

@@ -45,8 +45,8 @@ pub(super) async fn keep_stored(context: Arc<Context>) {
     }
 }
 
-/// Whether `backup` ends in WAL that a failover has discarded. The current WAL cannot be replayed on such a
-/// backup, so a new backup is needed, as after a gap (B7).
+/// Whether `backup` ends in WAL that a failover has discarded. Such a backup cannot be recovered to the
+/// current timeline, so the cluster needs a new backup, just as it does after a gap (B7).
 pub(in crate::driver) fn is_abandoned(backup: &BackupInfo, history: &History, size: SegmentSize) -> bool {
     let last = backup.archive.stop.as_deref().and_then(|name| size.parse_file_name(name));
     let Some(((timeline, _), end)) = last.zip(backup.lsn.stop.parse::<Lsn>().ok()) else { return false };
@@ -70,8 +70,8 @@ pub(super) fn recheck_gap(context: &Context, destination: &Destination, info: &I
     gaps.contains_key(destination.name())
 }
 
-/// Returns the name of the last missing segment between `last` and `next`, if any is missing. `last` is the
-/// archive's last segment, and `next` is the file to be pushed.
+/// If segments are missing between the archive's newest segment (`last`) and the file to be pushed (`next`),
+/// returns the name of the newest missing one.
 pub(super) fn missing_before(next: &str, last: &str, size: SegmentSize) -> Option<String> {
     let ((timeline, next), (_, last)) = size.parse_file_name(next).zip(size.parse_file_name(last))?;
     (next > last + 1).then(|| size.file_name(timeline, Lsn((next - 1) * size.bytes())))
@@ -82,7 +82,7 @@ fn is_closed(gap: &ArchiveGap, info: &Info) -> bool {
 }
 
 /// Keeps only the latest gap of a repository, because a backup that closes it also closes all earlier gaps.
-/// Returns whether `gap` was stored.
+/// Returns whether `gaps` has changed.
 fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     let is_later = gaps.get(repository).is_none_or(|known| known.last_segment < gap.last_segment);
     if is_later {
@@ -91,8 +91,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged: dropping
-/// unarchived WAL records a gap, and must work even on a full volume.
+/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because the
+/// agent also gets here when it drops unarchived WAL, and that must work even on a full volume.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {
