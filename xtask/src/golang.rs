@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::cache::{Cache, Key};
 use crate::{command, conda};
 
-/// The Kubernetes version whose Go module is checked in. For other versions, [`resolve`] generates one.
+/// The Kubernetes version whose Go module is checked in. Others come from conda-forge or need [`resolve`].
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
 /// Without inlining and debug information, Go compiles the rig in a third less time.
@@ -25,8 +25,8 @@ const CONTAINERD_PROGRAMS: &[(&str, &str)] = &[
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RigPrograms {
-    /// One executable for all of Kubernetes, `kubectl` and the provisioner. Its first argument selects the
-    /// program.
+    /// One executable for all of Kubernetes, `kubectl` and the rig's volume provisioner. Its first argument
+    /// selects the program.
     pub(crate) kube: PathBuf,
     pub(crate) etcd: PathBuf,
     /// The directory of `containerd`, `containerd-shim-runc-v2` and `ctr`.

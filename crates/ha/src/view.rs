@@ -39,7 +39,7 @@ pub enum RecordView {
     },
 }
 
-/// The member that a standby streams from, in one specific life.
+/// The member that a standby streams from. `boot` identifies one life of that member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Upstream {
@@ -137,7 +137,6 @@ pub struct Walsender {
     pub streaming: bool,
     /// The flush position, or `None` if it is NULL (P14).
     pub flushed: Option<Lsn>,
-    /// The replay position, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replayed: Option<Lsn>,
 }
@@ -194,8 +193,8 @@ pub enum Postgres {
 pub struct Peer {
     pub announcement: Announcement,
     pub heard_at: Instant,
-    /// When we sent the newest announcement that the peer has confirmed. Only our current life counts. The
-    /// peer heard from us after this instant, so it is a safe start for deadlines (§5).
+    /// When we sent the newest announcement of our current life that the peer has confirmed. The peer heard
+    /// from us after this instant, so deadlines can safely be counted from this instant (§5).
     pub confirmed_at: Option<Instant>,
     /// After the peer's last announcement, our connections to the peer were reset and it refused a new one.
     pub refused: bool,

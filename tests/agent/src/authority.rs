@@ -16,7 +16,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
 
     cluster.member("pg-1").kill();
     cluster.wait_for_roles("a leader alone", "pg-0", None).await?;
-    // Replace the authority in one step: there is no period in which both authorities are trusted.
+    // Replace the certificate authority in one step, so that the old and the new one are never both trusted.
     objects::put_certificates(&cluster.api);
     for kind in ["server", "client", "peer"] {
         until("the leader's new certificates", || has_current_certificate(cluster, "pg-0", kind)).await?;

@@ -1,8 +1,8 @@
 //! A database client that runs a single transaction and tracks its outcome.
 //!
 //! The client learns the outcome of its commit only from the connection. The server may report success, or
-//! warn that the wait for standbys was canceled (P2). The connection may also be lost, which must never count
-//! as a refused commit.
+//! warn that the wait for standbys was canceled (P2). The connection may also be lost. That does not mean
+//! that the commit failed, because the server may have committed first.
 
 use std::future::poll_fn;
 use std::path::Path;

@@ -4,7 +4,7 @@
 //! last read, and the agent cannot tell, because resource versions are opaque.
 //!
 //! Swaps (compare-and-swap writes) run one at a time. A swap counts as won only once the API server has
-//! confirmed it. A failed request never counts as a change of the record (§2).
+//! confirmed it. After a failed request, the agent keeps the last record that it knows (§2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(crate) enum SwapOutcome {
     NotWon { why: String },
 }
 
-/// The record as a won swap wrote it.
+/// The record that a successful swap has written.
 #[derive(Debug)]
 pub(crate) struct WrittenRecord {
     pub(crate) snapshot: RecordSnapshot,

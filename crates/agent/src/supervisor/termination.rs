@@ -8,7 +8,7 @@ use ha::Instant;
 use crate::clock;
 use crate::config::SupervisorConfig;
 
-/// How long an agent that has reported `Finished` may take to exit by itself.
+/// How long the agent may take to exit after it has reported that it is ready for the pod to end.
 const AGENT_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Termination {
         Self { fast_at, kill_at: fast_at.after(kill), fast: false, killed: false, finished: None }
     }
 
-    /// Call this when the agent has reported `Finished`, or when the container must end without a switchover.
+    /// Call this when the agent is ready for the pod to end, or the container must end without a switchover.
     pub(super) fn finish(&mut self) {
         self.finished.get_or_insert_with(clock::now);
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Duration;
 
-/// Restores the newest backed-up data into a temporary cluster and checks it. The original is not affected.
+/// Restores the newest backed-up data into a temporary cluster and checks it. Your cluster is not affected.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrill {

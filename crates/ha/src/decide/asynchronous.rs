@@ -7,10 +7,10 @@
 //! A restarted agent cannot tell how old its lease is, so it has no authority until it rewrites the lease.
 //!
 //! **API server down.** A healthy primary continues without the API server (§1.4). A peer that receives an
-//! announcement from the leader starts no election for 7/10 of the lease duration. Once all electable members
-//! have confirmed an announcement, the leader may continue for 2/10 of the duration, counted from just before
-//! it sent that announcement. The remaining 5/10 cover clock drift and late fencing: if the driver hangs, the
-//! supervisor needs up to five seconds to kill PostgreSQL.
+//! announcement from the leader starts no election for 7/10 of the lease duration. Once all possible
+//! successors have confirmed an announcement, the leader may continue for 2/10 of the duration, counted from
+//! just before it sent that announcement. The difference of 5/10 covers clock drift and late fencing: if the
+//! driver hangs, the supervisor needs up to five seconds to kill PostgreSQL.
 //!
 //! **Loss.** A failover may lose at most `maxLag` bytes, measured against the highest position that the
 //! leader is known to have written. That position comes from the leader's announcements, from the record, or
@@ -81,17 +81,17 @@ fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
 }
 
 /// Until the returned deadline, a switchover accepts only a successor that has all of the leader's WAL. The
-/// timeout counts from the start of the switchover. It starts again when the leader has shut down, because
-/// the shutdown may be slow.
+/// deadline is `SWITCHOVER_TIMEOUT` after the start of the switchover. Once the leader has shut down, the
+/// timeout starts again, because the shutdown may have been slow.
 fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     Some(ended.unwrap_or(announced).after(switchover::SWITCHOVER_TIMEOUT)).filter(|until| ctx.now < *until)
 }
 
-/// Whether a candidate at `position` is at most `maxLag` behind the leader. `leader` is the leader's vote,
-/// which exists once the leader has sealed and reported the end of its WAL. If the leader has restarted since
-/// it was elected, it may have written more WAL than its vote reports.
+/// Whether a candidate at `position` is at most `maxLag` behind the leader. Until [`full_copy_needed_until`],
+/// no lag is allowed. `leader` is the leader's vote, which reports the end of its WAL. Unless the vote has
+/// `recorded_life` set, an older life of the leader may have written more WAL than that.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
@@ -135,9 +135,9 @@ pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
     Some(lease_ends(ctx, millis).max(granted.unwrap_or_default()))
 }
 
-/// Finds this leader's latest announcement that every electable member has confirmed, and stores its send
-/// time in `granted_at`. All other known peers must have confirmed it too, because a peer may have newer
-/// settings that make that peer electable.
+/// Finds this leader's latest announcement that every possible successor has confirmed, and stores its send
+/// time in `granted_at`. Possible successors are the members in `settings.electable` and all other known
+/// peers, because a peer may have newer settings that allow it to lead.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let (now, turn) = (ctx.now, ctx.memory.decision_count);
     // A peer postpones elections only if the announcement says that this member leads. During this member's
@@ -164,7 +164,7 @@ pub(super) fn lease_is_over(ctx: &DecisionContext<'_>) -> bool {
     ctx.record().lease_millis.is_some_and(|millis| ctx.now >= lease_ends(ctx, millis))
 }
 
-/// Renews the lease after a third of its duration, or at once if the record has no `written` position yet.
+/// Renews the lease after a third of its duration, or at once if the record lacks the leader's WAL position.
 pub(super) fn renew_lease(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let Some(millis) = ctx.record().lease_millis else { return };
     // An agent that does not know when it renewed the lease renews it at once.

@@ -13,8 +13,8 @@ use super::context::DecisionContext;
 pub(super) struct Vote {
     pub(super) position: Position,
     pub(super) sealed_below: Epoch,
-    /// The vote counts as the leader's own seal: it comes from the life that the record names, or from a
-    /// later life that knows that all older ones have ended (§2).
+    /// Whether the vote counts as the leader's own seal. It does if it comes from the life that the record
+    /// names, or from a later life of the leader that knows that all older lives have ended (§2).
     pub(super) recorded_life: bool,
     /// An older life of the member may still lead.
     pub(super) older_life: bool,

@@ -15,7 +15,7 @@ use api::{PostgresClusterSpec, Size};
 const MIB: u64 = 1 << 20;
 /// The memory that the agent, the supervisor and PostgreSQL use together, with minimal parameters.
 const BASE: u64 = 64 * MIB;
-/// How many entries at the start of [`parts`] are always in use.
+/// How many entries at the start of [`parts`] always take memory. Only these are checked against the limit.
 const SURELY_USED: usize = 3;
 
 pub(super) fn parameters_as_text(spec: &PostgresClusterSpec) -> BTreeMap<String, String> {
