@@ -1,13 +1,10 @@
 //! Crash tests of the agent. They kill the agent after each of its *steps*. A step is an action whose effect
 //! is visible outside the process, such as writing a file.
 //!
-//! Each cluster has an [`api_server`] and two members on loopback addresses, with real supervisors, agents
-//! and PostgreSQL. Each cluster runs every scenario, such as a failover, once.
-//!
-//! The first cluster is the reference, in which no agent is killed. It shows the steps and the final state of
-//! each scenario. In every other cluster, an agent is killed once per scenario, after a chosen step, and its
-//! supervisor restarts it. These clusters must reach the reference's final state, including its files. They
-//! must also hold every acknowledged row exactly once.
+//! Each cluster has an [`api_server`] and two members on loopback, with real supervisors, agents and
+//! PostgreSQL. The *reference* cluster runs each scenario, such as a failover, without a kill. In every other
+//! cluster, an agent is killed after a chosen step of each scenario, and its supervisor restarts it. That
+//! cluster must reach the reference's final state and files, and hold every acknowledged row exactly once.
 
 #![allow(
     clippy::unwrap_used,

@@ -30,49 +30,109 @@ pub enum WantedNames {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     /// A client writes a row and commits. A weak commit does not wait for standbys.
-    Write { row: u32, on: usize, weak: bool },
+    Write {
+        row: u32,
+        on: usize,
+        weak: bool,
+    },
     /// A client writes a row and does not commit.
-    Begin { row: u32, on: usize },
+    Begin {
+        row: u32,
+        on: usize,
+    },
     /// A client commits its open transaction.
-    Commit { row: u32 },
+    Commit {
+        row: u32,
+    },
     /// Cancels a commit's wait for standbys.
-    Cancel { row: u32 },
+    Cancel {
+        row: u32,
+    },
     /// Terminates the session of a waiting commit.
-    Terminate { row: u32 },
+    Terminate {
+        row: u32,
+    },
     /// Sets `synchronous_standby_names` and reloads.
-    Names { on: usize, names: WantedNames },
+    Names {
+        on: usize,
+        names: WantedNames,
+    },
     /// Stops a server in fast or immediate mode.
-    Stop { m: usize, fast: bool },
+    Stop {
+        m: usize,
+        fast: bool,
+    },
     /// Kills every process of a server.
-    Kill { m: usize },
+    Kill {
+        m: usize,
+    },
     /// Starts a server without `standby.signal`.
-    StartPrimary { m: usize, names: WantedNames },
+    StartPrimary {
+        m: usize,
+        names: WantedNames,
+    },
     /// Starts a server with `standby.signal`.
-    StartStandby { m: usize, of: Option<usize> },
+    StartStandby {
+        m: usize,
+        of: Option<usize>,
+    },
     /// Points a running standby to another upstream.
-    Follow { m: usize, of: usize },
+    Follow {
+        m: usize,
+        of: usize,
+    },
     /// Stops a running standby's streaming.
-    Detach { m: usize },
-    Cut { a: usize, b: usize },
+    Detach {
+        m: usize,
+    },
+    Cut {
+        a: usize,
+        b: usize,
+    },
     /// Restores the link between two servers.
-    Mend { a: usize, b: usize },
+    Mend {
+        a: usize,
+        b: usize,
+    },
     /// Promotes a standby. The test first writes history files, so that the promotion skips `above` timeline
     /// numbers (P11).
-    Promote { m: usize, above: u32, names: WantedNames },
+    Promote {
+        m: usize,
+        above: u32,
+        names: WantedNames,
+    },
     /// Runs `pg_rewind`.
-    Rewind { m: usize, from: usize },
+    Rewind {
+        m: usize,
+        from: usize,
+    },
     /// Replaces the data directory with a `pg_basebackup`.
-    Clone { m: usize, from: usize },
+    Clone {
+        m: usize,
+        from: usize,
+    },
     /// Pauses WAL replay.
-    Pause { m: usize },
-    Resume { m: usize },
+    Pause {
+        m: usize,
+    },
+    Resume {
+        m: usize,
+    },
     /// Suspends the checkpointer of a primary.
-    Hold { m: usize },
+    Hold {
+        m: usize,
+    },
     /// Resumes the checkpointer.
-    Release { m: usize },
+    Release {
+        m: usize,
+    },
     /// Suspends every process of a standby.
-    Freeze { m: usize },
-    Thaw { m: usize },
+    Freeze {
+        m: usize,
+    },
+    Thaw {
+        m: usize,
+    },
 }
 
 impl fmt::Display for WantedNames {

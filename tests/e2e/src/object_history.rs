@@ -31,10 +31,19 @@ pub(crate) type Endpoint = (String, Option<String>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Change {
     /// The new state of a pod, or `None` if the pod is gone.
-    Pod { uid: String, name: String, state: Option<PodState> },
+    Pod {
+        uid: String,
+        name: String,
+        state: Option<PodState>,
+    },
     /// The new endpoints of an EndpointSlice of `pgwrite`.
-    Slice { name: String, endpoints: Vec<Endpoint> },
-    Leader { name: Option<String> },
+    Slice {
+        name: String,
+        endpoints: Vec<Endpoint>,
+    },
+    Leader {
+        name: Option<String>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

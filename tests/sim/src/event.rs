@@ -19,89 +19,225 @@ use crate::wal::SimWalRecord;
 #[derive(Debug, Clone)]
 pub enum Event {
     /// An agent runs one iteration of its main loop.
-    Tick { m: usize, agent: u64 },
+    Tick {
+        m: usize,
+        agent: u64,
+    },
     /// An announcement arrives at member `to`.
-    Announce { to: usize, said: Rc<Announcement> },
+    Announce {
+        to: usize,
+        said: Rc<Announcement>,
+    },
     /// A connection to a peer was refused.
-    Refused { m: usize, agent: u64, peer: MemberName },
+    Refused {
+        m: usize,
+        agent: u64,
+        peer: MemberName,
+    },
     /// A walreceiver tries to connect.
-    Connect { m: usize, pg: u64 },
+    Connect {
+        m: usize,
+        pg: u64,
+    },
     /// WAL arrives at a standby.
-    Wal { conn: u64, start: usize, records: Vec<SimWalRecord> },
+    Wal {
+        conn: u64,
+        start: usize,
+        records: Vec<SimWalRecord>,
+    },
     /// A standby has finished flushing WAL.
-    StandbyFlush { m: usize, pg: u64, conn: u64, to: usize },
+    StandbyFlush {
+        m: usize,
+        pg: u64,
+        conn: u64,
+        to: usize,
+    },
     /// A walreceiver exits. Its standby was told to stop streaming some time ago.
-    Hangup { conn: u64 },
+    Hangup {
+        conn: u64,
+    },
     /// A standby's reply arrives at its primary.
-    Reply { conn: u64, flushed: usize },
+    Reply {
+        conn: u64,
+        flushed: usize,
+    },
     /// Each end of a replication connection checks that the other end is still reachable.
-    Keepalive { conn: u64 },
+    Keepalive {
+        conn: u64,
+    },
     /// A primary has finished flushing WAL.
-    PrimaryFlush { m: usize, pg: u64, to: usize },
-    Started { m: usize, pg: u64 },
+    PrimaryFlush {
+        m: usize,
+        pg: u64,
+        to: usize,
+    },
+    Started {
+        m: usize,
+        pg: u64,
+    },
     /// A promotion's end-of-recovery record is written.
-    Promoted { m: usize, pg: u64 },
+    Promoted {
+        m: usize,
+        pg: u64,
+    },
     /// The checkpoint after a promotion is done.
-    Checkpointed { m: usize, pg: u64, timeline: u32 },
+    Checkpointed {
+        m: usize,
+        pg: u64,
+        timeline: u32,
+    },
     /// A promotion has written its timeline history files and `synchronous_standby_names`.
-    PromoteStep { m: usize, agent: u64, timeline: u32, names: Names },
+    PromoteStep {
+        m: usize,
+        agent: u64,
+        timeline: u32,
+        names: Names,
+    },
     /// A promotion has removed `standby.signal` (P24).
-    SignalRemoved { m: usize, pg: u64 },
+    SignalRemoved {
+        m: usize,
+        pg: u64,
+    },
     /// A client cancels a commit that is waiting for standbys (P2).
-    Cancel { m: usize, pg: u64, at: usize },
+    Cancel {
+        m: usize,
+        pg: u64,
+        at: usize,
+    },
     /// A client reads from any primary whose gate is open.
     ClientRead,
     /// This version of the settings reaches a member.
-    Wishes { m: usize, version: u64, settings: Rc<Settings> },
+    Wishes {
+        m: usize,
+        version: u64,
+        settings: Rc<Settings>,
+    },
     /// The operator process with the id `copy` reconciles. With `again`, it also schedules its next run.
-    Reconcile { copy: u64, again: bool },
+    Reconcile {
+        copy: u64,
+        again: bool,
+    },
     /// An operator process empties the write Service's EndpointSlice, if the slice still equals `seen` (K3).
-    EmptyRoute { seen: (Epoch, Boot) },
+    EmptyRoute {
+        seen: (Epoch, Boot),
+    },
     /// An operator process discards a member's volume. This takes two events. The first checks that the
     /// record still equals `seen`. The second has `seen: None` and deletes the PersistentVolumeClaim (K14).
-    GiveUp { m: usize, incarnation: Incarnation, seen: Option<Rc<Record>> },
+    GiveUp {
+        m: usize,
+        incarnation: Incarnation,
+        seen: Option<Rc<Record>>,
+    },
     /// A step in restoring a lost record.
     Rebuild(Rebuild),
     /// A delayed disk write completes: the member has now stored its copy of the record.
-    Kept { m: usize, agent: u64 },
+    Kept {
+        m: usize,
+        agent: u64,
+    },
     /// A human forces this member to lead.
-    Asked { m: usize },
+    Asked {
+        m: usize,
+    },
     /// A member is cut off from all peers.
-    Cut { m: usize },
+    Cut {
+        m: usize,
+    },
     /// A member is cut off from the API server.
-    CutApi { m: usize },
+    CutApi {
+        m: usize,
+    },
     /// A later step of a fault that has several steps.
-    FollowUp { part: FollowUp },
+    FollowUp {
+        part: FollowUp,
+    },
     /// This pod's frozen processes resume. If the node's clock was frozen too, it continues from `clock`.
-    Thaw { m: usize, pod: Boot, clock: Option<Instant> },
+    Thaw {
+        m: usize,
+        pod: Boot,
+        clock: Option<Instant>,
+    },
     /// A standby's search for the end of its WAL finishes.
-    Measured { m: usize, pg: u64, upstreams: u64 },
+    Measured {
+        m: usize,
+        pg: u64,
+        upstreams: u64,
+    },
     /// A change of `synchronous_standby_names` has reached every PostgreSQL process.
-    NamesInForce { m: usize, pg: u64, change: u64 },
+    NamesInForce {
+        m: usize,
+        pg: u64,
+        change: u64,
+    },
     /// The agent checks whether a fast shutdown of PostgreSQL has finished.
-    Stopping { m: usize, pg: u64, agent: u64, since: u64 },
+    Stopping {
+        m: usize,
+        pg: u64,
+        agent: u64,
+        since: u64,
+    },
     /// An action of the driver ends.
-    Done { m: usize, agent: u64, action: Box<ServerAction> },
+    Done {
+        m: usize,
+        agent: u64,
+        action: Box<ServerAction>,
+    },
     /// The second step of a seal: writing the promise.
-    SealPromise { m: usize, agent: u64, below: u64 },
+    SealPromise {
+        m: usize,
+        agent: u64,
+        below: u64,
+    },
     /// A request arrives at the API server.
-    Request { m: usize, agent: u64, id: u64, sent: u64, request: Box<AgentRequest> },
+    Request {
+        m: usize,
+        agent: u64,
+        id: u64,
+        sent: u64,
+        request: Box<AgentRequest>,
+    },
     /// The API server's response arrives.
-    Response { m: usize, agent: u64, id: u64, sent: u64, response: Box<Response> },
+    Response {
+        m: usize,
+        agent: u64,
+        id: u64,
+        sent: u64,
+        response: Box<Response>,
+    },
     /// A request to the API server times out.
-    Timeout { m: usize, agent: u64, id: u64 },
+    Timeout {
+        m: usize,
+        agent: u64,
+        id: u64,
+    },
     /// A watch delivers a new version of the record.
-    Watch { m: usize, agent: u64, record: Rc<Record>, version: u64 },
+    Watch {
+        m: usize,
+        agent: u64,
+        record: Rc<Record>,
+        version: u64,
+    },
     ClientWrite,
     /// The next random fault is injected.
     Fault,
     Heal(Heal),
     /// A supervisor checks its agent.
-    Supervise { m: usize, pod: u64 },
+    Supervise {
+        m: usize,
+        pod: u64,
+    },
     /// The kubelet runs its last liveness probe, and restarts the container if the supervisor still hangs.
-    Probed { m: usize, pod: u64 },
-    PodStart { m: usize },
-    AgentStart { m: usize, pod: u64 },
+    Probed {
+        m: usize,
+        pod: u64,
+    },
+    PodStart {
+        m: usize,
+    },
+    AgentStart {
+        m: usize,
+        pod: u64,
+    },
     /// All faults end.
     Calm,
 }
