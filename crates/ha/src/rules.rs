@@ -48,11 +48,17 @@ pub enum Rule {
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
-    /// A restarted leader needs an election unless its previous life has surely ended. The proof is that the
-    /// new life holds the volume's lock, and the previous one ran on the same node or stopped cleanly (§2).
+    /// A restarted leader leads on without an election only if its previous life has surely ended. Suppose
+    /// that the leader's node becomes unreachable, and its pod starts again on another node. Then the
+    /// previous life may still be running. Each life locks the volume, but that lock only keeps out lives on
+    /// the same node. So the new life must hold the lock. In addition, the record must show that the previous
+    /// life ran on the same node, or that it stopped cleanly (§2).
     LeadOnNeedsLock,
-    /// The seal of an electorate's leader normally satisfies that electorate alone. It does not if an older
-    /// life of that leader may still be running and acknowledging commits (§2).
+    /// A former leader's seal does not count for the epochs that it led, while the life that led them may
+    /// still be running. Each electorate names the member that led when the electorate was created. Normally
+    /// that member's seal satisfies the electorate, and no standby has to seal. But suppose that the member
+    /// starts again on another node and seals itself there. Then its older life may still be acknowledging
+    /// commits on the first node. So the election needs the seals of the electorate's standbys (§2).
     DoubtOlderLives,
     /// A leader writes `fence_xid` only after a quorum has flushed the first WAL record of its epoch (I8).
     CommitOwnEpoch,
@@ -69,8 +75,10 @@ pub enum Rule {
     InitialiseOnlyUninitialised,
     /// A fence token is void once the member has sealed itself against the token's epoch (§2, I2).
     SealBindsToken,
-    /// A candidate's watch may report its win while the response to its swap is still on the way. The winner
-    /// then waits for the fence token instead of sealing itself (§4 step 5).
+    /// The winner of an election waits for the response to its swap, which gives it the fence token. Suppose
+    /// that its watch on the Lease delivers the new record before that response arrives. Then the winner sees
+    /// itself named as leader, but has no token. If it gave up and sealed itself for another election, the
+    /// seal would void the token that is on its way, and it would have to win again (§4 step 5).
     WaitForProof,
     /// A leader starts as a primary only once per epoch, even if a lease renewal gives it a new token (§4).
     StartOnce,

@@ -17,13 +17,15 @@ fn faults_break_no_invariant() {
     }
 }
 
-/// Seeds that once exposed a bug. A seed may stop reproducing its bug when the simulator changes, so the
-/// first bug also has the scenario `former-leader-acknowledges-late`. What happened with each seed:
+/// Seeds that once exposed a bug. In the order of the array, this is what happened in their worlds:
 ///
 /// 1. A former leader acknowledged a commit late.
 /// 2. A leader raised its epoch while its pod was force-deleted.
 /// 3. A leader removed the WAL that a rewound member needed.
 /// 4. A user restored an old record while the leader's node was gone.
+///
+/// When the simulator changes, the same seed may generate other events and no longer reach its bug. So case 1
+/// is also written out as a fixed script, in `scenarios/former-leader-acknowledges-late.txt`.
 const FAILED_ONCE: [u64; 4] = [772_977, 1_797_942_928, 7412, 2463];
 
 #[test]

@@ -113,9 +113,11 @@ async fn replay(
         // The new cluster's archive needs the new timeline's history file, so archiving must not be `off`. It
         // must not be `always` either, which would archive the replayed WAL again.
         "archive_mode=on".to_owned(),
-        // Accept no connections during replay, because the supervisor reports why a server exited only if it
-        // never accepted connections. `off` also lets limits such as `max_connections` be lower than in the
-        // original cluster.
+        // Accept no connections during replay. Suppose that the server accepted them, and later exited
+        // because the target is missing. The supervisor stops collecting a server's errors once that server
+        // accepts connections. So `is_target_missing` would get no error text, and could not tell why the
+        // server exited. `off` also lets limits such as `max_connections` be lower than in the original
+        // cluster.
         "hot_standby=off".to_owned(),
         // Disable workers, so that subscriptions do not consume changes that are meant for the original
         // cluster, and extensions do not run jobs.
