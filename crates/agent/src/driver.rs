@@ -190,9 +190,13 @@ impl Driver {
         }
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
-        // To rebuild a lost record, the operator asks each member for the newest record that it knows. This
-        // call sets that answer, or withdraws it if the record is not missing. It must come before
-        // `start_swap`, because a swap would make an earlier answer stale.
+        // Set this member's answer for the operator, which rebuilds a lost record by asking each member for
+        // the newest record that it knows. The member answers only while the record is missing and no swap
+        // runs. Otherwise this call withdraws the answer.
+        //
+        // The call must come before `start_swap`. Suppose that the record was missing in the last iteration
+        // and is back now. If a swap started first, the member could write a newer record while the operator
+        // still gets the old answer.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -206,9 +210,13 @@ impl Driver {
         let closed = self.context.server_facts.get().gate == Gate::Closed;
         if announcement.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view)
         {
-            // Announce a standby with a closed gate as `Starting`, to keep it out of the read Service. The
-            // successor in a switchover is exempt: kube-proxy applies changes at most once a second, so a
-            // change of the read Service would delay the successor's route in the write Service (K4).
+            // A standby with a closed gate lets no clients in. Announce it as `Starting`, so that the leader
+            // takes it out of the read Service.
+            //
+            // The successor in a switchover stays in the read Service. Suppose that it were taken out. Then
+            // kube-proxy would apply that change first. A moment later, the successor would point the write
+            // Service at itself. That change would have to wait, because kube-proxy applies changes at most
+            // once a second (K4).
             announcement.condition = Condition::Starting;
         }
         self.context.channel.announce(announcement.clone());

@@ -30,8 +30,12 @@ pub struct LeaderId {
     pub pod_uid: String,
     pub boot: Boot,
     pub incarnation: Incarnation,
-    /// The node on which this life runs. Each life locks its volume. If a later life gets the lock on this
-    /// node, it knows that this life has ended. Getting the lock on another node proves nothing.
+    /// The node on which the leader runs. After a restart, the member uses it to tell whether its old life
+    /// has ended.
+    ///
+    /// Every life locks the member's volume. Suppose that the member restarts and gets the lock. If it is
+    /// still on the same node, the old life has released the lock, so it has ended. If the member is now on
+    /// another node, the lock proves nothing, and the old life may still be running.
     pub node: String,
     /// Whether this life has stopped PostgreSQL cleanly and sealed itself. If so, a later life that holds the
     /// volume's lock may lead on any node. A leader sets this field when its pod terminates without a
@@ -89,7 +93,9 @@ pub struct DataLoss {
 #[serde(rename_all = "camelCase")]
 pub struct Record {
     pub phase: Phase,
-    /// The UID of the PostgresCluster.
+    /// The UID of the first PostgresCluster that had this data. Suppose that a user deletes the cluster with
+    /// `deletionPolicy: Retain` and creates it again. Then the new object has a new UID, but this field keeps
+    /// the old one.
     pub cluster_uid: String,
     /// The Lease's UID. The first compare-and-swap writes it, so that members notice a recreated Lease (K20).
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -330,8 +330,10 @@ impl Candidate {
         if !self.rules.hold(Rule::EpochGrows) {
             return record.content.epoch.unwrap_or(1);
         }
-        // A recreated Lease has no epoch, so start from its `resourceVersion`. No earlier epoch is higher:
-        // each was at most the `resourceVersion` of its own Lease, and those keep growing after a deletion.
+        // If the Lease has no epoch, count on from its `resourceVersion`. Suppose that the Lease was deleted
+        // and created again, so that its epoch is lost. No epoch of the old Lease was higher than the old
+        // Lease's `resourceVersion`. The new Lease gets a higher `resourceVersion` than the old one ever had.
+        // So the new epoch is above all the old epochs.
         let floor = record.number().filter(|_| self.rules.hold(Rule::EpochFromVersion));
         let recorded = record.content.epoch.or(floor).unwrap_or(0);
         recorded.max(self.highest).saturating_add(1)
