@@ -77,8 +77,10 @@ impl ModelMutation {
             name: "start-as-master",
             what: "a recorded leader starts as primary without a fresh authority (§4)",
             bound: None,
-            // `HeardGeneration` must be off too, or the leader would be fenced and restarted forever, which
-            // exceeds any bound. That rule makes a member distrust its record if a peer has seen a newer one.
+            // This also switches off `HeardGeneration`, the rule that a member distrusts its record once a
+            // peer has seen a newer one. Suppose that the rule stayed on, and the leader hears of a newer
+            // record. Then its own read no longer gives it authority, and it is fenced. Later the mutation
+            // starts it as primary again. This can repeat forever, so it would exceed any bound.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {

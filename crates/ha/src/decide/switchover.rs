@@ -1,8 +1,9 @@
 //! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
 //! The leader names its successor in the record and stops cleanly. It then seals, as a standby would, and
-//! reports where its shutdown checkpoint ends. All of its commits lie before that position, so its seal alone
-//! satisfies its electorates. Any standby that has the WAL up to that position can win the election at once.
+//! reports where its shutdown checkpoint ends. An election normally needs the seals of enough standbys to be
+//! sure that one of them has every commit. Here the old leader's seal is enough, because every commit lies
+//! before the position that it reports. So any standby that has the WAL up to that position can win at once.
 //!
 //! The successor is named in advance, so that it can prepare while the leader stops. The other standbys let
 //! the successor try first.

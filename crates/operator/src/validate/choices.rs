@@ -86,9 +86,12 @@ pub fn choose(
     Ok((choices, active_image))
 }
 
-/// The lowest agent revision (see [`AGENT_REVISION`]) that this spec needs. The operator replaces members
-/// whose agent is older. `postgres.superuserLogin` is left out, although agents of revision 0 ignore it. For
-/// that field, a status condition asks the user to replace the members.
+/// Returns the lowest agent revision that this spec needs. A revision says which spec fields an agent
+/// supports (see [`AGENT_REVISION`]). If the members run an older agent, the operator replaces them.
+///
+/// There is one exception. Suppose that a user sets `postgres.superuserLogin` to `local` while the members
+/// run revision 0, which ignores that field. Then the operator does not replace them by itself. Instead, a
+/// status condition asks the user to do so.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }

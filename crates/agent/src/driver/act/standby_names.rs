@@ -22,9 +22,14 @@ pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyho
     apply_names(context, &from, names).await
 }
 
-/// Copies the record into the promise before commits depend on `names`. A lost record is rebuilt from the
-/// members' promises, and this member may be the only one that has seen the newest record (§2, simulator
-/// scenario `names-before-keeping`).
+/// Saves the record in this member's promise before the standby names change. If the record is not known
+/// right now, checks that the copy in the promise already calls for `names`.
+///
+/// Suppose that the leader adds a standby to the record and puts it into the standby names without saving the
+/// record. The new standby alone acknowledges a commit. Then the record is deleted, and the leader's agent
+/// dies before any peer has read that version. The operator rebuilds the record from the members' promises,
+/// and gets a version without the new standby. An election could now leave that standby out and lose the
+/// commit (§2, simulator mutation `names-before-keeping`).
 async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let (me, boot) = (context.member(), context.postmaster.boot());
     if let Some(record) = context.record.get().record().cloned() {

@@ -5,9 +5,11 @@
 //! standbys. Each walsender exits once its standby has that record. The agent kills the server if walsenders
 //! remain 200 ms after the checkpoint, except in asynchronous mode. It also kills a server whose stop stalls.
 //!
-//! A walsender whose standby reads nothing can block the checkpoint. Terminating that walsender leaves its
-//! standby without the checkpoint record, which a standby needs to take over. So the agent does it only if
-//! another standby keeps up (`crates/postgres/tests/servers/planned_stop.rs`).
+//! The agent may also terminate a stuck walsender before the checkpoint. Suppose that a standby freezes while
+//! its walsender still has WAL to send. The walsender then blocks in a write. PostgreSQL waits for it and
+//! does not begin the shutdown checkpoint. Terminating the walsender lets the stop go on. But its standby
+//! then misses the checkpoint record, and cannot take over without it. So the agent terminates a walsender
+//! only if another standby keeps up (`crates/postgres/tests/servers/planned_stop.rs`).
 
 use std::time::Duration;
 
