@@ -197,8 +197,10 @@ impl ProtocolModel {
 
     pub fn after(&self, state: &ModelState, step: &ModelStep) -> ModelState {
         let mut next = state.clone();
-        // A sealed member announces the end of its log in a report. A step can change only the report of
-        // `who`. Peers may still rely on the old report, so `outlived` keeps it.
+        // If this step changes a member's seal report, save the old report in the member's field `outlived`.
+        // In a seal report, a member tells its peers that it has sealed and where its log ends. Suppose that
+        // it sends a report and then crashes. A peer may still act on that report, so the model must try this
+        // case too. Only the member that takes the step needs the check, because no other report can change.
         let (who, before) = (step.who(), self.decider.announcement(state, step.who()).report);
         next.apply_step(self, step);
         if next.broken.is_none() {

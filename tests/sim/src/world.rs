@@ -20,7 +20,10 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// This many entries at the start of `FAULTS` get their random frequency from the world's own `Dice`.
+/// Splits `FAULTS`, the list of all kinds of fault, in two. A world draws a random frequency for each kind.
+/// It uses its main random generator for the first `FIRST_FAULTS` kinds, and a second generator for the rest.
+/// Suppose that you append a kind. Then the main generator still yields the same numbers, so each seed keeps
+/// its cluster.
 const FIRST_FAULTS: usize = 19;
 
 /// A trace line appears in a scenario's transcript if it contains one of these texts.

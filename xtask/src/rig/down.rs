@@ -84,8 +84,9 @@ pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     keep_logs(layout);
     remove(&layout.kubeconfig())?;
     remove(&layout.state())?;
-    // Each node mounts its own directory on /var/lib/kubelet. Removing this mount point detaches all those
-    // mounts, so it must stay while another rig runs.
+    // Remove the host's /var/lib/kubelet only if no other rig runs. Every node has its own mount namespace,
+    // in which it mounts a directory of its own on this path. Suppose that we removed the host's directory
+    // while another rig runs. Then the kernel would detach that mount in each node of the other rig.
     if !cgroup::of_any_rig() {
         let _ = fs::remove_dir("/var/lib/kubelet");
     }

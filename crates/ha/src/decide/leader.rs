@@ -94,12 +94,14 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     }
 }
 
-/// Allows other members to rewind to this leader once its epoch is committed, which means that the record has
-/// a `fence_xid` (I12).
+/// Decides whether other members may rewind to this leader. Normally they may once its epoch is committed,
+/// that is, once the record has a `fence_xid`.
 ///
-/// With `whenShort: block`, the epoch may wait for a flush from a member that has to rewind first. To end
-/// this deadlock, rewinds are also allowed once the epoch is older than the setting `shrink_after`. Such an
-/// early rewind puts that member's copy at risk, but no acknowledged commit.
+/// With `whenShort: block`, they also may once the epoch is older than the setting `shrink_after`. Suppose
+/// that the leader needs a flush from a diverged standby to commit its epoch. Under `block`, it cannot drop
+/// that standby from the electorate. The standby cannot flush the leader's WAL until it has rewound. If the
+/// rewind had to wait for the commit, both would wait forever. The early rewind puts that standby's copy at
+/// risk, but no acknowledged commit (I12).
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);

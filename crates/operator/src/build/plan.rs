@@ -84,10 +84,13 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
 fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // To shrink the cluster to one member, mark the leaving standbys unelectable. With `whenShort: block`,
-    // the leader would otherwise never remove the last of them from the electorate.
-    // Do not mark them while the leader accepts no writes and one of them is ready. The leader may have
-    // failed, and that standby could replace it.
+    // Decide whether to mark the leaving standbys as unelectable. Suppose that a cluster with
+    // `whenShort: block` shrinks to one member. Its leader insists on a standby for every commit as long as
+    // any peer is electable. So the last standby could never leave the electorate. Once all standbys are
+    // marked, the leader lets it go.
+    //
+    // Now suppose that the leader accepts no writes, and a leaving standby is ready. The leader may have
+    // failed, and that standby could replace it. So in this case the standbys stay electable.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))

@@ -6,13 +6,14 @@
 //! list the files before they are written. Unless the promotion to T has completed, the files must be removed
 //! before the server starts or streams again. Also tested by `tests/servers/lifecycle.rs`.
 //!
-//! PostgreSQL may notice the files before the promotion and switch to the highest planted timeline. That
-//! timeline then becomes the parent of T, and lagging standbys request the member's last WAL segment under
-//! the parent's id. So this module always copies that segment to the highest planted timeline.
+//! This module also copies the member's last WAL segment to the highest planted timeline. Suppose that the
+//! member is on timeline 3 and T is 6, so 4 and 5 are planted. The member's PostgreSQL is still a standby. It
+//! may notice the new files and switch to timeline 5. The promotion then forks 6 from 5 instead of 3. Later,
+//! a lagging standby asks for the last segment under its name on timeline 5, so that file must exist.
 //!
-//! The lower planted timelines lack that segment and must never become the parent. PostgreSQL searches upward
-//! and stops at the first missing id. So the files are written from the highest id down, which hides them
-//! until all exist. `tests/differential` tests this on real servers.
+//! Timeline 4 gets no such copy, so PostgreSQL must never switch to it. This is why the history files are
+//! written from the highest id down. PostgreSQL searches upward from 4 and stops at the first missing id, so
+//! it sees none of the files until all exist. `tests/differential` tests this on real servers.
 
 use std::io;
 use std::path::{Path, PathBuf};

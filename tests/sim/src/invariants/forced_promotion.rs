@@ -11,9 +11,12 @@ impl World {
         self.oracle.asked.insert((forced.member, forced.epoch));
     }
 
-    /// Whether a forced promotion began an epoch, and the current life of member `m` has won neither that
-    /// epoch nor a later one. Such a life may still acknowledge commits or show them to readers. Those
-    /// commits are part of the accepted loss.
+    /// Whether a forced promotion has left member `m` behind. Suppose that `m` leads epoch 4, and a human
+    /// forces another member to lead epoch 5. Then `m` may still acknowledge commits or show them to readers.
+    /// Those commits are part of the loss that the human accepted.
+    ///
+    /// After a forced promotion, this is true for every member, unless its current life has won the forced
+    /// epoch or a later one.
     pub(super) fn is_forced_out(&self, m: usize) -> bool {
         let Some(forced) = self.oracle.forced else { return false };
         let boot = self.boot(m);
