@@ -31,8 +31,11 @@ pub struct ModelPrimary {
     pub names: Quorum,
     /// A new `synchronous_standby_names` that may not have reached every PostgreSQL process yet (P13).
     pub next: Option<Quorum>,
-    /// The end of the log when `names` took effect. The model assumes that the agent first saw `names` in
-    /// effect at this position, which is the earliest possible one.
+    /// The end of the log when `names` took effect.
+    ///
+    /// Once a real agent sees new names in effect, it notes the primary's WAL position. It removes older
+    /// electorates only after enough standbys have flushed up to there. The model always gives the agent
+    /// `since`, which is the lowest position that it could have noted (I8).
     pub since: u8,
     /// Whether the gate is open, so that clients can connect.
     pub open: bool,
@@ -292,9 +295,12 @@ impl ModelState {
         self.renumber_log();
     }
 
-    /// Drops each outdated seal report (`outlived`) that is too old to count in any future election. An agent
-    /// with an outdated copy of the record could still react to the report, but only by sealing itself. An
-    /// agent may seal at any time anyway, so the model loses no behavior.
+    /// Forgets a member's outdated seal report (`outlived`) once it is too old to count in any future
+    /// election.
+    ///
+    /// The model loses no behavior by this. Suppose that a peer still has an old version of the record, so
+    /// the report looks current to it. Then the report can at most make that peer seal itself. But an agent
+    /// may seal itself at any time, even without the report.
     fn forget_outlived(&mut self, bound: &Bound) {
         let epoch = self.record().map_or(0, |record| record.epoch);
         for who in MemberIndex::ALL {

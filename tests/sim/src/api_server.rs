@@ -84,8 +84,9 @@ pub struct ApiServer {
     pub record: Record,
     /// The record's version, which counts all writes and restores.
     pub version: u64,
-    /// After a restore, clients see the backup's old `resourceVersion`, although `version` has grown. The key
-    /// is the `version` after a restore, and the value is the number that clients see.
+    /// Maps the `version` that a restore produced to the `resourceVersion` that clients see for it. Suppose
+    /// that the record is at version 9, and a backup of version 4 is restored. Then `version` becomes 10, but
+    /// clients see the backup's 4. So this map holds 10 => 4.
     pub restored: BTreeMap<u64, u64>,
     /// The time of the last restore. Requests that were sent before it are lost.
     pub restored_at: u64,

@@ -148,8 +148,9 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
             "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, or delete this object"
         ));
     }
-    // The status names the repository of a completed backup, so reordering `backup.repositories` does not
-    // affect that backup. If neither spec nor status names one, `find_written` picks the first writable one.
+    // Use the repository that the spec names, else the one that the status names, else the first writable
+    // one. Suppose that a backup names no repository, and completes in the first one. Later, the user
+    // reorders `backup.repositories`. Then the status still says which repository holds the backup.
     let wanted = object.spec.repository.as_deref().or_else(|| object.status.as_ref()?.repository.as_deref());
     backup.find_written(wanted).map(|repository| &*repository.name).ok_or_else(|| {
         let known: Vec<&str> = backup.written().map(|known| &*known.name).collect();

@@ -38,7 +38,8 @@ pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
         Bootstrap::Member => false,
     };
     ensure!(empty, "this volume is not empty");
-    // Remove any leftover data directory. Nothing is lost, because the promise lists no complete copy.
+    // Remove any leftover data directory. Nothing is lost: if this volume held a complete copy of the
+    // database, `bootstrap` would say so, and the check above would have failed.
     remove_replaced(&context.layout).await?;
     fetch_copy(context, &record, from).await?;
     let identifier = check_system_identifier(context, &record).await?;
@@ -123,7 +124,9 @@ async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyh
     let Some(source) = Box::pin(find_source(context, record, from)).await else {
         return copy_leader(context, from).await;
     };
-    // Prefer the backup only once. If this member must clone again, the backup was probably too old.
+    // Try a preferred backup before the leader, but only once per agent process. Suppose that this member was
+    // cloned from the backup and now needs another clone. Then the backup was probably so old that the member
+    // could not catch up with the leader. So this time, try the leader first.
     if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())
