@@ -29,7 +29,8 @@ pub const RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inquiry {
-    /// Current members that have a volume. They must answer. If `spec.instances` is 0, none counts as former.
+    /// The members that have a volume and were not removed by a scale-down. Each of them must answer. Setting
+    /// `spec.instances` to 0 only stops the cluster, so in that case every member with a volume is listed.
     pub members: BTreeSet<MemberName>,
     /// Former members whose volumes still exist. [`ha::lost_record`] decides whether they must answer.
     pub former: BTreeSet<MemberName>,

@@ -364,8 +364,9 @@ impl World {
         self.oracle.published = Epoch(0);
     }
 
-    /// Checks the wipe of a data directory. If the record depends on the directory, it must be an unusable
-    /// copy on a standby, and the leader must have all WAL that clients rely on (S6).
+    /// Checks that member `m` may lose its data directory. A member that the record does not name always may.
+    /// Once the cluster is running, the leader never may, and a standby in an electorate may only under two
+    /// conditions: its copy is already unusable, and the leader has all WAL that clients rely on (S6).
     pub fn judge_wiped(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let id = member.id();
@@ -378,9 +379,10 @@ impl World {
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // Skip the check of the leader's log if the leader was a zombie (an old server that ran beside its
-        // replacement) and has ended. What only the zombie held is lost, but not through this wipe. A human
-        // must handle that loss (§2).
+        // Do not check the leader's log if the leader had a zombie that has ended. A zombie is an old server
+        // that keeps running beside the member's new one, on its own copy of the volume. Suppose that the
+        // zombie acknowledges more commits and then ends. Then the leader's volume lacks those commits. This
+        // wipe did not cause that loss, and a human must handle it (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {

@@ -6,11 +6,13 @@
 //! duration, counted from when it saw that renewal. The margin allows for clocks that run 10 % fast or slow.
 //! A restarted agent cannot tell how old its lease is, so it has no authority until it rewrites the lease.
 //!
-//! **API server down.** A healthy primary continues without the API server (§1.4). A peer that receives an
-//! announcement from the leader starts no election for 7/10 of the lease duration. Once all possible
-//! successors have confirmed an announcement, the leader may continue for 2/10 of the duration, counted from
-//! just before it sent that announcement. The difference of 5/10 covers clock drift and late fencing: if the
-//! driver hangs, the supervisor needs up to five seconds to kill PostgreSQL.
+//! **API server down.** Suppose that the API server is down, so that a healthy leader cannot renew its lease.
+//! The leader can then get more time from its peers. It notes the time and sends an announcement. Each peer
+//! that receives the announcement confirms it, and starts no election for 7/10 of the lease duration. Once
+//! every possible successor has confirmed, the leader may run until 2/10 of the duration after the noted
+//! time. So the leader is due to stop half a lease duration before any election can start. This margin is
+//! needed because clocks drift, and because the stop can be late: if the driver hangs, the supervisor needs
+//! up to five seconds to kill PostgreSQL (§1.4).
 //!
 //! **Loss.** A failover may lose at most `maxLag` bytes, measured against the highest position that the
 //! leader is known to have written. That position comes from the leader's announcements, from the record, or
@@ -89,9 +91,13 @@ fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     Some(ended.unwrap_or(announced).after(switchover::SWITCHOVER_TIMEOUT)).filter(|until| ctx.now < *until)
 }
 
-/// Whether a candidate at `position` is at most `maxLag` behind the leader. Until [`full_copy_needed_until`],
-/// no lag is allowed. `leader` is the leader's vote, which reports the end of its WAL. Unless the vote has
-/// `recorded_life` set, an older life of the leader may have written more WAL than that.
+/// Whether a candidate whose WAL ends at `position` is at most `maxLag` behind the leader. `leader` is the
+/// leader's own vote in this election, if there is one. That vote says where the leader's WAL ends.
+///
+/// During a switchover, until [`full_copy_needed_until`], the candidate must have all of that WAL. Suppose
+/// that the leader restarts and votes while its old server still runs. Then the old server may write WAL that
+/// the vote does not include. So the vote must have `recorded_life` set. The flag means that the vote comes
+/// from the life that the record names, or from a later life that knows that all older ones have ended.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,

@@ -24,9 +24,12 @@ impl World {
         }
     }
 
-    /// Models a human who repairs the mix-up. The human first waits until the record is readable and current.
-    /// If a serving leader is replacing the old pairs with the new ones, the human waits for that too. Then,
-    /// if the record still names an old pair, the human swaps the volumes back.
+    /// Models a human who repairs the mix-up. If the record still names a pair from before the mix-up (an
+    /// *old pair*), the human swaps the volumes back. Otherwise the volumes stay where they are.
+    ///
+    /// The human decides by the record, and so waits while another fault has made the record unreadable or
+    /// has overwritten it. The human also waits while the record names both old and new pairs and the leader
+    /// serves, because the leader is then still replacing the old pairs.
     pub(super) fn sort_out_volumes(&mut self) {
         let Some((one, other)) = self.mixed_up else { return };
         let record = &self.api.record;
