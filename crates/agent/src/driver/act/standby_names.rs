@@ -29,7 +29,7 @@ pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyho
 /// record. The new standby alone acknowledges a commit. Then the record is deleted, and the leader's agent
 /// dies before any peer has read that version. The operator rebuilds the record from the members' promises,
 /// and gets a version without the new standby. An election could now leave that standby out and lose the
-/// commit (§2, simulator mutation `names-before-keeping`).
+/// commit (§2, simulator scenario `names-before-keeping`).
 async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let (me, boot) = (context.member(), context.postmaster.boot());
     if let Some(record) = context.record.get().record().cloned() {
