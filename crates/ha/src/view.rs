@@ -193,8 +193,11 @@ pub enum Postgres {
 pub struct Peer {
     pub announcement: Announcement,
     pub heard_at: Instant,
-    /// When we sent the newest announcement of our current life that the peer has confirmed. The peer heard
-    /// from us after this instant, so deadlines can safely be counted from this instant (§5).
+    /// When we sent the last announcement that the peer has echoed. Echoes of our earlier lives do not count.
+    ///
+    /// Suppose that we lead and send an announcement at time T, and its echo arrives much later. The echo
+    /// proves only that the peer heard us at some time after T. So we count our authority from T, and a slow
+    /// echo cannot prolong it (§5).
     pub confirmed_at: Option<Instant>,
     /// After the peer's last announcement, our connections to the peer were reset and it refused a new one.
     pub refused: bool,

@@ -228,8 +228,9 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // `ensure_contents` also grants rights on the owner's future tables. Revoking these rights needs that
-    // owner's name, so the registry keeps the name even if the database gets a new owner.
+    // While the registry lists grants, keep the owner that it has recorded. Suppose that `ensure_contents`
+    // has let a role read all tables that the owner Alice creates in the future. Then the database is given
+    // to Bob. `ensure_contents` must now revoke that right, and the statement for that has to name Alice.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())

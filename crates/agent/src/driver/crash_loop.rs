@@ -12,8 +12,9 @@ use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
 const CRASH_LOOP_EXITS: u32 = 3;
-/// A crash loop is reported for this long after the last exit. The report must expire: once the cause is
-/// fixed, a long replay can still keep the member unready.
+/// A crash loop is no longer reported once the last exit is this old. Suppose that a user fixes the cause,
+/// and PostgreSQL then replays WAL for a long time. The count of exits is not reset until the member is
+/// ready. Without this limit, the member would report a crash loop during the whole replay.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]

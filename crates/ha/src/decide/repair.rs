@@ -213,7 +213,9 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
         Some(from) => {
             ctx.because(Reason::Rewinding { leader: from.member.clone() });
             if ctx.memory.paced(ServerActionKind::Rewind, ctx.now, RETRY_INTERVAL) {
-                // The next start checks the log again. An unfinished rewind leads to a new clone instead.
+                // Forget the plan to rewind now, without waiting for the outcome. When PostgreSQL next
+                // starts, its log is compared with the leader's again. If the rewind breaks off halfway, the
+                // promise still says `rewinding`, and `repair_stopped` replaces the directory with a clone.
                 ctx.memory.repair = None;
                 ctx.memory.repair_attempts += 1;
                 ctx.order(ServerAction::Rewind { from });
@@ -225,12 +227,15 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Returns the leader if this directory may be replaced with a clone of it.
+/// Returns the leader if this member may replace its directory with a clone of the leader.
 ///
-/// Usually another standby must be streaming from the leader (S6). After a timeout, the leader alone is
-/// enough if it has committed its epoch, or if this member is in the newest electorate. In all these cases,
-/// the leader's log holds every transaction that was ever acknowledged. Elections stay safe during the clone,
-/// because this member reports no position until its new copy is consistent.
+/// A clone discards this member's copy. So the member first waits until another standby streams from the
+/// leader. If none does, the member goes ahead after a timeout, provided that the leader has committed its
+/// epoch or that the newest electorate names this member. No acknowledged transaction is lost by that,
+/// because the leader's log holds them all.
+///
+/// Suppose that an election begins during the clone. That is safe, because this member reports no log
+/// position until its new copy is consistent (S6).
 fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {
         return None;

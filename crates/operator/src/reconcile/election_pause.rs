@@ -15,12 +15,14 @@ use ha::{Epoch, Phase, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
-/// The pause outlasts most elections. It also covers the time in which the kubelet stops a force-deleted pod.
+/// How long the operator pauses. This is enough for most elections, and for the kubelet to stop a
+/// force-deleted pod.
 ///
-/// If the leader's pod was force-deleted, the EndpointSlice keeps pointing to it during the pause. This helps
-/// clients: the stopping pod refuses their connections, so they retry at once. An empty slice would delay
-/// them, because Linux would answer with ICMP errors, and sends a client only one of those per second. After
-/// the pause, the operator empties the slice unless the new leader has rewritten it (K3).
+/// Suppose that the leader's pod is force-deleted. The paused operator leaves the pod's address in the
+/// EndpointSlice. A client that connects reaches the stopping pod, is refused, and can retry at once. With an
+/// empty slice, Linux would refuse the client with an ICMP error. But Linux soon limits these errors to one
+/// per second for each client, so further attempts would hang for a second. After the pause, the operator
+/// empties the slice unless the new leader has rewritten it (K3).
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers when the operator first saw each running election, by the cluster's UID.

@@ -21,8 +21,12 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// Clears the promise's list of planted files after a promotion to `chosen`, so that they are never removed.
-/// Standbys need each of these files. Does nothing unless all planted timelines are below `chosen` (P11).
+/// Makes the planted files permanent after a promotion to the timeline `chosen`, because standbys need each
+/// of them. `remove_planted_history` deletes only the files that the promise lists, so this empties that
+/// list.
+///
+/// A promotion that used the planted files has chosen a timeline above all of them. If `chosen` is not that
+/// high, the list stays as it is (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

@@ -118,8 +118,10 @@ impl Candidate {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
         let (since, created_here) = match &self.known {
-            // The wait for the Lease to expire restarts (`since`) whenever the Lease changes. If it has no
-            // holder, compare the version too, because a recreated Lease can have the same `stamp`.
+            // The Lease is unchanged, so keep `since`, the time from which this candidate waits to take it.
+            // Unchanged means the same `stamp`: holder, epoch and renewal count. A Lease without a holder
+            // must also have the same version. Suppose that such a Lease is deleted and created again. Then
+            // the stamp can be the same as before, and only the version shows the change.
             LeaseState::Record { record: known, since, created_here }
                 if known.stamp() == record.stamp()
                     && (record.content.holder.is_some() || known.version == record.version) =>
