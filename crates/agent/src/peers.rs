@@ -135,11 +135,15 @@ impl Channel {
         });
     }
 
-    /// Sets this member's answer to [`wire::Question::LostRecord`]. If the Lease has been deleted, the
-    /// operator asks each member for the newest record that the member knows. `None` means that this member
-    /// cannot confirm the deletion.
+    /// Sets what this member answers to [`wire::Question::LostRecord`]. Suppose that somebody deletes the
+    /// Lease. To restore the record, the operator then asks each member for the newest record that it has
+    /// seen. `kept` holds that record.
     ///
-    /// `at` is the start of the driver iteration that computed the answer. The answer expires 2 s after `at`.
+    /// `None` withdraws the answer. The driver passes `None` unless it has seen for itself that the record is
+    /// gone and has no swap in flight. Until then, the member could still learn of a newer record.
+    ///
+    /// `at` is when the driver began the iteration that computed `kept`. The answer expires 2 s later,
+    /// because the last answer of a hanging driver may be out of date.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {
         self.shared.lost_record.set(kept, at);
     }
@@ -150,12 +154,13 @@ impl Channel {
         *self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner) = notes;
     }
 
-    /// The last notes of every member that this agent has heard since it started.
+    /// The last notes of each member in [`Self::heard`].
     pub fn notes(&self) -> BTreeMap<MemberName, MemberNotes> {
         self.shared.table().notes()
     }
 
-    /// The last announcement of every member that this agent has heard since it started.
+    /// The last announcement of each member that this agent has heard. A member that is no longer a peer is
+    /// forgotten once it has been silent for 10 s.
     pub fn heard(&self) -> BTreeMap<MemberName, Peer> {
         self.shared.table().heard()
     }

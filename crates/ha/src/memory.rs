@@ -57,7 +57,12 @@ pub struct Memory {
     pub(crate) authority_at: Option<Instant>,
     /// The newest epoch in which the Service `pgwrite` was seen to point to this member.
     pub(crate) published: Option<Epoch>,
-    /// The `synchronous_standby_names` in effect, and a flush position from after that value took effect.
+    /// The primary's current `synchronous_standby_names`, and how far the primary had flushed when the agent
+    /// saw that value for the second time. By then the value was certainly in effect.
+    ///
+    /// Suppose that the leader changes the value to a new electorate. Commits before this position may be
+    /// only on the old standbys. So the old electorates stay in the record until enough of the new standbys
+    /// have flushed up to this position (I8).
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
     /// Whether the gate has been seen open since PostgreSQL last became a primary.
     pub(crate) gate_opened: bool,
@@ -116,15 +121,23 @@ pub(crate) struct Reported {
     /// The epoch in which the sender announced that it had stopped leading. The sender announces this only if
     /// its PostgreSQL is down and none of its older lives can still run.
     pub(crate) released: Option<Epoch>,
-    /// Whether an older life of the sender may still lead. If so, the sender's seal counts in electorates
-    /// that list the sender as a standby, but not in those that name it as their leader.
+    /// Whether an older life of the sender may still be running as a primary. If so, the sender's seal counts
+    /// only as a standby's seal.
+    ///
+    /// Normally, a member's seal alone satisfies each electorate that was created while that member led. But
+    /// suppose that a leader's pod is deleted by force and keeps running, while the member starts again on
+    /// another node with an older copy of the WAL. If the new life's seal were enough, that copy could win
+    /// the election, and commits that the old life has acknowledged would be lost (§2).
     pub(crate) older_life: bool,
 }
 
 impl Reported {
-    /// For a report from the leader: whether its seal is valid for the life that the record names. It is if
-    /// that life sent the report. A later life must also have set `released`, which shows that all older
-    /// lives have ended (§2).
+    /// Whether this report, which must come from the leader, counts as the leader's own seal. The record
+    /// names one life of the leader, and a report from that life always counts.
+    ///
+    /// Suppose that the leader has restarted, and the report comes from its new life. The old life may still
+    /// be acknowledging commits on an unreachable node. So the report counts only if the new life has
+    /// announced `released` in the record's epoch, which shows that all older lives have ended (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)

@@ -106,11 +106,11 @@ pub const OWNED: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// The operator also owns every parameter with one of these prefixes. The CRD's validation rules do not check
-/// prefixes, because iterating over all parameters would exceed the API server's cost limit (K23).
+/// The operator also owns every parameter whose name starts with one of these prefixes.
 ///
-/// The prefixes cover two parameters of PostgreSQL 19. `hosts_file` selects certificates by host name.
-/// `wal_sender_shutdown_timeout` can end a primary's clean shutdown before its standbys have all WAL (P23).
+/// Two of the entries protect parameters of PostgreSQL 19. `hosts_file` selects certificates by host name.
+/// `wal_sender_` matches `wal_sender_shutdown_timeout`. With that timeout set, a primary could finish a clean
+/// shutdown before its standbys have all WAL (P23).
 pub const OWNED_PREFIXES: &[&str] = &[
     "debug_",
     "hosts_file",

@@ -59,8 +59,9 @@ pub(crate) struct Context {
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// The last comparison of the roles' passwords with their Secrets: the number of PostgreSQL's run at
-    /// that time, and the Secrets. A restart of PostgreSQL begins a new run.
+    /// The Secrets with which the roles' passwords were last compared. The number is `ServerFacts::run` at
+    /// that time, a counter that grows whenever PostgreSQL starts or stops. When the Secrets or the counter
+    /// change, the leader compares the passwords again.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,

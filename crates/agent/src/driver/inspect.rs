@@ -93,7 +93,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the sender is a standby that rejects connections. Other starting servers report no timeline (P29).
+/// Whether the sender is a standby that runs but rejects connections. Such a standby announces `Starting`
+/// together with its timeline. A server that is merely starting up announces `Starting` too, but without a
+/// timeline (P29).
 pub(crate) fn rejects_connections(announced: &Announcement) -> bool {
     announced.condition == Condition::Starting && announced.timeline.is_some()
 }

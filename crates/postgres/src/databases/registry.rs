@@ -45,9 +45,14 @@ pub(super) struct RegistryEntry {
     /// The roles that were granted to this role because the resource asked for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The role that owned the database when `grants` were applied. The grants include default privileges on
-    /// this role's future tables, so revoking them needs its name. If `grants` is empty, this is the owner
-    /// that the resource asks for.
+    /// The name of the database's owner. It is stored for two reasons.
+    ///
+    /// The first is to revoke `grants`, which also cover the tables that the owner creates later. Suppose
+    /// that the database gets a new owner. Revoking the rights on future tables then needs the old owner's
+    /// name. So this field keeps the old name until the grants have been updated.
+    ///
+    /// The second is to recognize a new database. Suppose that a crash comes after `CREATE DATABASE`, but
+    /// before `oid` is stored. The next attempt then recognizes the database by its name and this owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
     /// The rights that each role was granted on the tables of the database.

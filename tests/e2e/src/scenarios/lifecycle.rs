@@ -149,13 +149,15 @@ fn priority(pod: &str, value: &Value) -> Value {
     json!({"spec": {"failover": {"priorities": {pod: value}}}})
 }
 
-/// Deletes the pod of a one-member cluster, first gracefully and then by force. A leader that stops must
-/// remove its address from the Service `pgwrite`, because another pod may get that address next (K3).
+/// Deletes the pod of a one-member cluster, first gracefully and then by force. Fails if the Service
+/// `pgwrite` ever has a stale address, one whose pod no longer runs. Another pod may get that address next,
+/// so a leader must remove its own address when it stops (K3).
 ///
-/// After the deletion by force, the test tolerates a stale address, because the pod's object is gone before
-/// an agent or the operator can remove the address.
+/// The deletion by force is an exception. Kubernetes drops the pod's object at once, before anybody can
+/// remove the address. So the test tolerates that one stale address.
 ///
-/// Here the member is back before the operator removes the address, so `tests/operator` tests that removal.
+/// The operator also removes stale addresses, but this scenario does not test that: the member is back before
+/// the operator acts. The tests in `tests/operator` cover the operator's part.
 pub(crate) async fn single(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("single").await?;
     let change = json!({"spec": {"instances": 1}});
