@@ -1,7 +1,9 @@
 //! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
-//! Instants from different machines are never compared, so the agent does not know when a request took
-//! effect. If a request extends a deadline, as a lease renewal does, count from *before* it was sent.
+//! The agent never compares this clock with another machine's. Suppose that it asks the API server to renew
+//! its lease, and the answer arrives a second later. The renewal took effect at some point in that second,
+//! but the agent cannot tell when. So it counts the lease from just *before* it sent the request. Do the same
+//! for any request that extends a deadline.
 
 use std::time::Duration;
 

@@ -53,8 +53,14 @@ impl ObservedCluster {
     }
 }
 
-/// Reads the cluster's objects. The pod template that is stored for rollbacks could be forged. So it is
-/// ignored if it grants more access to the node than the members have, unless `allow_host_access` is set.
+/// Reads the cluster's objects, and discards a stored pod template that cannot be trusted.
+///
+/// The operator keeps the last working pod template in a ConfigMap, so that it can roll back to it. Suppose
+/// that a user who may write ConfigMaps adds a `hostPath` volume to that template. The next rollback would
+/// then give the pods access to their nodes. So the template is discarded if it grants any such access that
+/// the members do not already have.
+///
+/// `allow_host_access` is the operator's flag that allows such access in all clusters. It skips this check.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,

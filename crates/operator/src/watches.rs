@@ -75,8 +75,15 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
             relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
             lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
             let now = hasher.finish();
-            // Skip renewals, which come every few seconds. A renewal changes `managedFields` but not `now`.
-            // If both are unchanged, the event may be the Lease's deletion, so it must not be skipped.
+            // Skip the event if the leader has only renewed the Lease, which happens every few seconds.
+            //
+            // We compare two hashes with those of the previous event. `now` covers the record, except for the
+            // field that renewals change. `written` covers `managedFields`, where the API server notes the
+            // time of each write. So after a renewal, `now` is the same and `written` differs.
+            //
+            // Comparing `now` alone is not enough. Suppose that somebody deletes the Lease. The event then
+            // shows the Lease as it last was, with the same record, and we would skip it. But a deletion
+            // leaves `written` unchanged too, and that tells it from a renewal.
             let mut hasher = DefaultHasher::new();
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
             let written = hasher.finish();

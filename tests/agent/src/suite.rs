@@ -260,9 +260,12 @@ fn replays(cluster: &TestCluster) -> bool {
     })
 }
 
-/// Runs a cluster whose agent is killed once in each scenario, after step `number`. If `spread` is `Some(n)`,
-/// `number` counts only `n` evenly spaced steps of the scenario. Returns how many scenarios succeeded, how
-/// many failed, and in how many the step never occurred.
+/// Runs the scenarios on a new cluster, and kills an agent once in each of them. Returns how many scenarios
+/// succeeded, how many failed, and in how many the step chosen for the kill never occurred.
+///
+/// If `spread` is `None`, the kill comes after step `number`. If it is `Some(n)`, the scenario is divided
+/// into `n` equal parts, and the kill comes after the first step of part `number`. For example, with 30 steps
+/// and `Some(3)`, the numbers 1, 2 and 3 choose the steps 1, 11 and 21.
 async fn run_with_kills(
     number: usize,
     spread: Option<usize>,

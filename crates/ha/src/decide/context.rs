@@ -17,7 +17,10 @@ use crate::wait_reasons::Awaited;
 /// A peer's announcement counts as fresh up to this age. A peer sends five announcements in that time.
 pub(super) const MAX_ANNOUNCEMENT_AGE: Duration = Duration::from_secs(1);
 
-/// `version` is `None` if the snapshot may be outdated; then no swap is allowed.
+/// The copy of the record on which a decision is based.
+///
+/// Suppose that the agent cannot read the record, or has heard of a newer one. It then decides with the copy
+/// that it has, which may be outdated. In that case `version` is `None`, and no swap can be ordered.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Snapshot<'a> {
     pub(super) record: &'a Record,
@@ -165,12 +168,17 @@ impl<'a> DecisionContext<'a> {
         self.view.settings.electable.contains(&self.me().name)
     }
 
-    /// Whether these sealed members satisfy every electorate (I4).
+    /// Whether the seals of the members in `sealed` satisfy every electorate of the record.
     ///
-    /// Each electorate names its standbys and its leader. It is satisfied by the seals of enough standbys, or
-    /// by its leader's seal alone. The leader's seal does not count while an older life may still be running:
-    /// - For the current leader, `leader_counts` says whether its seal counts.
-    /// - For an earlier leader, the seal counts unless that member is in `doubtful`.
+    /// An electorate names its standbys and the member that led when it was created. It is satisfied if
+    /// enough of the standbys have sealed. Normally it is also satisfied if that one member has sealed.
+    ///
+    /// But suppose that a leader's pod is deleted by force, and keeps running and acknowledging commits. The
+    /// member starts again on another node, with an older copy of the WAL, and seals there. If that seal
+    /// were enough, the older copy could win the election, and those commits would be lost.
+    ///
+    /// So the caller says whose seal is not enough alone. `leader_counts` is false if the current leader's
+    /// seal is not enough. `doubtful` lists the former leaders whose seal is not enough (§2, I4).
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,
@@ -182,8 +190,10 @@ impl<'a> DecisionContext<'a> {
         let missing = usize::from(!self.holds(Rule::EnoughSeals));
         let one = |electorate: &Electorate| {
             let recorded = leader.as_ref() == Some(&electorate.leader);
-            // `leader_counts` also applies to electorates from earlier terms of the current leader. That
-            // leader won an election since, so its WAL holds every acknowledged commit of those terms.
+            // Suppose that member A led and created this electorate. Later, a new life of A won an election,
+            // and the record now names that life. Because it won, its WAL holds every commit that was
+            // acknowledged in A's earlier term. So if its seal is enough for A's current electorate, it is
+            // enough for the old one too, even if A is in `doubtful`.
             let counts = if recorded { leader_counts } else { !doubtful.contains(&electorate.leader) };
             if counts {
                 electorate.satisfied_but_for(missing, sealed)

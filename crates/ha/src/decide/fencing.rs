@@ -121,8 +121,12 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
     false
 }
 
-/// The latest instant at which `acks` standbys had heard from this leader and had not sealed against its
-/// epoch. No successor was elected before that instant, because an election needs a seal from one of them.
+/// Returns the time from which the standbys' confirmations give this leader authority, or `None` if too few
+/// standbys have confirmed. A standby that has sealed against the leader's epoch does not count.
+///
+/// Suppose that a commit needs two standbys. Three standbys have confirmed announcements that the leader sent
+/// 1, 2 and 5 seconds ago. The result is then the time 2 seconds ago, because two standbys were still
+/// unsealed at that time. An election needs a seal from one of those two, so no successor existed yet.
 fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> Option<Instant> {
     let newest = ctx.record().current_electorate()?;
     let (members, acks): (BTreeSet<Incarnation>, u32) = match primary.map(|primary| &primary.names) {
