@@ -1,9 +1,16 @@
 //! The decisions of the member that the record names as the leader (§4 "every start as primary").
 //!
-//! To start as a primary, the member needs the fence token of a swap that it has just won, and its control
-//! file must show the recorded timeline. The member may get that token without an election, by a swap that
-//! raises the epoch, but only if none of its older lives can still lead. A member that cannot start as a
-//! primary starts as a standby, and then needs an election and a new timeline.
+//! The member starts PostgreSQL as a primary only if two things hold. It has just won a swap, and so holds a
+//! fence token. And PostgreSQL's control file shows the timeline that the record names.
+//!
+//! That swap need not be part of an election. Suppose that the leader's PostgreSQL has stopped, and no
+//! standby has taken over. Then the leader raises the epoch in the record, and this swap gives it the token.
+//!
+//! The member may do this only if it is sure that none of its older lives still leads. Suppose that its pod
+//! was replaced by one on another node. Then PostgreSQL may still be running on the old node.
+//!
+//! A member that may not start as a primary starts as a standby. To lead again, it must win an election and
+//! be promoted to a new timeline.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,11 +69,13 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
-/// The token is void in two cases:
-/// - The member sealed itself while it waited for the swap's response. It has thus promised to acknowledge
-///   nothing of that epoch, and the next election may count that seal (I2).
-/// - The member has already led in that epoch. When its PostgreSQL went down, it told its peers to elect a
-///   successor. This case covers every token from a lease renewal, because only a running leader renews.
+/// The member must not use the token in two cases:
+/// - It has already led in this epoch. Every successful swap yields a token, even one that only renews the
+///   lease. Suppose that the leader sends a renewal, and then its PostgreSQL goes down. The leader tells its
+///   peers to elect a successor. Then the response to the renewal arrives. If the member started PostgreSQL
+///   with that token, there could be two primaries.
+/// - It sealed itself while it waited for the response to its swap. With that seal it promised to acknowledge
+///   nothing of this epoch, and the next election may rely on the promise (I2).
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);

@@ -218,8 +218,9 @@ pub fn pod_phase(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.phase.as_deref()
 }
 
-/// Whether the leader is ready, and the write Service's EndpointSlice lists it with the record's epoch. A
-/// leader publishes its address there only when it may serve clients (§4 step 8).
+/// Whether the leader's pod is ready, and the write Service's EndpointSlice lists that pod with the record's
+/// epoch. The leader writes this entry itself. The entry alone does not prove that clients can connect: a new
+/// leader may write it during its promotion, while its gate is still closed (§4 step 8).
 fn is_writable(
     cluster: &PostgresCluster,
     observed: &ObservedObjects,

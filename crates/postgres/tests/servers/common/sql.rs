@@ -110,9 +110,13 @@ impl PgMember {
         checkpoint(&self.layout, || Sample::fixed(TIMEOUT)).await.unwrap();
     }
 
-    /// Dirties many pages on this primary and its standbys. After a standby's promotion, its checkpoint then
-    /// takes a minute, unless a fast one is requested. Freezing the checkpointer would not work as a delay,
-    /// because on PostgreSQL 19 a promotion can wait for every process.
+    /// Makes the checkpoint after a promotion slow, so that a test can act before that checkpoint ends.
+    ///
+    /// This primary writes many pages, and its standbys replay them. When one of the standbys is promoted,
+    /// its checkpoint takes a minute to write those pages, unless somebody requests a fast checkpoint.
+    ///
+    /// A test cannot freeze the checkpointer instead. On PostgreSQL 19 a promotion can wait for every process
+    /// of the server, so the promotion itself would hang.
     pub(crate) async fn write_many_pages(&self) {
         let pages =
             "CREATE TABLE public.pages AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)";
