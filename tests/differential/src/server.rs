@@ -153,8 +153,11 @@ impl RealServer {
         send(self.checkpointer.take(), Signal::CONT);
     }
 
-    /// Sends SIGTERM to the WAL receiver, as an agent does when it seals. The signal is needed because a
-    /// paused startup process does not stop the receiver, and `pg_terminate_backend` cannot stop it either.
+    /// Sends SIGTERM to the WAL receiver and waits until it is gone, as an agent does when it seals.
+    ///
+    /// Normally the startup process ends the receiver when `primary_conninfo` becomes empty. But the caller
+    /// has paused replay, and then the receiver keeps running. `pg_terminate_backend` cannot end a receiver
+    /// either, so this function sends the signal itself.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();

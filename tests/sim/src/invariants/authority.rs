@@ -1,10 +1,14 @@
 //! Checks that a primary stops itself when nobody can confirm that it still leads (I14).
 //!
-//! The check uses the true state of the network and the promises, not the messages that the primary received.
+//! The check finds the last moment at which the primary had authority. From that moment, the primary may keep
+//! running for the duration `settings.fence`, by its own clock. The check uses the true state of the network
+//! and the promises, not the messages that the primary received.
+//!
 //! A primary has authority while it can reach the API server, or as many unsealed peers as a commit needs.
-//! If it reaches these peers at different moments, the earliest moment counts. All of them were unsealed
-//! then, because a seal is never withdrawn. After it has lost its authority, the primary may keep running for
-//! the duration `settings.fence`, by its own clock.
+//! It need not reach those peers at the same time. Suppose that a commit needs two standbys. The primary last
+//! reaches A at second 1 and B at second 3, and finds each unsealed. A seal is never withdrawn, so B was
+//! unsealed at second 1 too. But A may have sealed by second 3. So the primary last had authority at
+//! second 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -120,8 +120,12 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
     next_backup::open_requests(info, requests)
 }
 
-/// A successful backup stays in `status.running` until the next `run_backup_step` finds it in the repository.
-/// Clearing `status.running` earlier would make the backup's request briefly appear as pending again.
+/// Makes the backup, and shows it in the repository's status as running or, if a request fails, as failed.
+///
+/// After a success, `status.running` stays set. The next `run_backup_step` clears it, and lists the finished
+/// backup in the same update. Suppose that a user has requested the backup with a PostgresBackup, and this
+/// function cleared the field. Then the operator would briefly find the backup neither running nor finished,
+/// and would set the PostgresBackup back to `Pending`.
 async fn back_up(
     context: &Context,
     destination: &Destination,

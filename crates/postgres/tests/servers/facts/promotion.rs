@@ -97,9 +97,11 @@ each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |l
     for waiter in waiters {
         noticed.push(tokio::time::timeout(TIMEOUT, waiter).await.expect("an answer").unwrap());
     }
-    // Without polling, every client would return as soon as recovery ends. So a late client proves polling.
-    // Comparing the clients with each other would not work on PostgreSQL 19. There, a signal early in the
-    // promotion wakes all clients, so they poll in step and return together.
+    // Measure the time from the end of recovery, as the server logged it, until the last client returned.
+    // Without polling, every client would return at once. So a late client proves that `pg_promote` polls.
+    //
+    // The test cannot rely on the clients returning at different times. On PostgreSQL 19, a signal early in
+    // the promotion wakes all of them. From then on they poll in step, and so they return together.
     let log = two.log();
     let complete = log.lines().find(|line| line.contains("archive recovery complete")).expect("it says so");
     let ended: f64 = complete.split('|').nth(1).unwrap().parse().unwrap();
