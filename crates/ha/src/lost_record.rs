@@ -13,10 +13,12 @@
 //! last swap. A later life of the same member may answer instead if it knows that the recorded one has ended.
 //!
 //! A *former member* has been removed from the cluster but still has a volume. It need not answer if no later
-//! epoch can have begun. That is certain if all of these hold (I3, I4):
+//! epoch can have begun. An epoch begins with an election, or when the leader raises the epoch and goes on
+//! leading. Both are ruled out if all of these hold (I3, I4):
 //! - No member in the record is sealed for a later epoch, so there was no election.
 //! - The cluster is not in asynchronous mode, where an election needs no quorum of seals.
-//! - The recorded life has answered, so it has not raised the epoch by itself unnoticed.
+//! - The recorded life itself has answered. Suppose that it raised the epoch and then ended. A later life of
+//!   the leader may know nothing of that swap, although the former member has seen it.
 //!
 //! **How to write the record.** Create an empty Lease before asking the members, then write the record to it
 //! with a compare-and-swap. Creating the Lease with the record in one request would be unsafe: the request
@@ -37,9 +39,12 @@ use crate::self_report::older_life_may_lead;
 use crate::types::{Boot, Epoch, MemberId, MemberName};
 use crate::view::{RecordView, View};
 
-/// Added to the restored record's generation if a former member did not answer. That member may be the only
-/// one that has seen the leader's last swap, and so may know a higher generation. Without the margin, it
-/// could return and tell its peers that the restored record is outdated.
+/// Added to the restored record's generation if a former member did not answer.
+///
+/// Suppose that the leader's last swap succeeds, but the response is lost. Only a former member reads the new
+/// version before the record is deleted. That member does not answer, so the operator restores the version
+/// before it. Later the member returns and announces the generation that it has seen. Without the margin, its
+/// peers would take the restored record for outdated.
 const GENERATION_MARGIN: u64 = 2;
 
 /// A member's answer when the operator asks what it knows of a lost record.

@@ -162,9 +162,11 @@ impl World {
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // An attempt fails with `Silent` if an answer is merely late. After the last fault (`calm`),
-                // keep any other reason from an earlier attempt, because `check_record_restored` reports
-                // `Silent` as a violation.
+                // Remember why the attempt failed, with one exception: after the last fault (`calm`),
+                // `Silent` does not replace another reason. Suppose that one attempt finds that the record
+                // needs a human. In the next attempt an answer is merely late, so it fails with `Silent`. If
+                // we remembered that, `check_record_restored` would not know that a human is needed, and
+                // would report a false violation.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {

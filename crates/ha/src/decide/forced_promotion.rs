@@ -31,8 +31,11 @@ use super::context::DecisionContext;
 use super::new_term::new_electorate;
 use super::votes::Vote;
 
-/// The time allowed for a safe election. The member named in the request waits this long before it seals,
-/// unless enough peers also think that the leader has failed. It waits again before forcing its promotion.
+/// How long the member named in the request waits, to give a safe election a chance. It may wait twice.
+///
+/// Suppose that the member thinks that the leader has failed, but too few peers agree to win an election.
+/// Then it waits this long before it seals without them. Once it is sealed, it waits this long for the seals
+/// of its peers. Only if they still do not elect it does it force its promotion.
 const SAFE_ELECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Whether a human has forced this member to lead in the current epoch, and the member accepts.

@@ -1,4 +1,5 @@
-//! Writes the members' `problem` and `parametersRefused` to the status while there is no leader (K19).
+//! Writes the members' problems to the status while there is no leader to do so. These are the fields
+//! `problem`, `parametersRefused` and `recovering` of each member (K19).
 //!
 //! One member writes for all: the one with the lowest name among those that were heard recently. The rest of
 //! the status stays as the last leader wrote it.
