@@ -328,7 +328,9 @@ fn a_missing_lease_is_waited_for_as_a_silent_holder_is() {
     assert!(one.leads(second(18)) && !one.leads(second(19)));
 }
 
-/// Another candidate may have won a Lease that existed only between the two reads, and may still lead.
+/// A candidate finds the Lease missing twice, 20 s apart, and then creates it. It must still wait before it
+/// takes the Lease. Suppose that another candidate created and won the Lease during those 20 s, and that the
+/// Lease was deleted again. Then that candidate may still lead.
 #[test]
 fn a_lease_that_is_missing_again_is_waited_for_again() {
     let mut one = candidate();

@@ -38,9 +38,12 @@ pub fn substitute(
     let Some(tls) = &cluster.spec.tls else { return };
     let current = observed.certificates.server.as_ref();
     let current = current.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
-    // Older agents would refuse the user's certificate, because they expect the leader's host name in it.
-    // So begin to use it only when the last good pod template has the current agent image. Until then, a
-    // failed roll-out could return to that template and bring an older agent back.
+    // Do not switch to the user's certificate while an older agent could still run. Such an agent expects the
+    // certificate to name the leader's host, and would refuse the user's.
+    //
+    // Suppose that a new agent image is being rolled out, and the roll-out fails. Then the operator goes back
+    // to the last good pod template, the last one with which all members were ready. That brings the older
+    // agent back. So wait until that template has the current agent image, too.
     let containers = observed.last_good_pod().and_then(|pod| pod.init_containers).unwrap_or_default();
     let agent = containers.into_iter().find(|it| it.name == names::INSTALL_CONTAINER).and_then(|it| it.image);
     if current.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {

@@ -50,8 +50,11 @@ pub(super) async fn reconcile(
     context: Arc<DatabasesContext>,
 ) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    // Take the cluster's entry out now, and put it back unless no resource refers to the cluster any more.
-    // Removing it only at the end could erase what a newly created resource has added to it meanwhile.
+    // `referenced_clusters` maps each cluster to the namespaces of its resources, and the watches add to it.
+    // Take this cluster's entry out of the map now. It goes back in below, unless no resource is left.
+    //
+    // Suppose that we removed the entry only at the end. We find no resources. Then a user creates one, and
+    // the watch adds its namespace to the entry. Then we remove the entry, and the new resource is forgotten.
     let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_resources(&context, &key.0, &key.1, &from));
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));

@@ -28,8 +28,10 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     ensure!(facts.fence_xid.is_some() && facts.first_record.is_some(), "the first transaction is not known");
     let settings = context.configuration(None, &facts.names, GateState::Open)?;
-    // The promise must name this life as the last one that won a term (`led`). That entry can be missing if a
-    // seal was interrupted, or if an older agent version wrote the promise (§2).
+    // Before clients get in, make sure that the promise's field `led` names this life as a running leader. A
+    // later life of this member learns from `led` that this life may still be serving. The field was normally
+    // set when this life took over. But an older agent version may not have written it, and a seal that was
+    // interrupted may have left it out of date (§2).
     if context.promise.get().led.as_ref() != Some(leader) {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
@@ -51,9 +53,12 @@ pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Res
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // Clear `closed_by_this_agent` before opening the gate: while that flag is set, a promotion terminates no
-    // client sessions. Set `facts.gate` only after success, so that a cancelled attempt is repeated. That
-    // field may thus say `Closed` for an open gate, which is safe because a promotion does not rely on it.
+    // `closed_by_this_agent` tells a promotion that there are no client sessions to terminate. So clear it
+    // before any client can get in.
+    //
+    // Set `facts.gate` only after the gate has opened. Suppose that this attempt is cancelled halfway. Then
+    // `facts.gate` still says `Closed`, so upkeep tries again. The gate may already be open in the meantime.
+    // That is safe, because a promotion closes the gate whatever `facts.gate` says.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);

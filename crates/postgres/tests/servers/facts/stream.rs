@@ -51,7 +51,8 @@ each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| 
         .option("--pgdata", lab.path().join("copy"))
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
-        // The clone must last until it reports a flush position, after half of `wal_sender_timeout`.
+        // Slow the clone down. The primary asks it for its flush position only after half of
+        // `wal_sender_timeout`. A faster clone would finish before that, and never acknowledge the commit.
         .arg("--max-rate=6M")
         .arg("--no-password")
         .run(TIMEOUT * 3, |_| {})
