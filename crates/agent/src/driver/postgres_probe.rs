@@ -126,9 +126,16 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     }
 }
 
-/// Estimates when the newest WAL arrived, as the time of the upstream's last message. New WAL cannot have
-/// arrived before the previous probe began, so the estimate is never earlier than that. A message without new
-/// WAL, such as a keepalive, does not move the estimate.
+/// Estimates when this standby last received new WAL. The protocol takes new WAL as a sign that the upstream
+/// is alive.
+///
+/// PostgreSQL reports only when the upstream's last message arrived, and that message may be a mere
+/// keepalive. So its time is used only if the WAL has grown since the previous probe. Otherwise the old
+/// estimate stays.
+///
+/// Suppose that the wall clock jumps forward after the message arrives. Then the message looks older than it
+/// is. But the previous probe did not see the new WAL yet, so the estimate is never earlier than the start of
+/// that probe.
 fn last_arrival(seen: &Standby, before: &ProbedState) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {

@@ -131,11 +131,12 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
     ctx.epoch_seen_at().after(GATE_HEAD_START)
 }
 
-/// Whether this member delays starting PostgreSQL, to leave shared disks and CPUs to a new leader. Only
-/// members outside the electorate wait, and only briefly.
+/// Whether this member should wait before it starts PostgreSQL. A member outside the electorate waits for up
+/// to `GATE_HEAD_START` after it sees a new epoch. This leaves shared disks and CPUs to the new leader while
+/// that leader works to open its gate.
 ///
-/// The wait ends early if the leader is short of standbys, that is, if the electorate has fewer `acks` than
-/// the settings ask for. This member then starts as soon as the epoch is committed (§4 step 9).
+/// Suppose that the leader is short of standbys: its electorate has fewer `acks` than the settings ask for.
+/// Then this member stops waiting as soon as the epoch is committed (§4 step 9).
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();

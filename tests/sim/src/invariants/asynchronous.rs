@@ -8,16 +8,19 @@ use ha::{Handover, Record};
 use crate::dice::SECOND;
 use crate::world::World;
 
-/// `maxLag` for this seed, in WAL records. Clients write 40 records in about two seconds, so a lagging member
-/// can exceed that limit. No member ever exceeds 2^20.
+/// Chooses `maxLag` for this seed, in WAL records. A third of the seeds get a limit so high that no member
+/// ever exceeds it. The others get 40 records. Clients write that many in about two seconds, so in those
+/// seeds a member can fall too far behind to win.
 pub(crate) fn max_lag(seed: u64) -> u64 {
     if seed.is_multiple_of(3) { 1 << 20 } else { 40 }
 }
 
 /// How many WAL records the leader may write between two of its announcements.
 const RECORDS_PER_HEARTBEAT: u64 = 20;
-/// A member that wins within this time after the start of a switchover must have all WAL. A member that lacks
-/// WAL has to wait ten seconds. The check allows two seconds less, because that member's clock may run fast.
+/// For this long after the start of a switchover, the winner must have all of the old leader's WAL.
+///
+/// The protocol lets a member with less WAL win only after ten seconds. But the member measures that time on
+/// its own clock, which may run fast. So the check covers only the first eight seconds.
 const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
@@ -30,8 +33,11 @@ impl World {
         let Some((_, written)) = self.api.record.lease_millis.zip(self.api.record.written) else {
             return false;
         };
-        // A standby measures its lag from the highest WAL position of the leader that it knows. The record
-        // has the position at the last lease renewal. The leader's last announcement may have a higher one.
+        // Estimate the highest position of the leader that a standby may know, because the standby measures
+        // its lag from there. Suppose that the leader stores its position in the record, writes more WAL, and
+        // announces the new position. Then the standby knows a higher position than the record does. As an
+        // upper bound for the announced position, take the last acknowledged commit plus
+        // `RECORDS_PER_HEARTBEAT`.
         let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
         let left = self.members.iter().filter(|member| !member.zombie).filter_map(|it| it.data.as_ref());
         let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();
