@@ -88,16 +88,21 @@ pub struct Announcement {
     /// The sender suspects that the leader of this epoch has failed. This is a pre-vote: the sender seals
     /// only when enough peers agree.
     pub suspects: Option<Epoch>,
-    /// The record names the sender, but the sender has given up the lead. It runs no primary, and none of
-    /// its older lives can still run. The peers may then start an election without waiting for a timeout. The
-    /// sender's seal alone satisfies each electorate that was created while it led (§2).
+    /// The sender is the leader in the record, but has stopped leading. It runs no primary, and it knows that
+    /// all of its older lives have ended. So its peers may start an election without waiting for a timeout.
+    ///
+    /// If the sender also seals, that seal counts as the leader's own, even if the record names an older life
+    /// of the sender. A leader has every commit that it acknowledged, so its seal alone satisfies the
+    /// electorates of its terms (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
     pub streams_from: Option<MemberId>,
     pub flushed: Option<Lsn>,
-    /// Peers may use the sender as the source of a rewind: it leads, and its control file shows the record's
-    /// timeline (§4 step 10).
+    /// Peers may use the sender as the source of a rewind. The leader sets this once its control file shows
+    /// the record's timeline and its epoch is committed. With `whenShort: block` it waits at most
+    /// `shrinkAfter` for the epoch to be committed, because it may need the diverged peer for that (§4 step
+    /// 10, I12).
     pub rewind_source: bool,
     /// The oldest WAL position that the leader can still send. A standby whose WAL ends before this position
     /// can never stream from this leader. `None` if the position is unknown or the sender is not the leader.
@@ -105,8 +110,13 @@ pub struct Announcement {
     pub wal_begins: Option<Lsn>,
     /// Confirms the newest announcement that the sender has received from each peer.
     pub echoes: BTreeMap<MemberName, Echo>,
-    /// An older life of the sender may still be running as a primary. The sender's seal then counts only in
-    /// electorates that list it as a standby, not in those that were created while it led (§2).
+    /// An older life of the sender was the leader, and may still be running as a primary. An election then
+    /// counts the sender's seal only as the seal of a standby.
+    ///
+    /// Normally a leader's seal alone satisfies the electorates of its terms, because the leader has every
+    /// commit that it acknowledged. But suppose that the leader's pod is deleted by force and keeps running.
+    /// The member starts again on another node, with an older copy of the WAL, and seals. If that seal were
+    /// enough, the older copy could win, and commits that the old life acknowledged would be lost (§2).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_life: bool,
     /// For display only: whether PostgreSQL needs a restart to apply changed parameters.

@@ -70,7 +70,8 @@ impl DesiredCluster {
     }
 }
 
-/// Returns `None` if the spec is invalid. The operator then changes nothing.
+/// Returns `None` if the spec is invalid. The operator then applies nothing from the spec, but it still
+/// empties stale EndpointSlices and reports the cluster's status.
 pub fn build(
     observed: &ObservedCluster,
     validation: &Validation,

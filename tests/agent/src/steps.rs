@@ -42,8 +42,11 @@ struct StepLog {
 
 struct KillOrder {
     member: String,
-    /// Selects the step after which the agent is killed to prepare the scenario. That kill resets this field
-    /// to `None`. Only then are steps recorded in `taken`.
+    /// Selects the step for an extra kill, which comes before the kill at `kill_after`.
+    ///
+    /// Suppose that a scenario tests an agent that restarts just after it has won an election. Then `prelude`
+    /// matches the step that wins. The agent is killed after that step, and this field becomes `None`. The
+    /// scenario begins only now: steps are recorded in `taken` and compared with `kill_after` from here on.
     prelude: Option<fn(&str) -> bool>,
     kill_after: Option<AgentStep>,
     /// How many times the agent had started when it was killed at `kill_after`. `None` before that kill.

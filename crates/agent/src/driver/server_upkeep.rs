@@ -87,7 +87,11 @@ impl Upkeep {
         }
     }
 
-    /// When this task competes with another act, it counts as these protocol actions.
+    /// Returns the protocol actions from which the driver computes this task's urgency.
+    ///
+    /// The driver runs one act or task at a time, and a more urgent one replaces the one that is running.
+    /// A restart stops PostgreSQL, so it is as urgent as a fast stop. All other tasks return an empty list,
+    /// which has the lowest urgency. So any action of the protocol can interrupt them.
     pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
         match self {
             Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],

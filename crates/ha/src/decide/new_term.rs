@@ -92,10 +92,14 @@ pub(super) fn new_electorate(
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
         .filter(|said| settings.electable.contains(&said.member.name))
-        // A vote reports where a sealed peer's WAL ends. A diverged peer cannot help to commit the epoch,
-        // because its rewind must wait until the epoch is committed (I12).
-        // In a switchover, a peer may not have voted yet. A peer that considers the old leader failed is
-        // about to seal, so it is included if its log is a prefix of the new leader's.
+        // Keep only the peers whose WAL is a prefix of the new leader's. Any other peer needs a rewind
+        // first, and a rewind normally waits until the epoch is committed. So that peer could not help to
+        // commit the epoch (I12).
+        //
+        // A peer's vote says where its WAL ends, but the vote may not have arrived yet. Suppose that the old
+        // leader stops for a switchover and seals. Its seal is enough for the election, so this member can
+        // win before the other standbys have voted. A standby that already suspects the old leader is about
+        // to seal. So for such a standby, use the WAL position in its announcement instead.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {
