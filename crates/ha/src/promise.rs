@@ -50,9 +50,14 @@ pub struct Promise {
     /// The last life of this member that won a term. It is stored before PostgreSQL leaves recovery. `None`
     /// if the member never led, or if an older agent version wrote the promise.
     ///
-    /// That life may still run as a primary on another node, unless it has set `led.stopped` after a clean
-    /// stop and a seal. While a later life cannot rule out such a primary, its seal does not count in the
-    /// electorates of the terms that this member led (§2).
+    /// A later life uses it to tell whether an old primary may still be running. Suppose that the leader's
+    /// pod is deleted by force, but keeps running on an unreachable node. The member starts again on another
+    /// node, with an older copy of the WAL, and seals itself. A leader's seal alone satisfies an electorate,
+    /// so the old copy could win an election, and the old primary's latest commits would be lost. So while
+    /// the life in `led` may be running, this member's seal does not count for the terms that it led.
+    ///
+    /// A life that stops cleanly and seals itself sets `led.stopped`, to tell later lives that it no longer
+    /// runs a primary (§2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
 }
@@ -75,14 +80,16 @@ impl Promise {
         }
     }
 
-    /// Stores `record` if it supersedes `last_record`.
+    /// Stores `record` if it supersedes `last_record`. If `record` names the current life (`me` and `boot`)
+    /// as leader, also stores this life in `led`.
     ///
-    /// If `record` names the current life (`me` and `boot`) as leader, also stores this life in `led`, even
-    /// if the news comes too late for it to lead. If an older life stayed in `led`, this member's seal might
-    /// not count in the new term's electorate, and that could block the next election.
+    /// `led` changes even if this life never gets to lead. Suppose that it wins an election, but learns of
+    /// its win too late to promote. The next election must still satisfy the electorate of that term, and may
+    /// need this member's seal for it. If `led` still named an older life that may be running, the seal
+    /// would not count, and the election could get stuck.
     ///
-    /// Forgetting older lives is safe: an election's winner holds every commit that those lives reported to
-    /// clients, and they cannot complete any more commits (§2).
+    /// It is safe to forget the older life. An election's winner holds every commit that older lives reported
+    /// to clients, and they cannot complete any more commits (§2).
     pub fn keep(&mut self, record: &Record, me: &MemberId, boot: Boot) {
         if self.last_record.as_ref().is_some_and(|kept| !record.supersedes(kept)) {
             return;

@@ -1,7 +1,10 @@
 //! Step 4 of a reconciliation: writes the desired state. It is safe to interrupt this step after any write.
 //!
-//! The StatefulSet is written after the RBAC objects, Secrets and Services, because its pods need them. It
-//! also comes after the record, because a missing record counts as lost once volumes exist (K15).
+//! The StatefulSet is written after the RBAC objects, Secrets and Services, because its pods need them.
+//!
+//! It is also written after the record. Suppose that it came first, and the operator crashed between the two
+//! writes. The next reconciliation would find a StatefulSet, perhaps with volumes, but no record. Such a
+//! cluster may have data, so the operator would take the record for lost and not create a new one (K15).
 //!
 //! `write_objects` destructures the desired state without `..`, so the compiler reports a forgotten object.
 

@@ -242,7 +242,10 @@ pub struct Pod {
     /// Identifies this run of the supervisor.
     pub boot: Boot,
     pub agent: Option<Agent>,
-    /// When the agent was last alive. `u64::MAX` if this is only backends that outlived their postmaster.
+    /// When the agent was last alive. The supervisor kills PostgreSQL if that was too long ago.
+    ///
+    /// `u64::MAX` marks a `Pod` that is not a real pod. When backends outlive their postmaster, the simulator
+    /// moves them into an extra `Pod`, which no supervisor watches (`zombie.rs`).
     pub beat: u64,
     /// Identifies this run of PostgreSQL.
     pub pg: u64,

@@ -290,7 +290,9 @@ impl World {
             self.cut_power(m);
             self.restore_dice(Moment::Elected);
         } else if self.fires_trigger(Moment::Won, 800) {
-            // The API server answers again after about 2 s, just as the agent gives up and reads the record.
+            // Drop all of the API server's responses to the winner for about 2 s, starting with the response
+            // to its win. That is how long the agent waits for a response. Then its request times out and it
+            // reads the record, just as responses get through again.
             let back = self.dice.millis(1_980, 2_150);
             self.say(|| format!("FAULT pg-{m}: its questions to the API server are not answered"));
             self.api.deaf.insert(m, self.now + back);
