@@ -17,8 +17,8 @@
 //! leading. Both are ruled out if all of these hold (I3, I4):
 //! - No member in the record is sealed for a later epoch, so there was no election.
 //! - The cluster is not in asynchronous mode, where an election needs no quorum of seals.
-//! - The recorded life itself has answered. Suppose that it raised the epoch and then ended. A later life of
-//!   the leader may know nothing of that swap, although the former member has seen it.
+//! - The recorded life itself has answered. The answer of a later life is not enough: the recorded life may
+//!   have raised the epoch just before it ended, and only the former member may have seen that swap.
 //!
 //! **How to write the record.** Create an empty Lease before asking the members, then write the record to it
 //! with a compare-and-swap. Creating the Lease with the record in one request would be unsafe: the request

@@ -1,7 +1,7 @@
 //! Compares the contents of the database with the test client's logs of attempted writes.
 //!
 //! An acknowledged write must exist exactly once. A refused write must be absent. A write with an unknown
-//! outcome may be present or absent. A row without a logged attempt is a violation too (S2).
+//! outcome may be present or absent. A row that no writer attempted is a violation too (S2).
 //! Each check is a pure function, and has a test in which it finds a violation.
 
 pub(crate) mod appends;
@@ -44,7 +44,7 @@ pub(crate) struct Verdict {
     pub(crate) moved: u64,
     /// List positions that hold no append or more than one. The count covers the appends of all writers.
     pub(crate) holes: u64,
-    /// Balances that do not match the stored transfers, plus 1 if their sum is wrong and 1 if any is missing.
+    /// Accounts whose balance contradicts the transfers. A wrong total and missing accounts add 1 each.
     pub(crate) unbalanced: u64,
     /// Writes that an old primary acknowledged, although they began after a newer primary's first
     /// acknowledgment.

@@ -196,7 +196,8 @@ fn leader_has_last_copy(world: &World) -> bool {
 }
 
 /// Checks that the cluster has recovered (L1). The leader must have an open gate and acknowledge commits. The
-/// other members must follow it. In quorum mode, the record must also have one electorate with all standbys.
+/// other members must follow it. In quorum mode, the record must also have only one electorate, which lists
+/// every standby that has a usable copy.
 fn check_recovered(world: &mut World) {
     let Some(leader) = world.leader() else {
         world.report_violation("L1: nobody is recorded as leader".to_owned());

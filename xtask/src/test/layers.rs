@@ -164,7 +164,7 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
     Ok(counts)
 }
 
-/// The major version for the tests of the test client, and the default for the tests of the agent.
+/// The default major version for the layer `agent`. The tests of `matriarch-client` use only this version.
 const AGENT_MAJOR: u8 = 17;
 
 /// Runs real supervisors, agents and PostgreSQL servers against a fake API server. The test program runs

@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 pub(crate) struct ProcessHandle(AsyncFd<OwnedFd>);
 
 impl ProcessHandle {
-    /// Returns `None` if the process has exited or cannot be opened.
+    /// Returns `None` if the process no longer exists or cannot be opened.
     #[expect(
         unsafe_code,
         reason = "tokio has no other way to wait for a descriptor that is none of its own kinds"

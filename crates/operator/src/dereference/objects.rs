@@ -38,8 +38,8 @@ pub struct ObservedObjects {
     pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
-    /// For each unscheduled pod whose volume is tied to one node: the node label that the volume requires,
-    /// and the node with that label. The key is the claim's name.
+    /// The volume claims of unscheduled pods, by name, if their volume is tied to one node. Each entry holds
+    /// the node label that the volume requires, and the node with that label.
     pub hosts: BTreeMap<String, (VolumeHost, NodeLookup)>,
     /// The newest Kubernetes warning event for each pod that is missing or does not start, by pod name.
     pub warnings: BTreeMap<String, String>,

@@ -47,7 +47,7 @@ each_major!(i7_real_names_follow_the_proof_and_release_the_right_commits, async 
     assert_eq!(ended, 1);
     let client = one.client().await;
     tokio::time::timeout(TIMEOUT, client.execute(INSERT, &[])).await.expect("acknowledged").unwrap();
-    // The only listed standby is not connected. A commit must wait, which proves the setting is not empty.
+    // List only a standby that is not connected. If the new value is in effect, a commit must wait.
     let absent = PgMember::new(&lab, 9);
     one.set_names(any_of(&[&absent])).await;
     let waits = tokio::time::timeout(Duration::from_millis(500), client.execute(INSERT, &[])).await;

@@ -76,7 +76,6 @@ pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
 
 /// Tests asynchronous mode, in which the leader holds a time-limited lease. Fails if:
 /// - the primary stops when its lease expires, even though all peers confirm it as leader;
-/// - a failover happens before the lease expires;
 /// - lost commits are not reported;
 /// - a switchover loses data;
 /// - a switchover waits for the electorate, although the electorate is empty in this mode.
