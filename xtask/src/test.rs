@@ -10,7 +10,6 @@ mod environments;
 mod layers;
 
 use std::process::ExitCode;
-use std::sync::mpsc;
 use std::thread;
 use std::time::Instant;
 
@@ -124,9 +123,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         Some(Layer::E2e) if arguments.all && arguments.names.is_empty() => &[Layer::E2e, Layer::Environments],
         Some(layer) => std::slice::from_ref(layer),
         None => {
-            results = run_layers_without_nodes(arguments)?;
-            let rest = &[Layer::Chart, Layer::E2e, Layer::Environments];
-            if arguments.all { rest } else { &rest[..2] }
+            results = run_layers_without_kubernetes(arguments)?;
+            let rest = &[Layer::Operator, Layer::Chart, Layer::E2e, Layer::Environments];
+            if arguments.all { rest } else { &rest[..3] }
         }
     };
     for layer in layers {
@@ -159,27 +158,22 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs the layers that need no Kubernetes nodes. Tests with servers mostly wait, so a second thread uses the
-/// idle processor time. That thread compiles the rig and the product, and then runs the simulators.
-fn run_layers_without_nodes(arguments: &Arguments) -> Result<Vec<LayerResult>> {
+/// Runs the first five layers. Tests with PostgreSQL servers mostly wait, so a second thread uses the idle
+/// processor time: it runs the simulators, and compiles what the later layers need.
+fn run_layers_without_kubernetes(arguments: &Arguments) -> Result<Vec<LayerResult>> {
     // Both threads need these packages, and apt cannot run twice at the same time.
     packages::ensure_installed()?;
-    let (report_rig_built, rig_built) = mpsc::channel();
     thread::scope(|scope| {
-        let background = scope.spawn(move || {
+        let background = scope.spawn(|| {
             // On Linux, `nice` lowers the priority of only this thread and the processes that it starts.
             rustix::process::nice(19).context("lowering the priority of the simulators")?;
             // Ignore build errors here: the layer that needs a program builds it again and reports them.
             let _ = Cache::open().and_then(|cache| RigPrograms::ensure(&cache, KUBERNETES));
-            let _ = report_rig_built.send(());
             let _ = images::programs("release", &[]);
             anyhow::Ok(Layer::Sim.measure(|| Layer::Sim.run(arguments)))
         });
         let foreground = [Layer::Tidy, Layer::Unit, Layer::Postgres, Layer::Agent];
         let mut results = Vec::from(foreground.map(|layer| layer.measure(|| layer.run(arguments))));
-        // The operator's tests need the rig's programs, and two builds of them must not run at once.
-        let _ = rig_built.recv();
-        results.push(Layer::Operator.measure(|| Layer::Operator.run(arguments)));
         results.push(background.join().map_err(|_| anyhow!("the thread of the simulators panicked"))??);
         Ok(results)
     })
