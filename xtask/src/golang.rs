@@ -14,8 +14,10 @@ use crate::{command, conda};
 /// The Kubernetes version whose Go module is checked in. Others come from conda-forge or need [`resolve`].
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
-/// Without inlining and debug information, Go compiles the rig in a third less time.
-const COMPILER_FLAGS: &str = "all=-l -dwarf=false";
+/// Large packages in which the rig spends little time. Go compiles them much faster without inlining. The
+/// other packages keep inlining, because the API server would otherwise need 50% more CPU time.
+const WITHOUT_INLINING: [&str; 5] =
+    ["k8s.io/client-go", "k8s.io/kubernetes", "k8s.io/kubectl", "sigs.k8s.io/kustomize", "helm.sh"];
 
 const CONTAINERD_PROGRAMS: &[(&str, &str)] = &[
     ("containerd", "github.com/containerd/containerd/v2/cmd/containerd"),
@@ -144,7 +146,7 @@ impl GoModule {
     }
 
     fn ensure(&self, cache: &Cache, toolchain: &str) -> Result<PathBuf> {
-        let mut key = Key::new("go 2").with(toolchain).with(self.tags).with(&self.linker_flags);
+        let mut key = Key::new("go 3").with(toolchain).with(self.tags).with(&self.linker_flags);
         for (name, text) in &self.files {
             key = key.with(name).with(text);
         }
@@ -167,7 +169,9 @@ impl GoModule {
         for (program, package) in self.programs {
             let mut build = go(source.path(), "readonly");
             build.args(["build", "-v", "-trimpath", "-tags", self.tags, "-ldflags", &self.linker_flags]);
-            build.args(["-gcflags", COMPILER_FLAGS]).arg("-o").arg(directory.join(program)).arg(package);
+            build.arg("-gcflags=all=-dwarf=false");
+            build.args(WITHOUT_INLINING.map(|root| format!("-gcflags={root}/...=-dwarf=false -l")));
+            build.arg("-o").arg(directory.join(program)).arg(package);
             command::run(&format!("build {program}"), build)?;
         }
         Ok(())
