@@ -104,7 +104,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| control::operator_upgraded(world)),
     scenario!("bad-input", "manifests that are refused, each with its message", rig: false,
         |world| input::refused(world)),
-    scenario!("corrections", "mistakes before the first primary: each is reported, and corrected by an edit", rig: true,
+    scenario!(long "corrections", "mistakes before the first primary: each is reported, and corrected by an edit", rig: true,
         |world| first_primary::corrected(world)),
     scenario!("bad-parameter", "a parameter that only PostgreSQL refuses", rig: false,
         |world| rollout::bad_parameter(world)),
