@@ -81,7 +81,7 @@ spec:
                 - name
                 type: object
               existing:
-                description: Name of the existing backup that this object represents, as in the repository. Set by the operator.
+                description: Name of the backup in the repository, if this object represents an existing one. Set by the operator.
                 maxLength: 63
                 minLength: 1
                 type: string

@@ -142,8 +142,8 @@ spec:
                         encryptionSecret:
                           description: |-
                             Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. When
-                            left out, the operator generates the Secret `<cluster>-backup-key` once. Keep a copy of the passphrase
-                            outside this Kubernetes cluster, because every restore needs it.
+                            left out, the operator generates the immutable Secret `<cluster>-backup-key`. Keep a copy of the
+                            passphrase outside this Kubernetes cluster, because every restore needs it.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -344,7 +344,7 @@ spec:
                       backup on Sundays and an incremental backup on all other days. The default time of day is derived from
                       the cluster's UID and lies between 00:00 and 04:00 UTC.
                     items:
-                      description: A recurring backup. If scheduled runs were missed, a single backup is made once the cluster has a leader.
+                      description: A recurring backup. After missed runs, a single backup is made as soon as the cluster has a leader.
                       properties:
                         cron:
                           description: A cron expression with five fields in UTC, such as `0 1 * * 0` (Sundays at 01:00), or `@daily`.
@@ -664,9 +664,8 @@ spec:
                   mode:
                     default: quorum
                     description: |-
-                      With `quorum`, a failover loses no acknowledged write. With `async`, the new primary may be up to
-                      `maxLag` behind the old primary's last known WAL position. Writes after that position may also be
-                      lost.
+                      With `quorum`, a failover loses no acknowledged write. With `async`, it may lose up to `maxLag` of WAL
+                      before the old primary's last known position, and all writes after that position.
                     enum:
                     - quorum
                     - async
@@ -718,9 +717,9 @@ spec:
                   replaceAfter:
                     description: |-
                       How long a member's pod may be unschedulable before the operator abandons the member's volume and
-                      clones the member on another node. When left out, the operator waits forever. The operator does not
-                      wait if the member's Node is gone or has the taint `node.kubernetes.io/out-of-service`. A volume is
-                      never abandoned while its data may be needed.
+                      clones the member on another node. When left out, there is no time limit. With or without a limit, the
+                      operator does not wait if the member's Node is gone or has the taint
+                      `node.kubernetes.io/out-of-service`. A volume is never abandoned while its data may be needed.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -2017,7 +2016,7 @@ spec:
                     format: int64
                     type: integer
                   lsn:
-                    description: The end of the WAL that was kept, such as `16/B374D848`.
+                    description: Where the member's WAL ended before the promotion, such as `16/B374D848`.
                     maxLength: 17
                     type: string
                   member:
@@ -2025,7 +2024,7 @@ spec:
                     maxLength: 63
                     type: string
                   timeline:
-                    description: The timeline at the end of the WAL that was kept.
+                    description: The timeline on which the member's WAL ended before the promotion.
                     format: int64
                     type: integer
                 required:
@@ -2172,7 +2171,7 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation that the operator last acted on.
+                description: The `metadata.generation` that the operator last acted on.
                 format: int64
                 type: integer
               phase:
@@ -2189,11 +2188,11 @@ spec:
                 type: string
               pinned:
                 description: |-
-                  The defaults that the operator chose for omitted fields of the spec. For information only: members can
-                  write to the status, so the operator does not rely on this field (K24).
+                  The defaults that the operator chose for omitted fields of the spec. This is only a report. The
+                  operator stores its choices in a ConfigMap, because members can write to the status (K24).
                 properties:
                   agentImage:
-                    description: Image of the agent. A newer image is used only once the pods are replaced for some other reason (K12).
+                    description: Image of the agent. It is updated only when the pods are replaced for some other reason (K12).
                     maxLength: 512
                     type: string
                   image:

@@ -190,8 +190,8 @@ spec:
                 x-kubernetes-list-type: map
               reported:
                 description: |-
-                  Digest of the desired state that the conditions refer to. As long as the desired state has this
-                  digest, the operator keeps the conditions while it waits for a new leader's report.
+                  Digest of the desired state that the conditions refer to. After a change of leader, the operator keeps
+                  the conditions until the new leader reports, unless the desired state has changed.
                 maxLength: 64
                 type: string
               secret:
