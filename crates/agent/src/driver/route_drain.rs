@@ -36,8 +36,8 @@ struct DrainState {
     was_leader: bool,
     /// Since when the record names another leader.
     other_leader_since: Option<Instant>,
-    /// Since when this member has been a standby while no other member leads.
-    without_leader_since: Option<Instant>,
+    /// The times of the first and the latest call of `keeps_gate_closed` while no other member leads.
+    closed_without_leader: Option<(Instant, Instant)>,
 }
 
 impl RouteDrain {
@@ -55,7 +55,6 @@ impl RouteDrain {
             Some(true) => (state.was_leader, state.other_leader_since) = (true, None),
             Some(false) => {
                 state.other_leader_since.get_or_insert(now);
-                state.without_leader_since = None;
             }
             None => {}
         }
@@ -63,7 +62,7 @@ impl RouteDrain {
 
     /// Call this while PostgreSQL is a primary. It resets the timer for `MAX_CLOSED_WITHOUT_LEADER`.
     pub(crate) fn observe_primary(&self) {
-        self.lock().without_leader_since = None;
+        self.lock().closed_without_leader = None;
     }
 
     /// Whether this member must keep its gate closed as a standby.
@@ -71,7 +70,12 @@ impl RouteDrain {
         let mut state = self.lock();
         let may_be_here = state.here.unwrap_or(state.was_leader);
         let Some(since) = state.other_leader_since else {
-            let since = *state.without_leader_since.get_or_insert(now);
+            // Nobody calls this function during crash recovery, so restart the timeout after a long pause.
+            let (since, _) = state
+                .closed_without_leader
+                .filter(|(_, asked)| now.since(*asked) < MAX_CLOSED_WITHOUT_LEADER)
+                .unwrap_or((now, now));
+            state.closed_without_leader = Some((since, now));
             return may_be_here && now.since(since) < MAX_CLOSED_WITHOUT_LEADER;
         };
         if may_be_here {
@@ -122,6 +126,7 @@ mod tests {
         assert!(!drain.keeps_gate_closed(millis(31_000)));
         drain.observe_primary();
         assert!(drain.keeps_gate_closed(millis(40_000)), "a second failure starts a new timeout");
+        assert!(drain.keeps_gate_closed(millis(100_000)), "a long crash recovery does not use it up");
     }
 
     #[test]
