@@ -38,14 +38,16 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
 
     let mut tail = VecDeque::with_capacity(TAIL_LINES);
     let status = loop {
-        match lines.recv_timeout(REDRAW_INTERVAL) {
+        let received = lines.recv_timeout(REDRAW_INTERVAL);
+        let is_quiet = received.is_err();
+        match received {
             Ok(line) if line.is_empty() => {}
             Ok(line) => push_to_tail(&mut tail, line),
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             // The output is closed and the program will exit soon. Sleep to avoid a busy loop until then.
             Err(mpsc::RecvTimeoutError::Disconnected) => thread::sleep(Duration::from_millis(20)),
         }
-        if let Some(status) = child.try_wait().context("waiting for a program")? {
+        if is_quiet && let Some(status) = child.try_wait().context("waiting for a program")? {
             break status;
         }
         if started.elapsed() > STEP_TIMEOUT {
