@@ -44,7 +44,8 @@ pub(crate) struct Verdict {
     pub(crate) moved: u64,
     /// List positions that hold no append or more than one. The count covers the appends of all writers.
     pub(crate) holes: u64,
-    /// Accounts whose balance contradicts the transfers. A wrong total and missing accounts add 1 each.
+    /// Counts the accounts whose balance does not match the transfers between accounts. Adds 1 if the sum of
+    /// all balances is wrong, and 1 if any accounts are missing.
     pub(crate) unbalanced: u64,
     /// Writes that an old primary acknowledged, although they began after a newer primary's first
     /// acknowledgment.

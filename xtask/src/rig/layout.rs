@@ -14,7 +14,8 @@ use crate::golang::RigPrograms;
 /// The address at which the rig's own programs reach the API server.
 pub(crate) const CONTROL_ADDRESS: &str = V4.control;
 pub(crate) const API_PORT: u16 = 6443;
-/// The default rig's preferred port on 127.0.0.1 for the relay that connects the host to the API server.
+/// The host reaches the API server through a relay on 127.0.0.1. The default rig's relay listens on this port
+/// if it is free.
 pub(crate) const RELAY_PORT: u16 = 16443;
 /// The directory that holds the persistent volumes, as seen from inside a node. Each node has its own /run.
 pub(crate) const VOLUMES_IN_NODE: &str = "/run/volumes";
