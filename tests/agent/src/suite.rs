@@ -111,7 +111,8 @@ pub(crate) fn main() -> ExitCode {
     if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs the tests in `Only` except `Slow`, or just `only`. Returns how many passed and how many failed.
+/// Runs the test that `only` selects. If it is `None`, runs all tests without agent crashes, except `Slow`.
+/// Returns how many passed and how many failed.
 async fn run_without_crashes(only: Option<Only>, binaries: &Binaries) -> (usize, usize) {
     let (mut passed, mut failed) = (0, 0);
     if matches!(only, None | Some(Only::Corrections)) {

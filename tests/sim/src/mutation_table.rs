@@ -169,8 +169,8 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // If a mutation has a `focus`, an even-numbered seed injects only the faults that matter to it. In that
-    // case, skip the odd-numbered seeds.
+    // `focus` lists the faults that matter to this mutation. If there are any, use only even seeds, because
+    // those seeds inject no other faults.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));

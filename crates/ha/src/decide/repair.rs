@@ -229,10 +229,12 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 
 /// Returns the leader if this member may replace its directory with a clone of the leader.
 ///
-/// A clone discards this member's copy. So the member first waits until another standby streams from the
-/// leader. If none does, the member goes ahead after a timeout, provided that the leader has committed its
-/// epoch or that the newest electorate names this member. No acknowledged transaction is lost by that,
-/// because the leader's log holds them all.
+/// The member first waits until another standby streams from the leader, because the old copy will be
+/// discarded: when the clone is complete, or earlier if the volume has no room for both.
+///
+/// If no other standby streams, the member goes ahead after a timeout, provided that the leader has committed
+/// its epoch or that the newest electorate names this member. This loses no acknowledged transaction, because
+/// the leader's log holds them all.
 ///
 /// Suppose that an election begins during the clone. That is safe, because this member reports no log
 /// position until its new copy is consistent (S6).

@@ -1,4 +1,5 @@
-//! Tests commits that wait for standbys: how they behave, and what ends their wait (P1–P6, P10, P15, P16).
+//! Tests how commits behave while they wait for standbys, and what ends that wait (P1–P3, P5, P6, P10, P15,
+//! P16).
 
 use std::future::poll_fn;
 use std::time::Duration;
