@@ -57,8 +57,9 @@ pub struct Memory {
     pub(crate) authority_at: Option<Instant>,
     /// The newest epoch in which the Service `pgwrite` was seen to point to this member.
     pub(crate) published: Option<Epoch>,
-    /// The primary's current `synchronous_standby_names`, and how far the primary had flushed when the agent
-    /// saw that value for the second time. By then the value was certainly in effect.
+    /// The primary's current `synchronous_standby_names`, and a flush position that was read after this value
+    /// took effect. The position is `None` until the agent sees the value a second time, because the first
+    /// time it may have read the position too early.
     ///
     /// Suppose that the leader changes the value to a new electorate. Commits before this position may be
     /// only on the old standbys. So the old electorates stay in the record until enough of the new standbys

@@ -11,7 +11,8 @@ use crate::types::{Boot, Epoch, Incarnation, MemberId, Timeline};
 pub enum Bootstrap {
     /// There is no data directory yet, or only an unfinished clone.
     Empty,
-    /// The directory comes from `initdb` and has never served a client. No record names this member yet.
+    /// This member has begun to create the cluster's first directory, with `initdb` or from a backup. The
+    /// directory has never served a client. No record names this member yet.
     Unrecorded,
     /// A copy of the cluster's database. It is wiped only if other copies are proven to exist.
     Member,
@@ -36,12 +37,13 @@ pub struct Promise {
     /// Timelines whose history files the agent wrote to steer a promotion that has not completed (P11).
     #[serde(default)]
     pub planted: Vec<Timeline>,
-    /// A rewind began and did not end, so the directory must never be started (§4 step 10).
+    /// The directory must never be started, because a rewind or a replacement by a clone has begun and has
+    /// not finished (§4 step 10).
     #[serde(default)]
     pub rewinding: bool,
-    /// The timeline of a rewind's source, from the rewind until PostgreSQL accepts a connection. During that
-    /// time the directory is not consistent, and it may hold WAL that a later leader lacks. So the member is
-    /// cloned again if the record moves to a higher timeline (P12).
+    /// A rewind sets this to the leader's timeline. It is cleared once PostgreSQL accepts a connection. Until
+    /// then the directory is not consistent, and it may hold WAL that a later leader lacks. So the member is
+    /// cloned again if the record moves to a higher timeline in the meantime (P12).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catching_up: Option<Timeline>,
     /// The last record that this member saw. An election's winner stores its record here before it promotes.
