@@ -217,8 +217,9 @@ impl Session {
         self.run_with_timeout(what, answer).await
     }
 
-    /// Prepares a repeated query, so that PostgreSQL plans it only once. Preparing costs a round trip, so the
-    /// first use of a query returns `None`. Queries with parameters set `at_once` and are always prepared.
+    /// Returns the prepared statement for `sql`, or `None` if the caller should run `sql` unprepared.
+    /// Preparing lets PostgreSQL plan a query only once, but costs a round trip. So a query is prepared on
+    /// its second use, or on its first if `at_once` is true.
     async fn prepared(
         &self,
         sql: &'static str,

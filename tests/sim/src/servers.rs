@@ -139,8 +139,8 @@ impl ModelServers {
         let life = member.pg_life().unwrap_or(0);
         // This WAL record stays unflushed until the next commit.
         self.write_other(m);
-        // Do not call `settle`: a frozen standby's stream would time out meanwhile, and the standby would
-        // then miss the commit that follows.
+        // Let no time pass here, because a standby may be suspended (see `freeze`). If time passed, that
+        // standby's replication connection would time out, and it would miss the commit that follows.
         self.transactions.insert(row, Transaction { server: m, life, at: None, ended: None });
     }
 

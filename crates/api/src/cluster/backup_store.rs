@@ -42,8 +42,10 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Identifies the place of a repository's files: an object store's host, bucket and directory. For a
-    /// volume it is the field `cluster`, or empty for the cluster's own volume.
+    /// Returns a string that identifies where the repository's files are:
+    /// - in an object store: the host, bucket and directory;
+    /// - on another cluster's backup volume: that cluster's name;
+    /// - on this cluster's own backup volume: the empty string.
     pub fn location(self) -> String {
         let prefix = self.access().and_then(|access| access.prefix.as_deref()).unwrap_or_default();
         match self {

@@ -47,7 +47,8 @@ fn a_new_cluster_keeps_the_superuser_off_the_network_unless_asked_for() {
     assert_eq!((login_in_settings(&new), new.superuser_over_network()), (SuperuserLogin::Local, None));
     let asked = accepted("  postgres: {superuserLogin: network}");
     assert_eq!((login_in_settings(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
-    // `written` adds `choices.json` with the default, `local`. That applies once the spec omits the field.
+    // For a new cluster, `choices.json` stores `local` even if the spec asks for `network`. So removing
+    // `superuserLogin` from the spec ends network logins.
     let there = written(&asked, &older());
     assert_eq!(login_in_settings(&found(&cluster(MINIMAL), &there)), SuperuserLogin::Local);
 }
