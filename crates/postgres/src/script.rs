@@ -90,8 +90,8 @@ struct StatementState {
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,
-    /// `Some` if the previous token was an `E'…'` string. A plain string on a later line continues that
-    /// string, so backslash escapes apply in the plain string too.
+    /// `Some` if the previous token was an `E'…'` string, which allows backslash escapes. SQL joins strings
+    /// that are separated by a line break. So if a `'…'` follows on a later line, it allows escapes too.
     after_escapes: Option<AfterEscapes>,
 }
 

@@ -69,7 +69,8 @@ pub struct ApiServer {
     pub hidden: Option<Hidden>,
     /// The version of the empty Lease that the operator creates before it rebuilds a deleted record.
     pub place: Option<u64>,
-    /// Keeps the newest record while `record` is overwritten, for example by a restored backup.
+    /// Normally `None`. When a fault replaces `record`, for example with an old backup, the true record is
+    /// saved here until the fault is repaired.
     pub newest: Option<Record>,
     /// Backups of the record, with their versions.
     pub backups: Vec<(Record, u64)>,

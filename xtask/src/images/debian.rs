@@ -21,8 +21,8 @@ pub(crate) struct PostgresImage {
 /// The major versions that the product is tested with, oldest first.
 ///
 /// Each version comes from the oldest Debian suite that packages it, because released suites rarely change.
-/// Debian adds a new major version to `experimental` first, and later to `sid`. When `sid` replaces 18 with
-/// 19, change the suite of 18 to the Debian release after `trixie`.
+/// A new major version enters `experimental` first. Later it moves to `sid` and replaces the version there.
+/// So PostgreSQL 18 will disappear from `sid`. Then take it from the Debian release after `trixie`.
 pub(crate) const MAJORS: [PostgresImage; 4] = [
     PostgresImage { major: 15, suite: "bookworm", early: None },
     PostgresImage { major: 17, suite: "trixie", early: None },

@@ -79,7 +79,8 @@ pub enum ElectionAnswer {
     Missing,
     /// The write succeeded and created this version.
     Written(Version),
-    /// The write was refused because the Lease had changed. The change may be this candidate's earlier write.
+    /// The write was refused because the Lease had changed. This does not prove that another candidate won:
+    /// an earlier write of this candidate may have taken effect without its knowledge.
     Lost,
     /// The request may or may not have taken effect.
     Unknown,

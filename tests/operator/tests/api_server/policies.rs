@@ -120,7 +120,8 @@ async fn k2_a_member_writes_only_the_slices_of_its_cluster() {
         };
         assert_eq!(publish(7).await, Published::Written, "{service}");
         world.delete(&world::SLICE, &format!("{service}-ipv4")).await;
-        // The operator may recreate the slice, without endpoints, before the member publishes it again.
+        // `publish` creates the deleted slice, or fills it if the operator has already recreated it empty.
+        // The result is `Written` in both cases.
         assert_eq!(publish(8).await, Published::Written, "{service}: a deleted slice is made again");
         let emptied = slices.retract(&route, IpFamily::V4, ha::Epoch(8), ha::Boot(8)).await.unwrap();
         assert_eq!(emptied, Published::Written, "{service}");
