@@ -31,7 +31,7 @@ pub enum WhenShort {
 ///
 /// The request names the epoch that the human saw, and expires when that epoch ends. Every promotion ends the
 /// epoch, so the request is used at most once. A leader that still serves clients voids the request by
-/// raising the epoch. If the request were granted later, more commits would be lost.
+/// raising the epoch. Without this, the request could be granted much later and lose newer commits too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forced {

@@ -121,8 +121,8 @@ impl RealServers {
         Ok(seen)
     }
 
-    /// Records how many table rows each standby of server `m` has flushed. A row counts if it is visible on
-    /// `m`, or if its commit there still waits for standbys.
+    /// Records how many table rows each standby of server `m` has flushed. Takes the rows that are visible on
+    /// `m` or whose commit there waits for standbys, and counts those before the standby's flush position.
     fn record_flushed(
         &self,
         m: usize,

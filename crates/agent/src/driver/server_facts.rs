@@ -45,8 +45,8 @@ pub(crate) struct ServerFacts {
     pub(crate) prepared: BTreeSet<Incarnation>,
     /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
-    /// The agent drops the slots and roles of members that were removed from the cluster. Once it has dropped
-    /// them all, it notes here which members remain. A primary skips the cleanup until that set changes.
+    /// The cluster's members at the last complete cleanup. A cleanup drops the slots and roles of removed
+    /// members. A primary skips it while the cluster still has exactly these members.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
     /// The minimum values of parameters such as `max_connections`. A standby must not set these parameters
     /// lower than its primary does (P19).

@@ -57,9 +57,9 @@ pub async fn has_processed_signals(layout: &Layout, timeout: Duration) -> bool {
     probe_connection(layout, timeout).await == ProbeResult::Answered
 }
 
-/// Like [`has_processed_signals`], but also waits until the postmaster has started any process that one of
-/// its children has requested, such as a walreceiver. The postmaster may accept one more connection before it
-/// starts that process, so two probes are needed. Returns false unless both are answered within `timeout`.
+/// Like [`has_processed_signals`], but also waits until the postmaster has started every requested process.
+/// For example, the startup process asks the postmaster to start a walreceiver. The postmaster may answer one
+/// more probe before it does so, so this function sends two. Returns false unless both are answered in time.
 ///
 /// Both connections can be opened at once, because the postmaster accepts them one at a time anyway. When
 /// this function returns true, the two backends that answered have exited.

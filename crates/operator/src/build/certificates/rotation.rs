@@ -178,8 +178,9 @@ pub(super) fn rotate(
             ));
         }
         RotationStep::SignWithSuccessor(_) => sign_with_next(cluster, &mut authorities, now),
-        // A certificate of an old authority is still in use. This happens after a rotation, or after the
-        // authority's Secret was lost. Give clients time to read the bundle before replacing the certificate.
+        // A Secret still holds a certificate of an old authority, after a rotation or after the authority's
+        // Secret was lost. The caller replaces that certificate once `trusted` is true. No member is silent,
+        // so `trusted` now waits only until clients have had time to read the bundle.
         RotationStep::AwaitCertificates(_) if silent.is_empty() => {
             let waiting = wait_for_clients(cluster, &mut authorities, now);
             authorities.trusted = waiting.is_none();
