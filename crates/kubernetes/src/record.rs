@@ -279,9 +279,9 @@ impl RecordStore {
         self.swap(on, &on.record).await
     }
 
-    /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. A delayed request
-    /// can still succeed while the Lease has the version that the swap expects. So `Lost` is final only after
-    /// that version has changed.
+    /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. `Lost` is final
+    /// only if the Lease no longer has the version that the swap expected. Otherwise the swap may just be
+    /// delayed, and can still succeed.
     pub async fn resolve_swap(&self, wanted: &Record) -> Swapped {
         match self.read().await {
             RecordRead::Known(now) if has_same_content(&now.record, wanted) => Swapped::Won(now),

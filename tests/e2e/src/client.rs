@@ -60,8 +60,9 @@ pub(crate) struct ClientOptions {
     pub(crate) only_kept: bool,
     /// Also runs transfers between accounts, appends to lists and deletions, besides inserting single rows.
     pub(crate) all_workloads: bool,
-    /// Whether the client restarts after a failure of its node, and keeps its logs. Set this only with
-    /// `only_kept`, because the logs would lack the unfinished attempts of fresh connections.
+    /// Restarts the client after a failure of its node, with its logs kept. Set this only with `only_kept`.
+    /// Attempts that are in flight at the failure are never logged. Judging tolerates one such attempt per
+    /// writer, but a writer with fresh connections can have many.
     pub(crate) returns: bool,
     /// Stores the password with a single SCRAM iteration, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,

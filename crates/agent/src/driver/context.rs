@@ -59,9 +59,9 @@ pub(crate) struct Context {
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// The Secrets with which the roles' passwords were last compared. The number is `ServerFacts::run` at
-    /// that time, a counter that grows whenever PostgreSQL starts or stops. When the Secrets or the counter
-    /// change, the leader compares the passwords again.
+    /// The leader compares the roles' passwords with their Secrets. It compares again when a Secret changes
+    /// or PostgreSQL restarts. To notice both, it keeps `(run, secrets)` of the last comparison here. `run`
+    /// is `ServerFacts::run`, a counter of PostgreSQL's starts and stops.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,
@@ -128,9 +128,11 @@ impl Context {
         self.sample_work(what, patience, ProcessWork::of_server)
     }
 
-    /// Like [`Self::sample_server_work`], but the function `of` chooses and measures the processes. It gets
-    /// the postmaster's PID. The first sample skips the measurement to save time, because clients may be
-    /// waiting and most operations end before the second sample.
+    /// Like [`Self::sample_server_work`], but for any processes. The callback `of` gets the postmaster's PID
+    /// and returns the work that those processes have done.
+    ///
+    /// The first sample measures nothing, so that it does not delay an operation that clients may be waiting
+    /// for. Most operations end before the second sample.
     pub(crate) fn sample_work<'a>(
         &'a self,
         what: &'static str,
