@@ -150,8 +150,8 @@ impl World {
         if !self.world_rules.rebuild_with_all {
             assume_silent_members_know_nothing(&mut asked, &mut heard.answers);
         }
-        // `rebuilt` distinguishes current members from those removed from the cluster (`former`). The
-        // simulator removes none, so it passes the non-electable members as `former`.
+        // Let the non-electable members play the `former` members, which were removed from the cluster but
+        // still have a volume. `rebuilt` has special rules for those, and the simulator removes no member.
         let (members, former) = asked.into_iter().partition(|name| self.settings.electable.contains(name));
         match rebuilt(&members, &former, &heard.answers) {
             Ok(record) => {
@@ -162,11 +162,10 @@ impl World {
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // Remember why the attempt failed, with one exception: after the last fault (`calm`),
-                // `Silent` does not replace another reason. Suppose that one attempt finds that the record
-                // needs a human. In the next attempt an answer is merely late, so it fails with `Silent`. If
-                // we remembered that, `check_record_restored` would not know that a human is needed, and
-                // would report a false violation.
+                // Remember why the attempt failed, so that `check_record_restored` knows whether a human is
+                // needed. Every reason but `Silent` (a member did not answer) needs a human. After the last
+                // fault (`calm`), keep such a reason even if a later attempt fails with `Silent`. Without
+                // this, one late answer would hide the reason, and the check would report a false violation.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {
