@@ -120,12 +120,12 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
     next_backup::open_requests(info, requests)
 }
 
-/// Makes the backup, and shows it in the repository's status as running or, if a request fails, as failed.
+/// Makes the backup, and shows it as running in the repository's status. If a user requested the backup with
+/// a PostgresBackup and the backup fails, the status lists it as failed.
 ///
-/// After a success, `status.running` stays set. The next `run_backup_step` clears it, and lists the finished
-/// backup in the same update. Suppose that a user has requested the backup with a PostgresBackup, and this
-/// function cleared the field. Then the operator would briefly find the backup neither running nor finished,
-/// and would set the PostgresBackup back to `Pending`.
+/// After a success, `status.running` stays set. The next `run_backup_step` clears it and lists the finished
+/// backup in one update. If this function cleared the field, the operator would briefly see the backup as
+/// neither running nor finished, and would set its PostgresBackup back to `Pending`.
 async fn back_up(
     context: &Context,
     destination: &Destination,
