@@ -82,9 +82,10 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // The promotion fetches timeline 3's history file right before it writes the new timeline's file. To
-    // pause it there, let `restore_command` sleep during that fetch. Recovery fetches the same file and must
-    // not be paused, so first wait until recovery has found timeline 3.
+    // Pause the promotion just before it writes the new timeline's history file, and kill the server there.
+    // At that point PostgreSQL fetches timeline 3's history file, so `restore_command` sleeps on that file.
+    // First wait until the standby has found timeline 3. Without this, the sleep could hit the standby's
+    // own search for newer timelines, which fetches the same file.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

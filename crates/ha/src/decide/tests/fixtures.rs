@@ -165,8 +165,8 @@ pub(super) fn crashed_primary(timeline: u32) -> Postgres {
     Postgres::Stopped(Stopped { timeline: Timeline(timeline), was_standby: false, clean: false, end: None })
 }
 
-/// The view of `pg-1`, which is sealed and whose log ends at `mine`. `other` adds the peer `pg-2`, which
-/// suspects the leader. The pair holds that peer's `sealed_below` and the end of its log.
+/// The view of `pg-1`, which is sealed and whose log ends at `mine`. If `other` is set, `pg-1` also hears
+/// `pg-2`, which suspects the leader. `other` gives `pg-2`'s `sealed_below` and the end of its log.
 pub(super) fn candidate(record: Record, mine: Position, other: Option<(Epoch, Position)>) -> View {
     let mut view = view(1, record, standby(Some(mine), None));
     view.promise.sealed_below = Epoch(2);
