@@ -45,7 +45,8 @@ impl World {
         if !leads || agent.doing.contains(&ShortAct::Label) {
             return;
         }
-        // Skip scripted scenarios without an operator, where labeling would only consume random numbers.
+        // Do not label pods in a scripted scenario that starts no operator. There, label requests would serve
+        // no purpose, but would still draw from the simulator's random numbers.
         if self.operators.is_none() {
             return;
         }

@@ -12,7 +12,8 @@ use anyhow::{Context, Result};
 use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, control_netns, instance};
 use super::net;
 
-/// Expires only if the API server is unreachable. If it is merely suspended, the kernel accepts connections.
+/// Connecting times out only if the API server is unreachable. An API server that is stopped by SIGSTOP
+/// causes no timeout, because the kernel still accepts connections for it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {

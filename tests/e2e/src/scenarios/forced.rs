@@ -27,8 +27,8 @@ use crate::world::{E2eWorld, now};
 
 /// How long the scenario checks that no leader is elected. This is enough time for several elections.
 const LEADERLESS_DURATION: Duration = Duration::from_secs(15);
-/// Timeout from the user's request to the promotion. It includes time for the second operator pod to take
-/// over, because the request passes through the operator, whose active pod may have been on a lost node.
+/// Timeout from the user's request to the promotion. The request passes through the operator, which has two
+/// pods. The active one may have been on a lost node, so the timeout allows for the other one to take over.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 
