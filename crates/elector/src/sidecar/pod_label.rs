@@ -40,7 +40,8 @@ pub async fn keep_current(
             () = set_label(&calls, &pod, &label, true, retry) => lead.lost().await,
             () = lead.lost() => {}
         }
-        // The release of the Lease waits for the guard `lead`. Limit that wait to one API call's timeout.
+        // Set the follower label while `lead` is still held, so that it changes before the Lease is released.
+        // Holding `lead` delays the release, so try for no longer than one API call's timeout.
         let bound = calls.bound();
         let done = tokio::time::timeout(bound, set_label(&calls, &pod, &label, false, retry)).await.is_ok();
         drop(lead);

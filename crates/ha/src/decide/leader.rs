@@ -80,9 +80,9 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Sets `synchronous_standby_names` from the record's newest electorate, so the record always changes before
 /// the setting does (I9).
 ///
-/// Does nothing without a `version`, because only a record that was read from the API server has one. A
-/// remembered record may name an electorate that has since been removed. An election could miss the commits
-/// that such an electorate acknowledges.
+/// Does nothing if the agent cannot read the record or has heard of a newer one (`snapshot.version` is then
+/// `None`). The record that the agent still has may name an electorate that has since been removed. An
+/// election could miss the commits that such an electorate acknowledges.
 fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.snapshot.version.is_none() && ctx.holds(Rule::NamesOfReadRecord) {
         return;
@@ -97,11 +97,10 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Decides whether other members may rewind to this leader. Normally they may once its epoch is committed,
 /// that is, once the record has a `fence_xid`.
 ///
-/// With `whenShort: block`, they also may once the epoch is older than the setting `shrink_after`. Suppose
-/// that the leader needs a flush from a diverged standby to commit its epoch. Under `block`, it cannot drop
-/// that standby from the electorate. The standby cannot flush the leader's WAL until it has rewound. If the
-/// rewind had to wait for the commit, both would wait forever. The early rewind puts that standby's copy at
-/// risk, but no acknowledged commit (I12).
+/// With `whenShort: block`, the leader waits at most `shrink_after` for that, then allows rewinds anyway. It
+/// may need a flush from a diverged standby to commit its epoch, and `block` forbids dropping that standby
+/// from the electorate. But the standby must rewind before it can flush. Without the time limit, both would
+/// wait forever. The early rewind puts that standby's copy at risk, but no acknowledged commit (I12).
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
