@@ -95,8 +95,8 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    // A restarted standby rejects connections until replay reaches the newest page that it had flushed. To
-    // make that take long, write a lot of WAL, and then so many pages that the standby must flush some.
+    // Write a lot of WAL, then fill a table so large that the standby must flush some of its pages. After a
+    // restart, the standby rejects connections until it has replayed all WAL up to those pages' changes.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);

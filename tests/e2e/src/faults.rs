@@ -73,8 +73,10 @@ impl Fault {
         }
     }
 
-    /// Causes the fault. Does nothing for `Switchover`, because the benchmark also runs Patroni, which has
-    /// its own way to request one. Operator faults apply to `victim.operator`.
+    /// Causes the fault. Operator faults apply to `victim.operator`.
+    ///
+    /// The caller must request a `Switchover` itself. The failover benchmark uses this function for both
+    /// Matriarch and Patroni, and each has its own way to request one.
     pub(crate) async fn inject_into(self, world: &E2eWorld, victim: &Victim) -> Result<()> {
         match self {
             Self::Switchover => Ok(()),

@@ -21,12 +21,10 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// Makes the planted files permanent after a promotion to the timeline `chosen`, because standbys need each
-/// of them. `remove_planted_history` deletes only the files that the promise lists, so this empties that
-/// list.
+/// Empties the promise's list of planted files after a promotion to the timeline `chosen`. The files then
+/// stay forever, because `remove_planted_history` deletes only listed files. Standbys need each of them.
 ///
-/// A promotion that used the planted files has chosen a timeline above all of them. If `chosen` is not that
-/// high, the list stays as it is (P11).
+/// Does nothing unless `chosen` is above all planted timelines: only then did the promotion use them (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,
