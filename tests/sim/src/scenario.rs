@@ -185,7 +185,8 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             }
         }
         ["keeps-late", name] => {
-            // Simulate a disk write that never ends, so this agent stores no more records in its promise.
+            // An agent saves the newest record that it has seen in its promise file. Make that write hang, so
+            // that the saved record is no longer updated.
             let m = member(world, name)?;
             let agent = world.pod_mut(m).and_then(|pod| pod.agent.as_mut());
             agent.context("no agent")?.keeping = true;
@@ -268,7 +269,8 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             let m = member(world, name)?;
             anyhow::ensure!(world.force_delete(m), "{name} is no primary");
         }
-        // A human confirms that the leader's old life has ended. The leader must be on another node by now.
+        // A human confirms that the leader's old life has ended. Does nothing unless the leader's pod has
+        // moved to another node, where the new life cannot tell whether the old one still runs.
         ["attest"] => world.attest(),
         ["end-ghosts"] => {
             for z in world.member_count()..world.members.len() {

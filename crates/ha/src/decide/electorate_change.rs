@@ -133,10 +133,10 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // Start no new change until the names of the previous one are in effect. Suppose that the leader
-            // changes from electorate A to B. It has ordered the names of B, but PostgreSQL still shows those
-            // of A. Now the leader wants A again. The names already match, so it removes B from the record.
-            // Then the names of B take effect. Commits now wait for B, but an election need not satisfy B.
+            // Start no new change until the names of the previous one are in effect. Without this, a change
+            // from electorate A to B could be undone while PostgreSQL is still about to load B's names. The
+            // leader would see A's names, conclude that A suffices, and remove B from the record. Then B's
+            // names would take effect: commits would wait for B, but an election would not have to satisfy B.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }

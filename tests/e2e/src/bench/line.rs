@@ -73,9 +73,9 @@ pub(crate) struct ResultLine {
     /// opened its gate. `None` if that did not happen.
     #[serde(default)]
     pub(crate) epoch_ms: Option<u64>,
-    /// For each connection mode of the clients, the longest time without an acknowledged write. It is
-    /// measured from the start of the fault until writes resumed. If the fault must not cause a failover, it
-    /// is measured until the fault ended.
+    /// For each connection mode of the clients, the longest time without an acknowledged write. The
+    /// measurement covers the period from the injection of the fault until writes resume. For a fault that
+    /// must not cause a failover, the period ends when the fault does.
     pub(crate) gap_ms: BTreeMap<String, u64>,
     /// Like `gap_ms`, but from the end of that measurement until the cluster has healed. It has healed
     /// when the record, the pod labels, the write Service and the databases agree again.

@@ -204,7 +204,7 @@ async fn existing_members_keep_host_access_and_new_clusters_need_the_chart_optio
     strict.wait_until_quiet(Duration::from_millis(500)).await;
     let after = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     assert_eq!(before["spec"], after["spec"]);
-    // The operator still applies every change except one to the pod template.
+    // The operator keeps the old pod template, but still applies changes to the rest of the spec.
     world.edit("pg", json!({"instances": 3})).await;
     world.wait_until_healthy("pg").await;
     let grown = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
