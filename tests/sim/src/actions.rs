@@ -383,9 +383,9 @@ impl World {
             return;
         }
         member.promise.sealed_below = member.promise.sealed_below.max(Epoch(below));
-        // If this life was the leader and has stopped PostgreSQL cleanly, note that in the promise. Suppose
-        // that the pod then moves to another node. The note tells the next life that this one no longer runs
-        // as a primary, so the next life's seal can count in an election (§2).
+        // If the member has led since its supervisor started, and PostgreSQL has stopped cleanly, note that
+        // in the promise. Without the note, a later pod on another node would have to assume that the old
+        // primary still runs. That pod's seal would then not count for the terms that the member led (§2).
         let ended = member.data.as_ref().is_some_and(|data| data.clean && !data.was_standby)
             && member.pod.as_ref().is_some_and(|pod| matches!(pod.state, PostgresState::Down));
         let boot = member.boot();

@@ -11,12 +11,11 @@ impl World {
         self.oracle.asked.insert((forced.member, forced.epoch));
     }
 
-    /// Whether a forced promotion has left member `m` behind. Suppose that `m` leads epoch 4, and a human
-    /// forces another member to lead epoch 5. Then `m` may still acknowledge commits or show them to readers.
-    /// Those commits are part of the loss that the human accepted.
+    /// Whether there was a forced promotion, and the current life of member `m` has won neither the forced
+    /// epoch nor a later one.
     ///
-    /// After a forced promotion, this is true for every member, unless its current life has won the forced
-    /// epoch or a later one.
+    /// Suppose that `m` leads epoch 4, and a human forces another member to lead epoch 5. Then `m` may still
+    /// acknowledge commits or show them to readers. They are part of the loss that the human accepted.
     pub(super) fn is_forced_out(&self, m: usize) -> bool {
         let Some(forced) = self.oracle.forced else { return false };
         let boot = self.boot(m);
@@ -30,8 +29,9 @@ impl World {
         self.is_forced_out(m) && self.members.get(m).and_then(known) < self.oracle.forced
     }
 
-    /// Checks that a forced promotion was requested for this member and epoch, and that no request is used
-    /// twice (F1). Clients can then no longer rely on WAL records that the new leader `m` lacks.
+    /// Checks that a human requested the forced promotion of `m` for this epoch, and that no request is used
+    /// twice. Also removes the WAL records that `m` lacks from those that clients may rely on, because the
+    /// human has accepted their loss (F1).
     pub(super) fn judge_forced_win(&mut self, m: usize, old: &Record, new: &Record) {
         let Some(member) = self.members.get(m) else { return };
         let asked = (member.name.clone(), old.epoch);

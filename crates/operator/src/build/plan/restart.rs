@@ -1,8 +1,10 @@
 //! Decides which member restarts PostgreSQL next, for parameters that a reload cannot change.
 //!
 //! A member restarts only while all other members are ready. Standbys go first, in reverse order of name. The
-//! leader goes last and restarts in place, which means about a second of downtime. A switchover would not
-//! always avoid that restart, because a standby cannot lower some parameters before its primary has (P19).
+//! leader goes last and restarts in place, which means about a second of downtime.
+//!
+//! The alternative, a switchover to a standby that already runs with the new values, would not always work.
+//! Some parameters, such as `max_connections`, must be lowered on the primary first (P19).
 
 use crate::dereference::facts::ClusterFacts;
 
