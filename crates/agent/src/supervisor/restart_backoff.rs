@@ -14,7 +14,8 @@ use ha::Instant;
 /// The pause before the second restart. The first restart is immediate.
 const INITIAL_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// A run of this length resets the pause. With default settings, it is long enough to fence a primary.
+/// The pause is reset once an agent has run for this long. With default settings, such an agent has had
+/// enough time to fence a primary.
 const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]

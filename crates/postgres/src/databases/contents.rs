@@ -4,7 +4,8 @@
 //! - `GRANT` runs no user code.
 //! - An extension that PostgreSQL marks as `trusted` is created with the owner's rights.
 //! - The script of any other extension runs as the superuser and may use any object in the extension's
-//!   schema. So the superuser must own that schema, unless the user set it in the PostgresDatabase resource.
+//!   schema. So the superuser must own that schema. This check is skipped if the PostgresDatabase resource
+//!   names a schema for the extension.
 //!
 //! Tested by `tests/servers/databases.rs`.
 

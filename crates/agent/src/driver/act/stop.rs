@@ -28,8 +28,9 @@ use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
 use crate::postmaster::StopOutcome;
 
-/// How long a clean stop may go without progress, and how long it may wait for the standbys after the
-/// shutdown checkpoint. The checkpoint itself has no time limit while it makes progress (P17).
+/// The agent kills the server if a clean stop makes no progress for this long. The shutdown checkpoint has no
+/// time limit while it makes progress. Once it is written, the server gets at most this long to exit. On a
+/// primary, `end_early` usually kills the server much sooner, except in asynchronous mode (P17).
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a running archive command may take to end.
