@@ -5,7 +5,8 @@
 //! login fails with error 28000 (invalid authorization), and they reconnect (P25).
 //!
 //! The gate stays closed while the EndpointSlice of the Service `pgwrite` ("the slice") points to this pod.
-//! If another member leads, the gate stays closed until kube-proxy has had time to apply the new slice.
+//! Once another member leads and the slice no longer points here, the gate stays closed for one more second,
+//! because kube-proxy needs time to apply the change.
 //!
 //! If the slice does not change, the gate opens after a timeout, so that readers are not locked out forever.
 //! A standby that was not the leader keeps its gate open, so that reads do not depend on the API server.

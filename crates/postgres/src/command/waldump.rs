@@ -294,7 +294,8 @@ impl WalReader {
     /// Whether the WAL between `replayed` and `received` is only the first part of one record. A partial
     /// record cannot be replayed, so the receive position can stay above the replay position forever (P9).
     ///
-    /// False if the record is complete, or if its length was received but is invalid or cannot be read.
+    /// A record starts with its length, in four bytes. Until these have arrived, the record is partial. After
+    /// that, the length decides. If the length is invalid or the file cannot be read, returns false.
     pub fn is_partial_record(&self, timeline: Timeline, replayed: Lsn, received: Lsn) -> bool {
         let start = self.segment.record_start(replayed);
         if received.0 < start.0 + 4 {

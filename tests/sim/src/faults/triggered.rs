@@ -502,8 +502,9 @@ impl World {
 
     /// Called when member `m` has sealed itself. Continues two faults:
     /// - If the lease renewals were hidden from `m`, the leader is cut off now.
-    /// - If `m` still awaits the response to its win, the API server goes down until `FollowUp::ApiBack`, so
-    ///   that no other member can win meanwhile.
+    /// - If the response to `m`'s win is being dropped, the API server goes down until `FollowUp::ApiBack`. A
+    ///   winner seals itself when it gives up on that response, and its seal lets the others elect again. The
+    ///   outage keeps them from winning before `m` gets responses again.
     pub(crate) fn on_seal(&mut self, m: usize) {
         if self.blind == Some(m) && !self.calm {
             self.blind = None;
