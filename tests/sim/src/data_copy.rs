@@ -18,9 +18,9 @@ impl World {
         let system = other.promise.system_identifier;
         if fails {
             self.say(|| format!("pg-{m} copy from pg-{p} fails"));
-            // A rewind that fails halfway destroys the member's data, and too many such losses need a human
-            // to repair. So a member that an electorate may need is spared: its rewind fails before it has
-            // changed anything.
+            // If an electorate may need this member, pretend that a rewind failed before it changed anything.
+            // A rewind that fails halfway destroys the member's data. Without this exception, the simulator
+            // could destroy so many copies that the cluster could not recover without a human.
             let id = self.members.get(m).map(Member::id);
             let needed = self.api.record.electorates.iter().any(|electorate| {
                 electorate.members.is_empty() || id.as_ref().is_some_and(|id| electorate.members.contains(id))
