@@ -51,7 +51,8 @@ async fn delete_retained_objects(calls: &Calls, namespace: &str, name: &str) -> 
     for claim in calls.list::<PersistentVolumeClaim>(namespace, &cluster_selector(name)).await? {
         calls.delete(&claim, Deletion::SAME).await?;
     }
-    // Delete the claims before the record. The operator reports a record as lost if only the claims are left.
+    // Delete the record only after the claims. In the opposite order, claims could be left without a record,
+    // and the operator would report the record as lost.
     if let Some(lease) = calls.get::<Lease>(namespace, &names::lease(name)).await?
         && has_cluster_label(&lease, name)
     {

@@ -1,7 +1,8 @@
 //! Decides the outcome of a failed write attempt: *error* if the write provably did not commit, otherwise
 //! *unknown*.
 //!
-//! - A response of severity ERROR to an autocommitted statement proves that the statement was rolled back.
+//! - A response of severity ERROR to an autocommitted statement proves that the statement was rolled back,
+//!   except for the SQLSTATEs listed at `outcome_of_error`.
 //! - A FATAL or PANIC response proves nothing, because it may come after the local commit (P4).
 //! - A lost connection or a timeout proves nothing.
 //! - A success with a WARNING proves nothing: the commit's wait for a standby may have been canceled (P2).

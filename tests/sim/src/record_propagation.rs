@@ -81,7 +81,8 @@ impl World {
         agent.keeping = false;
         let mut known = agent.known.as_ref().map(|known| known.record.clone());
         if agent.hidden == Some(Hidden::Missing) {
-            // The record has been deleted, so store the version that the agent knew at its last decision.
+            // The record has been deleted. Store the copy that the agent offers to the operator for restoring
+            // it: the newest record that the agent knew at its last decision.
             known = agent.kept.as_ref().and_then(|(_, kept)| kept.record.clone());
         }
         if let Some(known) = known {

@@ -133,9 +133,9 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
 /// keepalive. So its time is used only if the WAL has grown since the previous probe. Otherwise the old
 /// estimate stays.
 ///
-/// Suppose that the wall clock jumps forward after the message arrives. Then the message looks older than it
-/// is. But the previous probe did not see the new WAL yet, so the estimate is never earlier than the start of
-/// that probe.
+/// If the message's time is before the start of the previous probe, that start is used instead, because that
+/// probe did not see the new WAL yet. Without this, a forward jump of the wall clock could make the WAL look
+/// much older than it is.
 fn last_arrival(seen: &Standby, before: &ProbedState) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {

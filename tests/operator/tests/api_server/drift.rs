@@ -20,8 +20,8 @@ use crate::world::{self, OperatorWorld, ResourceKind};
 
 const QUIET_MS: u64 = 400;
 const QUIET_TIME: Duration = Duration::from_millis(QUIET_MS);
-/// How long the old pod takes to stop. It still holds the pod's name, so the StatefulSet controller keeps
-/// failing to create the new pod. The controller's back-off grows to ten seconds or more.
+/// How long a test keeps a deleted pod from disappearing. Meanwhile the StatefulSet controller fails to
+/// create a new pod of the same name, and its back-off grows to ten seconds or more.
 const SLOW_STOP: Duration = Duration::from_secs(13);
 /// The new pod must exist this soon after the old pod is gone. The operator requeues every five seconds, and
 /// makes the StatefulSet controller retry when it finds the pod missing.
