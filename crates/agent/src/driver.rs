@@ -190,9 +190,9 @@ impl Driver {
         }
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
-        // Set this member's answer for the operator, which rebuilds a lost record by asking each member for
-        // the newest record that it knows. The member answers only while the record is missing and no swap
-        // runs. Otherwise this call withdraws the answer.
+        // Update this member's answer to the question "what is the newest record that you know?". The
+        // operator asks every member this to rebuild a lost record. `kept` gives an answer only while the
+        // record is missing and no swap runs. At other times it returns `None`, which withdraws the answer.
         //
         // The call must come before `start_swap`. Suppose that the record was missing in the last iteration
         // and is back now. If a swap started first, the member could write a newer record while the operator

@@ -37,9 +37,9 @@ pub struct LeaderId {
     /// still on the same node, the old life has released the lock, so it has ended. If the member is now on
     /// another node, the lock proves nothing, and the old life may still be running.
     pub node: String,
-    /// Whether this life has stopped PostgreSQL cleanly and sealed itself. If so, a later life that holds the
-    /// volume's lock may lead on any node. A leader sets this field when its pod terminates without a
-    /// successor.
+    /// Whether this life has stopped leading. The leader sets this field when its pod terminates without a
+    /// successor. By then it has stopped PostgreSQL cleanly and promised to acknowledge nothing more in this
+    /// epoch (a seal). So a later life that holds the volume's lock may lead on any node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
 }

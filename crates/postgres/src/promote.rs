@@ -77,8 +77,8 @@ async fn wait_for_end_of_recovery(session: &Session) -> Result<(), SqlError> {
     loop {
         match in_recovery(session).await {
             Ok(false) => return Ok(()),
-            // Keep polling after a timeout. An earlier statement of this session may be waiting for a lock,
-            // and replay may hold that lock until the promotion completes.
+            // Keep polling after a timeout. The caller sends other queries on this session meanwhile, and the
+            // poll queues behind them. They may wait for a lock that replay holds until the promotion ends.
             Ok(true) | Err(SqlError::Timeout { .. }) => {}
             Err(error) => return Err(error),
         }

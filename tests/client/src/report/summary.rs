@@ -11,7 +11,8 @@ use crate::outcome::AttemptOutcome;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Gap {
     pub(crate) ms: u64,
-    /// When the previous acknowledgment arrived, or else the first attempt began, in microseconds since 1970.
+    /// The time of the last acknowledgment before the gap, in microseconds since 1970. If the log has no
+    /// acknowledgment at all, the gap starts with the first attempt.
     pub(crate) from: u64,
     /// When the next acknowledgment arrived, or the end of the summarized time window if that is earlier.
     pub(crate) to: u64,
