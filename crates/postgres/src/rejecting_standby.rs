@@ -27,8 +27,8 @@ pub async fn find_end_of_files(
     if control.backup_pending || layout.data().join("backup_label").exists() {
         return Ok(None);
     }
-    // The search must start at a WAL record boundary. The control file has two, and we use the later one.
-    // Recovery begins at `redo`, and replay has already reached the minimum recovery end once.
+    // Start the search at `redo` or at `minimum_recovery_end`, whichever is later. The start must be a WAL
+    // record boundary, and both are: recovery begins at the first, and an earlier replay reached the second.
     let redo = Position { timeline: control.timeline, lsn: control.redo };
     let from = control.minimum_recovery_end.map_or(redo, |minimum| minimum.max(redo));
     end_after(reader, from, timeout).await.map(Some)

@@ -222,7 +222,8 @@ impl ModelState {
                 let epoch = self.record_at(known).map(|record| record.epoch);
                 let member = self.members.of_mut(who);
                 member.clean = *fast;
-                // In the model, a standby stops cleanly only for a rewind, because no member is ever removed.
+                // Treat every clean stop of a standby as a stop for a rewind. A real standby also stops
+                // cleanly when its pod terminates, but no pod terminates in the model.
                 member.to_rewind = epoch.filter(|_| *fast && standby);
             }
             ModelAction::Rewind(from) | ModelAction::Reclone(from) => {

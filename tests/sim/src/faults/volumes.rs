@@ -27,9 +27,10 @@ impl World {
     /// Models a human who repairs the mix-up. If the record still names a pair from before the mix-up (an
     /// *old pair*), the human swaps the volumes back. Otherwise the volumes stay where they are.
     ///
-    /// The human decides by the record, and so waits while another fault has made the record unreadable or
-    /// has overwritten it. The human also waits while the record names both old and new pairs and the leader
-    /// serves, because the leader is then still replacing the old pairs.
+    /// The repair is postponed in two cases:
+    /// - Another fault has made the record unreadable or has overwritten it. The human needs the true record.
+    /// - The leader is still replacing the old pairs: it serves, and the record names both an old pair and a
+    ///   *new pair*, which the mix-up created.
     pub(super) fn sort_out_volumes(&mut self) {
         let Some((one, other)) = self.mixed_up else { return };
         let record = &self.api.record;
