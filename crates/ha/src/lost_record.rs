@@ -7,10 +7,12 @@
 //! had no effect: an election's winner stores the record on its volume before it acts, and its voters keep
 //! their seals. Restoring does not change the epoch, so a running primary continues.
 //!
-//! **Which members must answer.** A member that does not answer may have won a later epoch. So every current
-//! member must answer, and so must every member that the newest record names. The record also names one life
-//! of the leader, the *recorded life*. That life must answer, because it may be the only one that knows its
-//! last swap. A later life of the same member may answer instead if it knows that the recorded one has ended.
+//! **Which members must answer.** Every current member must answer, and so must every member that the newest
+//! record names. A silent member may have won a later epoch.
+//!
+//! The record names one life of the leader, the *recorded life*. The leader's answer must come from that
+//! life, or from a later life that knows that the recorded one has ended. A recorded life that still runs may
+//! have made a swap that nobody else knows of.
 //!
 //! A *former member* has been removed from the cluster but still has a volume. It need not answer if no later
 //! epoch can have begun. An epoch begins with an election, or when the leader raises the epoch and goes on

@@ -1,6 +1,6 @@
 //! Copies the record to the volume, adjusts how often the agent reads the record, and renews the Lease.
 //!
-//! The Lease is never renewed while a swap is running. The copy is never replaced by an older record.
+//! The record on the volume is never replaced by an older one. The Lease is never renewed during a swap.
 
 use std::time::Duration;
 

@@ -31,7 +31,8 @@ use crate::elector::{ElectorHandle, StepDownError};
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// Applies separately to idle and to busy connections. Clients of `/wait` and `/events` count as busy.
+/// The server keeps at most this many connections with a request in progress, and as many idle ones. A client
+/// that waits on `/wait` or `/events` has a request in progress.
 const MAX_CONNECTIONS: usize = 512;
 
 /// Reports the status of the election.
@@ -117,7 +118,7 @@ fn headers(status: &ElectionStatus) -> HeaderMap {
         ("x-expires-in-ms", number(status.expires_in)),
     ];
     for (name, value) in values {
-        // Use `from_bytes`, because `from_str` would refuse a candidate's name with non-ASCII characters.
+        // Use `from_bytes`, because a candidate's name can be non-ASCII, which `from_str`'s docs forbid.
         if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }

@@ -18,11 +18,11 @@ use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 /// How long the operator pauses. This is enough for most elections, and for the kubelet to stop a
 /// force-deleted pod.
 ///
-/// Suppose that the leader's pod is force-deleted. The paused operator leaves the pod's address in the
-/// EndpointSlice. A client that connects reaches the stopping pod, is refused, and can retry at once. With an
-/// empty slice, Linux would refuse the client with an ICMP error. But Linux soon limits these errors to one
-/// per second for each client, so further attempts would hang for a second. After the pause, the operator
-/// empties the slice unless the new leader has rewritten it (K3).
+/// During the pause, the address of a force-deleted leader stays in the EndpointSlice. This helps clients:
+/// the stopping pod refuses each connection at once, so they can retry quickly. If the slice were empty,
+/// attempts would soon hang for a second. Linux would refuse them with ICMP errors, which it limits to one
+/// per second for each client. After the pause, the operator empties the slice unless the new leader has
+/// rewritten it (K3).
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers when the operator first saw each running election, by the cluster's UID.

@@ -138,7 +138,8 @@ fn ordinary_side_cars_are_accepted() {
     validated(&with_spec(spec)).unwrap();
 }
 
-/// Whether the operator keeps the template `remembered` for rollbacks if the members' template is `running`.
+/// Whether the operator keeps the pod template that it has stored for rollbacks. `remembered` is that
+/// template, and `running` is the one that the members use.
 fn is_trusted(running: &str, remembered: &str) -> bool {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let accepted =

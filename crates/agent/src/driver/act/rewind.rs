@@ -3,10 +3,10 @@
 //! The rewind waits until the leader's control file shows the leader's new timeline. Before that, `pg_rewind`
 //! of PostgreSQL 15 would wrongly find that no rewind is needed (P22).
 //!
-//! Normally the rewind also waits until the leader's epoch is committed, because it puts this member's copy
-//! at risk. But suppose that the leader needs a flush from this member to commit its epoch. This member can
-//! flush the leader's WAL only after a rewind, so each would wait for the other forever. So with `whenShort:
-//! block` in the spec, a member may rewind first if the epoch stays uncommitted for too long (I12).
+//! A rewind puts this member's copy at risk, so it also waits until the leader's epoch is committed. There is
+//! one exception: with `whenShort: block` in the spec, this wait has a time limit. Without the limit, both
+//! members could wait forever. To commit the epoch, the leader may need a flush from this member. But this
+//! member can flush the leader's WAL only after the rewind (I12).
 //!
 //! Before `pg_rewind` runs, the agent sets `rewinding` in the promise, so that PostgreSQL never starts on
 //! half-rewound data (§4 step 10).
