@@ -123,7 +123,7 @@ pub(crate) fn render(
     // By default pgBackRest refuses `archive_mode = always`, because standbys would archive too. That mode is
     // safe here: every member runs `archive_command`, but only the leader passes files to pgBackRest (B3).
     out.line("archive-mode-check", "n", "the check")?;
-    // A request fails after this many seconds. The caller retries.
+    // A request fails if it makes no progress for this many seconds. The caller retries.
     out.line("io-timeout", "20", "the timeout")?;
     // A backup waits this many seconds for each of its WAL segments to be archived. The wait is long because
     // an outage can leave a backlog of segments.

@@ -77,10 +77,10 @@ impl ModelMutation {
             name: "start-as-master",
             what: "a recorded leader starts as primary without a fresh authority (§4)",
             bound: None,
-            // This also switches off `HeardGeneration`, the rule that a member distrusts its record once a
-            // peer has seen a newer one. Suppose that the rule stayed on, and the leader hears of a newer
-            // record. Then its own read no longer gives it authority, and it is fenced. Later the mutation
-            // starts it as primary again. This can repeat forever, so it would exceed any bound.
+            // `HeardGeneration` must be off too. That rule makes a member distrust its copy of the record
+            // once a peer has seen a newer one. With the rule on, such a leader would lose its authority and
+            // be fenced. This mutation would then start it as primary again. The cycle could repeat forever,
+            // so the search would exceed every `Bound`.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {

@@ -94,10 +94,10 @@ fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
 /// Whether a candidate whose WAL ends at `position` is at most `maxLag` behind the leader. `leader` is the
 /// leader's own vote in this election, if there is one. That vote says where the leader's WAL ends.
 ///
-/// During a switchover, until [`full_copy_needed_until`], the candidate must have all of that WAL. Suppose
-/// that the leader restarts and votes while its old server still runs. Then the old server may write WAL that
-/// the vote does not include. So the vote must have `recorded_life` set. The flag means that the vote comes
-/// from the life that the record names, or from a later life that knows that all older ones have ended.
+/// During a switchover, until [`full_copy_needed_until`], the candidate must have all of that WAL. The
+/// leader's vote then counts only if no older life of the leader can still lead (`recorded_life`). Without
+/// this check, a replacement pod could vote while PostgreSQL still runs on the old node. That server could
+/// write WAL that the vote does not include.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
