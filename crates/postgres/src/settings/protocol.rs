@@ -199,8 +199,8 @@ fn truncate_name(name: &str) -> &str {
     name.get(..end).unwrap_or_default()
 }
 
-/// Returns the parameters that a standby must raise, each with the value of its last primary. `control` has
-/// that primary's values, and `wanted` has the values of `postgresql.conf`.
+/// Returns the parameters that are lower on this standby than on its last primary, with the primary's values.
+/// `control` has the primary's values, and `wanted` has those of the standby's `postgresql.conf`.
 ///
 /// Some parameters must not be lower on a standby than on its primary. If one is lower, the standby pauses
 /// replay, and an attempt to promote it shuts it down (P19).

@@ -70,7 +70,8 @@ async fn alone(lab: &Arc<PgLab>) -> PgMember {
     one
 }
 
-/// Reads the registry of what each resource has created or adopted. A role's SQL `COMMENT` stores it.
+/// Reads the registry, which lists what each resource has created or adopted. The registry is stored in the
+/// SQL `COMMENT` of the role `matriarch_resources`.
 async fn registry(session: &Session) -> String {
     const QUERY: &str =
         "SELECT shobj_description(oid, 'pg_authid') FROM pg_authid WHERE rolname = 'matriarch_resources'";

@@ -151,11 +151,13 @@ impl World {
 
     /// A human confirms that the leader's old life has ended, by setting `leader.stopped` in the record.
     ///
-    /// Suppose that the leader's pod moves to another node. The new life cannot tell whether the old one
-    /// still runs, so it starts as a standby and needs an election. Only a human can know that the old life
-    /// has ended. If too few members have intact data for that election, the human also requests a forced
-    /// promotion of the new life. If the leader's volume lacks a commit, the human does neither, and the run
-    /// may end without a leader (§2).
+    /// This helps after the leader's pod has moved to another node. The new life cannot tell whether the old
+    /// one still runs, so it starts as a standby. Only a human can know that the old life has ended.
+    /// As a standby, the new life needs an election even after this confirmation. If too few members have
+    /// intact data to elect it, the human also forces its promotion.
+    ///
+    /// If the leader's volume lacks a commit, the human does nothing. The run may then end without a
+    /// leader (§2).
     pub(crate) fn attest(&mut self) {
         let Some(leader) = self.api.record.leader.clone() else { return };
         let runs = self.members.iter().any(|member| {
