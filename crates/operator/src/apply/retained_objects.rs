@@ -1,7 +1,9 @@
 //! Patches the metadata of objects that outlive their cluster: volume claims, the Lease and password Secrets.
 //!
-//! The claims and the Lease only get annotations: Kubernetes creates the claims, and the members write the
-//! record. A password Secret gets the cluster's label if a user has created it in order to choose a password.
+//! This module only adds annotations to the claims and the Lease, because others write their content.
+//! Kubernetes creates the claims, and the members write the record on the Lease.
+//!
+//! A user can choose a password by creating its Secret. This module adds the cluster's label to that Secret.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;

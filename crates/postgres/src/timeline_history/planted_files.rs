@@ -8,8 +8,9 @@
 //!
 //! This module also copies the member's last WAL segment to the highest planted timeline. Suppose that the
 //! member is on timeline 3 and T is 6, so 4 and 5 are planted. The member's PostgreSQL is still a standby. It
-//! may notice the new files and switch to timeline 5. The promotion then forks 6 from 5 instead of 3. Later,
-//! a lagging standby asks for the last segment under its name on timeline 5, so that file must exist.
+//! may notice the new files and switch to timeline 5. The promotion then forks 6 from 5 instead of 3. When
+//! the member later streams the end of timeline 3, it reads that WAL from the segment file of timeline 5.
+//! Without the copy, that file would be missing, and a lagging standby could never catch up.
 //!
 //! Timeline 4 gets no such copy, so PostgreSQL must never switch to it. This is why the history files are
 //! written from the highest id down. PostgreSQL searches upward from 4 and stops at the first missing id, so

@@ -32,7 +32,8 @@ each_major!(everything_is_made_once_and_the_password_works, async |lab| {
 
     // The application may also own `postgres`, the default database of most tools.
     let in_postgres = Application { owner: "app".to_owned(), database: "postgres".to_owned() };
-    // This role records that a password was applied. Without it, `ensure_application` sees a new cluster.
+    // Make the cluster look new, so that `ensure_application` acts again. It does nothing once it has set
+    // the password, and it records that step in the role `matriarch_app_secret`.
     session.sql("DROP ROLE matriarch_app_secret").await;
     assert!(roles::ensure_application(&session, &in_postgres, "x").await.unwrap());
     assert!(!roles::ensure_application(&session, &in_postgres, "x").await.unwrap());

@@ -1,8 +1,11 @@
 //! The conditions that a scenario waits for or checks. A scenario is a script for the simulated cluster.
 //!
-//! A failed condition is an error even in a run that rewrites the output stored in the scenario files.
-//! Otherwise a scenario could silently stop testing what it was written for. An unknown condition is an
-//! error, too. If it counted as false, `not` followed by a misspelled condition would always hold.
+//! A scenario file also stores its expected output, and running the tests with `UPDATE=1` overwrites that
+//! output. A failed condition is an error even then. Otherwise an update could hide that a scenario no longer
+//! tests what it was written for.
+//!
+//! An unknown condition is an error, too. If it counted as false, `not` followed by a misspelled condition
+//! would always hold.
 
 use anyhow::Context;
 use ha::{Gate, MemberName, Names};
