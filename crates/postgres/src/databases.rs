@@ -300,9 +300,9 @@ pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(
     .await
 }
 
-/// Makes the current transaction's commit wait for standbys, so that it survives a failover. Turns off
-/// `statement_timeout`, which would end the wait as if a standby had answered. The client-side timeout of
-/// `session` still applies.
+/// Makes the current transaction's commit wait for standbys, so that it survives a failover. The client-side
+/// timeout of `session` limits how long the caller waits. `statement_timeout` is turned off, although it
+/// would not end the wait of a plain `COMMIT` anyway (P3).
 async fn make_commit_wait(session: &Session) -> Result<(), DatabasesError> {
     const WAIT: &str = "SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0";
     Ok(session.batch("make a commit wait for standbys", WAIT).await?)

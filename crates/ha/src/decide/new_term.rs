@@ -96,10 +96,10 @@ pub(super) fn new_electorate(
         // first, and a rewind normally waits until the epoch is committed. So that peer could not help to
         // commit the epoch (I12).
         //
-        // A peer's vote says where its WAL ends, but the vote may not have arrived yet. Suppose that the old
-        // leader stops for a switchover and seals. Its seal is enough for the election, so this member can
-        // win before the other standbys have voted. A standby that already suspects the old leader is about
-        // to seal. So for such a standby, use the WAL position in its announcement instead.
+        // A peer's vote says where its WAL ends. If a peer has not voted yet but already suspects the old
+        // leader, it is about to seal, so use the WAL position in its announcement instead. Without this, a
+        // switchover could leave healthy standbys out: the old leader's seal alone is enough for the
+        // election, so this member can win before their votes arrive.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {

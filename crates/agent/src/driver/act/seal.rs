@@ -89,8 +89,11 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Whether this life was the leader and has stopped PostgreSQL cleanly. A wrong `false` is safe. At worst,
-/// the next life assumes that this one may still lead, and an election then needs the peers' seals (§2).
+/// Whether this life was the leader and has stopped PostgreSQL cleanly. The caller stores the answer in the
+/// promise, where the member's next life reads it.
+///
+/// A wrong `false` is safe. Normally the leader's seal alone is enough for an election. But if the next life
+/// cannot rule out that this one still leads, its seal does not count, and the standbys must seal (§2).
 async fn has_stopped_leading(context: &Context) -> bool {
     let led = context.promise.get().led;
     led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped)
