@@ -66,9 +66,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         }
     }
     if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
-        // A standby needs at least its primary's values (the floors) for parameters like `max_connections`.
-        // The floors have changed. Forget which configuration the server has loaded, so that the agent writes
-        // it again. Lower values apply after the standby's next restart (P19).
+        // Make the agent write the configuration again, because the floors have changed. A floor raises a
+        // standby's parameter, such as `max_connections`, to its primary's value. If the primary has lowered
+        // its value, the standby can now do so too, at its next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
     let lowered_durability = if is_standby {

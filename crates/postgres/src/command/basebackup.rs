@@ -20,8 +20,8 @@ use crate::process_work::ProcessWork;
 use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// The wait for the first byte may last this many times `patience`. The source server first writes a
-/// checkpoint and estimates the size of the backup, and shows no progress during that time.
+/// Multiplies the `patience` of [`fetch_clone`] until the first byte arrives. The source server first writes
+/// a checkpoint and estimates the size of the backup, and shows no progress during that time.
 const STARTUP_PATIENCE_FACTOR: u32 = 12;
 
 #[derive(Debug, thiserror::Error)]

@@ -32,7 +32,7 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 /// Deletes a cluster's objects one by one, and waits for each to be recreated. Fails if:
 /// - the operator does not watch one of these kinds of objects;
 /// - an EndpointSlice stays missing until the next failover;
-/// - a CA or password is replaced while members still use it.
+/// - a client cannot log in with the recreated Secrets.
 pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

@@ -65,7 +65,8 @@ impl World {
     }
 
     /// Checks a swap that removes the old electorates. In the remaining electorate, `acks` standbys must have
-    /// flushed all WAL that clients rely on, and for `CommitEpoch` the first WAL record of the epoch (I8).
+    /// flushed all WAL that clients rely on. If the swap commits the epoch, they must also have flushed the
+    /// epoch's first WAL record (I8).
     fn judge_narrowing(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let Some(newest) = new.current_electorate() else { return };
         if new.electorates.len() != 1 || old.current_electorate() != Some(newest) {
