@@ -1,7 +1,7 @@
 //! Runs pgBackRest on a repository, with one function for each command.
 //!
-//! pgBackRest runs without a shell and with a cleared environment. All secrets are in the configuration file,
-//! and pgBackRest does not pass them to its child processes. Dropping a command's future kills pgBackRest.
+//! pgBackRest runs without a shell and with a cleared environment. It reads all secrets from files, and
+//! does not pass them to its child processes. Dropping a command's future kills pgBackRest.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;

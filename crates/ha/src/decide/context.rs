@@ -190,10 +190,9 @@ impl<'a> DecisionContext<'a> {
         let missing = usize::from(!self.holds(Rule::EnoughSeals));
         let one = |electorate: &Electorate| {
             let recorded = leader.as_ref() == Some(&electorate.leader);
-            // Suppose that member A led and created this electorate. Later, a new life of A won an election,
-            // and the record now names that life. Because it won, its WAL holds every commit that was
-            // acknowledged in A's earlier term. So if its seal is enough for A's current electorate, it is
-            // enough for the old one too, even if A is in `doubtful`.
+            // For the current leader, ignore `doubtful`, even if an earlier life of that member created this
+            // electorate. The life that the record names has won an election since then, so its WAL holds
+            // every commit that was acknowledged in the earlier term.
             let counts = if recorded { leader_counts } else { !doubtful.contains(&electorate.leader) };
             if counts {
                 electorate.satisfied_but_for(missing, sealed)
