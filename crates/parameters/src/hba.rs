@@ -28,7 +28,8 @@ pub enum Refused {
     TooShort,
     /// A reference to a Secret is in an unsupported option, or is not the option's entire value.
     Reference,
-    /// A reference to a Secret is too long to be used as a file name.
+    /// A reference to a Secret, `option=$(key)`, is too long. PostgreSQL reads the Secret's value from a file
+    /// that is named after the reference, and file names have a length limit.
     LongKey,
 }
 

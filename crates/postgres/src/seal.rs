@@ -128,8 +128,8 @@ async fn requested_receivers_are_gone(
     cluster_name: &str,
     deadline: Deadline,
 ) -> Result<bool, SealError> {
-    // If the first round terminates a process, run a second round. That process may have been a walreceiver,
-    // and the postmaster starts the next requested walreceiver only after the previous one has exited.
+    // Check a second time if the first round terminates a process. The postmaster runs one walreceiver at a
+    // time, and holds back a request for another. So terminating a walreceiver can make a new one start.
     for _ in 0..2 {
         if !has_processed_requests(layout, deadline.remaining().max(REACTION_TIME)).await {
             return Ok(false);

@@ -255,8 +255,8 @@ impl Fault {
 
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // The switchover comes only after the standbys have restarted. A second fault may stop the
-            // primary before then, so a new epoch is not certain.
+            // Do not require the new epoch of the switchover. The switchover comes last, after the standbys
+            // have restarted. It may never happen if a second fault replaces the primary first.
             Self::RollingRestart => Expected::Pause,
             // This relies on the order of the variants: faults without a failover start at `AgentKilled`.
             _ if self < Self::AgentKilled => Expected::NewEpoch,
