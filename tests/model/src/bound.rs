@@ -73,7 +73,7 @@ impl Bound {
         }
     }
 
-    /// All bounds, smallest first.
+    /// All bounds, ordered by the number of members.
     pub fn all() -> Vec<Self> {
         let new = Self::new;
         vec![

@@ -26,7 +26,8 @@ pub(super) struct RejectingStandby {
     run: u64,
     /// Since when the server has rejected connections.
     since: Option<Instant>,
-    /// Whether the previous run rejected connections and had a known position. Skips `STARTUP_GRACE` if so.
+    /// True if, before its last restart, PostgreSQL was rejecting connections and its WAL position was known.
+    /// In that case, `observe` does not wait for `STARTUP_GRACE`.
     rejected_before: bool,
     read_at: Option<Instant>,
     /// A lower bound for the end of the standby's WAL.

@@ -172,12 +172,12 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     assert!(data["databases.json"].is_string() && data["settings.json"] == "{}", "{data}");
     assert_eq!(server.ready("postgresroles/orders").0, "Waiting");
 
-    // Report success, then remove the report, as a change of leader would. The conditions must not change.
     server.report(&json!({}));
     server.reconcile().await;
     let (reason, message) = server.ready("postgresroles/orders");
     assert_eq!((reason.as_str(), message.contains("orders-login")), ("Applied", true), "{message}");
     assert_eq!(server.ready("postgresdatabases/orders").0, "Applied");
+    // Remove the leader's report, as a change of leader would. The conditions must keep the reason `Applied`.
     let mut cluster = server.get("postgresclusters/pg").unwrap();
     cluster["status"] = json!({});
     server.put("postgresclusters/pg", cluster);

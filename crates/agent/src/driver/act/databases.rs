@@ -1,8 +1,10 @@
 //! Applies `PostgresRole` and `PostgresDatabase` resources on the leader: creates and drops the roles and
 //! databases, and reports the result for each resource.
 //!
-//! The operator writes these resources into one Secret, and announces that Secret in the settings. Applying
-//! them is the last maintenance task, and runs only after the gate has opened, so that it delays no client.
+//! The operator lists these resources in one Secret. It also writes a digest of the list into the settings
+//! ConfigMap, so that the agent notices a change.
+//!
+//! This maintenance task has the lowest priority and waits until the gate is open, so it delays no client.
 //! The task is safe to cancel at any await: the next attempt completes the work (see `postgres::databases`).
 
 use std::time::Duration;
