@@ -76,9 +76,9 @@ pub enum ToSupervisor {
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// The leader's lease began at this time, just before the agent sent its last renewal. In asynchronous
-    /// mode, a primary may run only while the lease lasts. The primary may outlive the agent process, so the
-    /// supervisor keeps the time for the next agent.
+    /// Keep the start time of the leader's lease for the next agent process, because the primary may outlive
+    /// this one. In asynchronous mode, a primary may run only while the lease lasts. Each successful swap of
+    /// the record renews the lease, which then counts from just before the agent sent that swap.
     LeaseFrom {
         /// A time on `CLOCK_BOOTTIME`, so that it stays valid for a restarted agent.
         at: Instant,

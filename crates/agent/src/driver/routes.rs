@@ -2,9 +2,9 @@
 //! cluster's status (§4 step 8, K1–K4, K18, K19).
 //!
 //! The writes happen in that order, one at a time, in the background. A failed API call is retried, and
-//! values that are already correct are not written. An agent that does not lead does only two things: it
-//! removes its own pod from `pgwrite`, and it reports problems in the status. Every slice carries an epoch,
-//! so that a former leader cannot overwrite what its successor has written (S5).
+//! values that are already correct are not written. A leader whose pod terminates without a successor removes
+//! that pod from `pgwrite`. An agent that does not lead only reports problems in the status. Every slice
+//! carries an epoch, so that a former leader cannot overwrite what its successor has written (S5).
 
 mod desired;
 mod leaderless_status;
@@ -382,7 +382,7 @@ async fn retract(
 ) -> anyhow::Result<()> {
     for family in &routes.families {
         let Some(there) = slices.read(&routes.write, *family).await? else { continue };
-        // Do not touch a slice that points at another pod. Whatever its epoch, it belongs to a successor.
+        // Empty the slice only if it points at this pod. Otherwise it may already be a successor's route.
         if own_pod.is_only_target(&there) {
             slices.retract(&routes.write, *family, there.epoch.unwrap_or(epoch), own_pod.boot).await?;
         }

@@ -91,8 +91,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because the
-/// agent also gets here when it drops unarchived WAL, and that must work even on a full volume.
+/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged. The agent
+/// records a gap before it drops unarchived WAL to free space, and a full volume must not prevent that drop.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {
