@@ -91,18 +91,20 @@ pub struct Announcement {
     /// The sender is the leader in the record, but has stopped leading. It runs no primary, and it knows that
     /// all of its older lives have ended. So its peers may start an election without waiting for a timeout.
     ///
-    /// If the sender also seals, that seal counts as the leader's own, even if the record names an older life
-    /// of the sender. A leader has every commit that it acknowledged, so its seal alone satisfies the
-    /// electorates of its terms (§2).
+    /// A leader's seal alone satisfies each electorate that was created while it led, because the leader has
+    /// every commit that it acknowledged. Normally that seal must come from the life that the record names.
+    /// With this flag, the seal of a later life counts too (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
     pub streams_from: Option<MemberId>,
     pub flushed: Option<Lsn>,
     /// Peers may use the sender as the source of a rewind. The leader sets this once its control file shows
-    /// the record's timeline and its epoch is committed. With `whenShort: block` it waits at most
-    /// `shrinkAfter` for the epoch to be committed, because it may need the diverged peer for that (§4 step
-    /// 10, I12).
+    /// the record's timeline and its epoch is committed.
+    ///
+    /// With `whenShort: block` in the spec, the leader also sets this if the epoch is still uncommitted after
+    /// `shrinkAfter`. Committing the epoch may need a flush from a diverged standby, which must rewind first.
+    /// Without the time limit, the two would wait for each other forever (§4 step 10, I12).
     pub rewind_source: bool,
     /// The oldest WAL position that the leader can still send. A standby whose WAL ends before this position
     /// can never stream from this leader. `None` if the position is unknown or the sender is not the leader.

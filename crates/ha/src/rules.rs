@@ -36,7 +36,8 @@ pub enum Rule {
     JointChange,
     /// A new timeline is above every timeline ever recorded (I11).
     UniqueTimelines,
-    /// No member rewinds before the new epoch is committed, that is, before `fence_xid` is written (I12).
+    /// No member rewinds before the new epoch is committed, that is, before `fence_xid` is written. Only with
+    /// `whenShort: block` in the spec may a member rewind earlier, after a timeout (§4 step 10, I12).
     RewindAfterCommit,
     /// A leader that is cut off from its standbys and the API server stops its PostgreSQL (§5, I15).
     Fencing,
@@ -124,7 +125,9 @@ pub enum Rule {
     StopBeforeRelease,
     /// A new holder raises the epoch that is stored in the Lease.
     EpochGrows,
-    /// A new Lease's epochs begin above its `resourceVersion`, and so above any deleted Lease's epochs.
+    /// A new Lease's epochs begin above its `resourceVersion`, so that epochs keep growing if a Lease is
+    /// deleted and created again. This works because no epoch of the old Lease exceeded its
+    /// `resourceVersion`, and the new Lease gets a higher `resourceVersion`.
     EpochFromVersion,
     /// A holder that missed its deadline needs a new epoch to lead again, even if nobody else has led.
     NewTermNewEpoch,

@@ -87,11 +87,10 @@ pub fn choose(
 }
 
 /// Returns the lowest agent revision that this spec needs. A revision says which spec fields an agent
-/// supports (see [`AGENT_REVISION`]). If the members run an older agent, the operator replaces them.
+/// supports (see [`AGENT_REVISION`]). The operator replaces members whose agent has a lower revision.
 ///
-/// There is one exception. Suppose that a user sets `postgres.superuserLogin` to `local` while the members
-/// run revision 0, which ignores that field. Then the operator does not replace them by itself. Instead, a
-/// status condition asks the user to do so.
+/// `postgres.superuserLogin` is left out here, although revision 0 ignores that field too. If a user sets it
+/// to `local` on revision 0, a status condition asks the user to replace the members.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }
