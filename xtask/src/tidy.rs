@@ -31,7 +31,8 @@ const IMPURE: [&str; 9] = [
     "std::env",
     "HashMap",
 ];
-/// `api` may use `kube` for the CRD derive macro.
+/// Crates, with the dependencies that they must not have outside tests. `kube` is not forbidden for `api`,
+/// which needs its CRD derive macro.
 const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),

@@ -180,7 +180,7 @@ pub enum ShortAct {
 
 #[derive(Debug)]
 pub struct Agent {
-    /// Identifies this run of the agent. Elsewhere, a life is a run of the supervisor.
+    /// Identifies this run of the agent. Not the protocol's "life", which is a run of the supervisor.
     pub life: u64,
     pub memory: Memory,
     pub known: Option<SeenRecord>,

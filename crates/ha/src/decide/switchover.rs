@@ -23,8 +23,10 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 
-/// How long the leader waits for a successor to become available, or to take over. After that, the leader
-/// gives up the switchover and keeps leading, unless its pod is terminating.
+/// Limits the leader's waits in a switchover:
+/// - If the record announces a switchover but no successor is available in time, the leader cancels it.
+/// - If the leader has stopped but nobody takes over in time, the leader starts again in a new epoch.
+/// - If its pod is terminating, the leader instead stops after this time at the latest, and stays down.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
 /// How many bytes the successor may lag when the shutdown begins. It receives the rest during the shutdown.

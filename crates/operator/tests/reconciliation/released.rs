@@ -205,7 +205,8 @@ fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
 
 #[test]
 fn a_rotation_of_the_certificate_authority_goes_on_where_it_was() {
-    // Use the time of the samples' annotation `published-at`, so that the rotation still waits for clients.
+    // A rotation pauses so that clients can read the new authority. In the sample `secret-ca.json`, the
+    // annotation `published-at` says when that pause began. Use that time, so that the pause is not over yet.
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     for (folder, cluster) in clusters() {
         let existing = certificates_in(&folder, now);
