@@ -73,7 +73,8 @@ pub struct Standby {
     /// The server that `primary_conninfo` points to. `None` if that setting is empty.
     pub upstream: Option<Upstream>,
     pub streaming: bool,
-    /// How far the walreceiver has flushed. Unknown (`None`) right after a restart of PostgreSQL (P8).
+    /// How far the walreceiver has flushed. If `answers` is false, this is instead a lower bound for the end
+    /// of the local WAL, read from files. Unknown (`None`) right after a restart of PostgreSQL (P8).
     pub received: Option<Lsn>,
     /// When the agent last saw `received` grow. New WAL shows that the upstream is alive.
     pub received_at: Option<Instant>,

@@ -2,7 +2,7 @@
 //! simulator's model of PostgreSQL.
 //!
 //! An operation returns once PostgreSQL has received it, and the module `observation` checks its effect
-//! later. An operation must take no precaution that an agent does not take.
+//! later. Operations must treat a server as an agent does, with no extra steps to protect the server.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -228,9 +228,12 @@ impl RealServers {
         self.server(on)?.execute(&format!("SELECT {function}({pid})")).await
     }
 
-    /// Stops streaming, as an agent does for a seal. The startup process must load the empty
-    /// `primary_conninfo` before the WAL receivers end, or it would start a new one. It checks for a reload
-    /// at each pause of replay. The first check may come before the reload, so replay is paused twice (P13).
+    /// Stops streaming, as an agent does for a seal: empties `primary_conninfo`, pauses replay twice, and
+    /// ends the WAL receivers.
+    ///
+    /// The pauses prove that the startup process has loaded the empty setting. With the old setting, it would
+    /// start a new receiver. That process checks for SIGHUP before it confirms a pause. One pause would not
+    /// be enough, because its check may have run just before the signal arrived (P13).
     async fn detach(&mut self, m: usize, paused: bool) -> Result<()> {
         let server = self.server(m)?;
         server.conninfo = String::new();

@@ -28,8 +28,9 @@ impl LongRecovery {
         let advances = match postgres {
             // A clone, rewind or start is aborted if it stalls. So if it still runs, it makes progress.
             Postgres::Busy { .. } | Postgres::Starting => true,
-            // A standby that streams has not stalled. It rejects connections for as long as a transaction
-            // with more than 64 subtransactions is open on the leader (P29).
+            // Count streaming as progress while the standby rejects connections. A restarted standby rejects
+            // them for as long as a transaction with more than 64 subtransactions is open on the leader, even
+            // though it has not stalled (P29).
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
             Postgres::Standby(standby) => {
                 // If the agent cannot connect to the standby, `received` holds the replay position from the
