@@ -18,7 +18,7 @@ impl fmt::Display for Major {
 pub const SUPPORTED: std::ops::RangeInclusive<Major> =
     Major(::parameters::OLDEST_MAJOR)..=Major(::parameters::NEWEST_MAJOR);
 
-/// Every program that this crate runs.
+/// The programs that an installation must have. This crate also runs `pg_checksums`, which is not listed.
 pub const PROGRAMS: &[&str] =
     &["initdb", "pg_basebackup", "pg_controldata", "pg_rewind", "pg_waldump", "postgres"];
 

@@ -10,8 +10,8 @@ use crate::durable::{DurableError, run_off_thread};
 use crate::layout::Layout;
 use crate::wal::SegmentSize;
 
-/// Finds the first position from which WAL is present without a gap up to `flushed`. `None` if the segment with
-/// the last flushed byte is missing.
+/// Finds the first position from which WAL is present without a gap up to `flushed`. `None` if the segment
+/// with the last flushed byte is missing.
 ///
 /// Files of all timelines count, because WAL from before a promotion is in the files of older timelines.
 /// Files above `flushed` are ignored: they are recycled segments that hold no valid WAL yet.

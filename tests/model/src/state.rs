@@ -33,9 +33,9 @@ pub struct ModelPrimary {
     pub next: Option<Quorum>,
     /// The end of the log when `names` took effect.
     ///
-    /// Once a real agent sees new names in effect, it notes the primary's WAL position. It removes older
-    /// electorates only after enough standbys have flushed up to there. The model always gives the agent
-    /// `since`, which is the lowest position that it could have noted (I8).
+    /// The agent removes older electorates only after enough standbys have flushed up to this position. A
+    /// real agent notices the new names a little later, so it may wait for a higher position. The model thus
+    /// tests the earliest possible removal (I8).
     pub since: u8,
     /// Whether the gate is open, so that clients can connect.
     pub open: bool,
@@ -298,9 +298,9 @@ impl ModelState {
     /// Forgets a member's outdated seal report (`outlived`) once it is too old to count in any future
     /// election.
     ///
-    /// The model loses no behavior by this. Suppose that a peer still has an old version of the record, so
-    /// the report looks current to it. Then the report can at most make that peer seal itself. But an agent
-    /// may seal itself at any time, even without the report.
+    /// The model loses no behavior by this. Only a peer with an outdated record would still count the report,
+    /// and that peer cannot win, because its swap would fail. At most it would join the election by sealing
+    /// itself, which it may also do without the report.
     fn forget_outlived(&mut self, bound: &Bound) {
         let epoch = self.record().map_or(0, |record| record.epoch);
         for who in MemberIndex::ALL {

@@ -132,7 +132,8 @@ impl ProcessTable {
     }
 }
 
-/// Sends SIGKILL, unless the process has ended. Only without pidfds can it hit a process that reuses the PID.
+/// Sends SIGKILL, unless the process has ended. Uses a pidfd, so that the signal cannot hit a new process
+/// with the same PID. If pidfds are unavailable, it falls back to a plain `kill`, which has that risk.
 pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(()) };
     let killed = match pidfd_open(number, PidfdFlags::empty()) {

@@ -68,7 +68,8 @@ pub struct CertificateSecrets {
 }
 
 impl CertificateSecrets {
-    /// The leaf certificates with their names. The names are part of the digest that members report.
+    /// The Secrets of the leaf certificates, each with a name. Members must use the same names, because the
+    /// operator compares a hash of names and certificates to learn whether a member has loaded them.
     pub fn leaves(&self) -> [(&'static str, Option<&Secret>); 3] {
         [("server", self.server.as_ref()), ("client", self.client.as_ref()), ("peer", self.peer.as_ref())]
     }

@@ -201,7 +201,8 @@ each_major!(programs_on_the_path_are_found, async |lab| {
 
 each_major!(a_librarys_background_worker_runs_on_primary_and_standby, async |lab| {
     let mut one = PgMember::new(&lab, 1);
-    // The standby below starts with `max_worker_processes` = 4. The primary's value must not be higher.
+    // Keep `max_worker_processes` at 4, the default of `PgMember`. The standby below starts with that
+    // default, and PostgreSQL does not let a standby have a lower value than its primary.
     one.settings.user = user_parameters(&[("max_worker_processes", "4")], &["pg_prewarm"]);
     one.initialize().await;
     wait_for_child(one.pid(), "autoprewarm leader").await;
