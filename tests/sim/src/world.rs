@@ -20,10 +20,9 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// Splits `FAULTS`, the list of all kinds of fault, in two. A world draws a random frequency for each kind.
-/// It uses its main random generator for the first `FIRST_FAULTS` kinds, and a second generator for the rest.
-/// Suppose that you append a kind. Then the main generator still yields the same numbers, so each seed keeps
-/// its cluster.
+/// How many kinds of fault, from the start of the list `FAULTS`, draw their frequency from the world's main
+/// random generator. The other kinds use a second generator. Without it, appending a kind would shift the
+/// main generator's later numbers, and each seed would produce a different cluster.
 const FIRST_FAULTS: usize = 19;
 
 /// A trace line appears in a scenario's transcript if it contains one of these texts.

@@ -52,7 +52,7 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 512))]
     pub selector: Option<String>,
 
-    /// The members, as they were when a role or the membership last changed. Written by the leader's agent.
+    /// The state of each member. Written by the leader's agent whenever a value changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]

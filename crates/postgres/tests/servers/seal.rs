@@ -148,8 +148,8 @@ each_major!(p23_a_clean_stop_ends_where_the_standby_ends, async |lab| {
     one.sql("CREATE TABLE public.t AS SELECT 1 AS x").await;
     one.stop(ShutdownMode::Fast).await;
     let control = one.control().await;
-    // Imitate preallocated, empty segments. Unless `shutdown_end` passes it a file name, `pg_waldump` reads
-    // the segment size from an arbitrary file, and fails if that file is empty.
+    // Add empty segments, like preallocated ones, to check that `shutdown_end` gives `pg_waldump` a file
+    // name. Without one, `pg_waldump` would read the segment size from any file, and fail on an empty one.
     for number in 0..64 {
         let ahead = one.layout.wal().join(format!("{:08X}{:016X}", 0xFF, number));
         std::fs::write(ahead, [0; 8192]).unwrap();
