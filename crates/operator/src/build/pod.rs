@@ -32,7 +32,7 @@ mod token;
 /// Time from SIGTERM to SIGKILL. At shutdown, PostgreSQL may have to flush many buffers and archive WAL.
 pub const TERMINATION_GRACE_SECONDS: i64 = 1800;
 
-/// The lower limit of the default memory request. It is enough for PostgreSQL's default parameters.
+/// By default, a member requests at least this much memory. It is enough for PostgreSQL's default parameters.
 const DEFAULT_MEMORY: u64 = 512 << 20;
 /// The default CPU request. Without a guaranteed share, a leader on a busy node could appear to be down.
 const DEFAULT_CPU: &str = "100m";

@@ -28,10 +28,10 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     ensure!(facts.fence_xid.is_some() && facts.first_record.is_some(), "the first transaction is not known");
     let settings = context.configuration(None, &facts.names, GateState::Open)?;
-    // Before clients get in, make sure that the promise's field `led` names this life as a running leader. A
-    // later life of this member learns from `led` that this life may still be serving. The field was normally
-    // set when this life took over. But an older agent version may not have written it, and a seal that was
-    // interrupted may have left it out of date (§2).
+    // Before clients get in, store this life in the promise as the last leader (`led`). That warns later
+    // lives of this member that this one may still be serving. Winning the election normally stored it
+    // already. But an older agent version may not have written `led`. Or an interrupted seal may have set
+    // `led.stopped`, which says that this life no longer serves (§2).
     if context.promise.get().led.as_ref() != Some(leader) {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
