@@ -9,7 +9,8 @@
 //! (`tests::the_lease_is_released_only_after_the_work_ended`).
 //!
 //! Candidates wait for one lease duration (TTL) before they acquire a Lease that is missing or was never
-//! held, because the holder of an earlier, deleted Lease may still be acting.
+//! held, because the holder of an earlier, deleted Lease may still be acting. [`Candidate::taking_fresh`]
+//! turns off the wait for a Lease that was never held.
 //!
 //! Candidates need the RBAC permission `create` only if nobody creates the Lease beforehand.
 

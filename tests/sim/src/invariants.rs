@@ -364,25 +364,25 @@ impl World {
         self.oracle.published = Epoch(0);
     }
 
-    /// Checks that member `m` may lose its data directory. A member that the record does not name always may.
-    /// Once the cluster is running, the leader never may, and a standby in an electorate may only under two
-    /// conditions: its copy is already unusable, and the leader has all WAL that clients rely on (S6).
+    /// Checks that it is safe to wipe the data directory of member `m`. In a running cluster, the leader must
+    /// never be wiped. A standby in an electorate may be wiped only if its copy is already unusable and the
+    /// leader has all WAL that clients rely on. Every other wipe is allowed (S6).
     pub fn judge_wiped(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let id = member.id();
         let record = self.newest();
         let needed = record.phase == Phase::Running
             && (record.names(&id) || record.electorates.iter().any(|e| e.members.contains(&id)));
-        // A directory is not a usable copy from the start of a rewind until it is consistent again. Nor is a
-        // fresh one from initdb that no record has named yet.
+        // A rewind makes a copy unusable until the copy is consistent again. The cluster's first copy (from
+        // initdb or a backup) is unusable until the record names its member as leader.
         let half = member.promise.rewinding
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // Do not check the leader's log if the leader had a zombie that has ended. A zombie is an old server
-        // that keeps running beside the member's new one, on its own copy of the volume. Suppose that the
-        // zombie acknowledges more commits and then ends. Then the leader's volume lacks those commits. This
-        // wipe did not cause that loss, and a human must handle it (§2).
+        // A zombie is a member's old server that keeps running beside the new one, on its own copy of the
+        // volume. If a zombie of the leader has ended, skip the check of the leader's log. The zombie may
+        // have acknowledged commits that the leader's volume lacks. This wipe did not cause that loss, and a
+        // human must handle it (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {

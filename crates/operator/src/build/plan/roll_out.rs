@@ -15,7 +15,8 @@ pub enum RollOutStep {
     Done,
     /// No pod may be replaced yet, for this reason.
     Wait(String),
-    /// This member is next. First, a leader switches over, and a standby leaves the electorate if it can.
+    /// This member is replaced next. If it is the leader, it first switches over. If it is a standby, it
+    /// first leaves the electorate if it can.
     Replace {
         pod: String,
         /// `None` until the member may stop.
