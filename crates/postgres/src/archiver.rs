@@ -96,8 +96,9 @@ pub fn waiting_files(layout: &Layout) -> std::io::Result<BTreeSet<String>> {
         }
         std::io::Result::Ok(files)
     };
-    // A segment that is completed during a listing may be missed, even though a later segment is listed. So
-    // list twice. The second listing has no gaps up to the newest file of the first listing.
+    // List twice, because one listing can have gaps: it may miss a segment that is completed meanwhile, yet
+    // show a later one. All segments up to `newest` are complete before the second listing starts, so that
+    // listing misses none of them.
     let Some(newest) = list()?.pop_last() else { return Ok(BTreeSet::new()) };
     Ok(list()?.into_iter().filter(|file| *file <= newest).collect())
 }

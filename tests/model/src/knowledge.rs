@@ -7,7 +7,7 @@
 //! Some parts of the memory cannot be rebuilt this way, so the model's state holds them:
 //!
 //! - the fence token of a won election;
-//! - earlier seal reports (a seal and the end of the member's log), which peers may remember;
+//! - outdated seal reports that the member remembers from its peers (a peer's seal and the end of its log);
 //! - whether the member's log has diverged from the leader's;
 //! - the log position at which `synchronous_standby_names` took effect.
 
@@ -157,9 +157,10 @@ impl Knowledge {
         memory
     }
 
-    /// Computes the member's announcement. A primary announces at hour 3 (see `at`), right after its last
-    /// observation. Any other member announces at hour 4. By then it has heard no peer for an hour, so it
-    /// suspects the leader whenever the protocol allows it to.
+    /// Computes the member's announcement.
+    ///
+    /// The model first lets an hour pass in which the member hears no peer. This makes the member suspect the
+    /// leader whenever the protocol allows it to. A primary skips this hour and announces at once.
     pub fn announce(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
         let leads = matches!(own.seen, ServerView::Primary { .. });
         let local = Self { own, heard: PerMember::default() };

@@ -15,8 +15,9 @@ use crate::{
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// With `quorum`, a failover loses no acknowledged write. With `async`, it may lose up to `maxLag` of WAL
-    /// before the old primary's last known position, and all writes after that position.
+    /// With `quorum`, a failover loses no acknowledged write. With `async`, it may lose up to `maxLag` of the
+    /// WAL that the old primary had reported to the other members. WAL that it had not reported yet may be
+    /// lost as well.
     #[serde(default)]
     pub mode: DurabilityMode,
 
