@@ -1,9 +1,9 @@
 //! The agent's main loop: gathers this member's state, asks the protocol what to do, and starts that work.
 //!
 //! Every iteration decides from the current state alone, so there is no to-do list. An iteration must never
-//! block, so three kinds of work run as background tasks, at most one of each kind at a time:
-//! - acts: operations on PostgreSQL and its data directory. Stopping PostgreSQL preempts any other act.
-//! - swaps: compare-and-swap writes of the record.
+//! block, so three kinds of work run as background tasks:
+//! - acts: operations on PostgreSQL and its data directory, one at a time. A stop preempts any other act.
+//! - swaps: compare-and-swap writes of the record, one at a time.
 //! - other calls to the API server.
 //!
 //! The rules of the protocol are in [`ha::decide`], not here. Each act checks its own preconditions again
@@ -194,9 +194,8 @@ impl Driver {
         // operator asks every member this to rebuild a lost record. `kept` gives an answer only while the
         // record is missing and no swap runs. At other times it returns `None`, which withdraws the answer.
         //
-        // The call must come before `start_swap`. Suppose that the record was missing in the last iteration
-        // and is back now. If a swap started first, the member could write a newer record while the operator
-        // still gets the old answer.
+        // If the record has just come back, the answer must be withdrawn before `start_swap` runs. Otherwise
+        // the member could write a newer record while the operator still gets the old answer.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -294,7 +293,7 @@ impl Driver {
             Postgres::Standby(_) | Postgres::Primary(_) | Postgres::Starting if gone => {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
             }
-            // The probe may predate the request to stop. `Starting` also stands for a stopping server.
+            // The server is stopping, but the probe may be older. There is no `Stopping`, so use `Starting`.
             Postgres::Standby(_) | Postgres::Primary(_) if self.context.server_facts.get().stopping => {
                 Postgres::Starting
             }

@@ -24,7 +24,7 @@
 //!         let mut lead = elector.lead().await;
 //!         println!("leading in epoch {}", lead.epoch());
 //!         tokio::select! {
-//!             () = make_reports(lead.epoch()) => break, // must check lead.holds() right before each action
+//!             () = make_reports(lead.epoch()) => break, // `epoch` is the fencing token for its writes.
 //!             () = lead.lost() => println!("another candidate may lead now"),
 //!         }
 //!     }

@@ -232,8 +232,8 @@ impl RealServers {
     /// ends the WAL receivers.
     ///
     /// The pauses prove that the startup process has loaded the empty setting. With the old setting, it would
-    /// start a new receiver. That process checks for SIGHUP before it confirms a pause. One pause would not
-    /// be enough, because its check may have run just before the signal arrived (P13).
+    /// start a new receiver. The startup process checks for SIGHUP before it confirms a pause. One pause
+    /// would not be enough, because its check may have run just before the signal arrived (P13).
     async fn detach(&mut self, m: usize, paused: bool) -> Result<()> {
         let server = self.server(m)?;
         server.conninfo = String::new();

@@ -33,9 +33,9 @@ pub struct ModelPrimary {
     pub next: Option<Quorum>,
     /// The end of the log when `names` took effect.
     ///
-    /// The agent removes older electorates only after enough standbys have flushed up to this position. A
-    /// real agent notices the new names a little later, so it may wait for a higher position. The model thus
-    /// tests the earliest possible removal (I8).
+    /// The modeled agent removes older electorates once enough standbys have flushed up to this position.
+    /// A real agent needs time to notice the new names, so it may wait for a higher position. The model
+    /// thus tests the earliest possible removal (I8).
     pub since: u8,
     /// Whether the gate is open, so that clients can connect.
     pub open: bool,

@@ -167,7 +167,7 @@ impl World {
                 timeline: data.wal.timeline(),
                 upstream: standby.upstream.clone(),
                 // A walreceiver can keep running after its upstream was removed. It still counts as
-                // streaming, unless a mutation switches off the rule `seal_stops_stream`.
+                // streaming, so that a seal waits for it. A mutation can switch that rule off.
                 streaming: standby.conn.is_some()
                     && (standby.upstream.is_some() || self.world_rules.seal_stops_stream),
                 received: standby.received.map(lsn),

@@ -150,8 +150,8 @@ impl World {
         if !self.world_rules.rebuild_with_all {
             assume_silent_members_know_nothing(&mut asked, &mut heard.answers);
         }
-        // Let the non-electable members play the `former` members, which were removed from the cluster but
-        // still have a volume. `rebuilt` has special rules for those, and the simulator removes no member.
+        // `rebuilt` has special rules for `former` members, which were removed but still have a volume. The
+        // simulator removes no member, so it passes the non-electable members as `former` instead.
         let (members, former) = asked.into_iter().partition(|name| self.settings.electable.contains(name));
         match rebuilt(&members, &former, &heard.answers) {
             Ok(record) => {
@@ -163,9 +163,9 @@ impl World {
             }
             Err(why) => {
                 // Remember why the attempt failed, so that `check_record_restored` knows whether a human is
-                // needed. Every reason but `Silent` (a member did not answer) needs a human. After the last
-                // fault (`calm`), keep such a reason even if a later attempt fails with `Silent`. Without
-                // this, one late answer would hide the reason, and the check would report a false violation.
+                // needed. Only `Silent` (a member did not answer) needs no human. After the last fault
+                // (`calm`), `Silent` must not replace another reason. Otherwise one late answer would make
+                // the check report a false violation.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {

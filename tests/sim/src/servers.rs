@@ -1,8 +1,7 @@
 //! Simulates a few PostgreSQL servers without agents or random faults, for comparison with real servers.
 //!
 //! This module runs the simulator's model of PostgreSQL one operation at a time. It reports the observable
-//! state once all delays have passed. It adds no behavior of its own, so `tests/differential` checks exactly
-//! the model that the simulator uses.
+//! state once all delays have passed. `tests/differential` compares that state with real servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -33,9 +33,9 @@ use super::votes::Vote;
 
 /// How long the member named in the request waits, to give a safe election a chance. It may wait twice.
 ///
-/// Suppose that the member thinks that the leader has failed, but too few peers agree to win an election.
-/// Then it waits this long before it seals without them. Once it is sealed, it waits this long for the seals
-/// of its peers. Only if they still do not elect it does it force its promotion.
+/// Normally a member seals only if enough peers suspect the leader, too. If too few do, the named member
+/// waits this long and then seals anyway. After that, it waits this long again for the seals of its peers.
+/// It forces its promotion only if they still do not elect it.
 const SAFE_ELECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Whether a human has forced this member to lead in the current epoch, and the member accepts.

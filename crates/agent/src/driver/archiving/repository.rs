@@ -152,7 +152,7 @@ impl<'a> SecretData<'a> {
         Ok(Self { name, data: secret.data.unwrap_or_default() })
     }
 
-    /// Returns the value of `key`, without any byte order mark or line break that an editor has added.
+    /// Returns the value of `key`, without a byte order mark and without surrounding whitespace.
     fn text(&self, key: &str) -> anyhow::Result<&str> {
         let name = self.name;
         let value =
