@@ -47,7 +47,7 @@ const NOT_STARTED: u8 = 127;
 pub enum WatchdogMessage {
     /// All processes must have ended by this time.
     Until(Instant),
-    /// Send SIGTERM to the command now, and SIGKILL at this time. A later message cannot postpone the SIGKILL.
+    /// Send SIGTERM to the command now, and SIGKILL at this time. Later messages cannot delay the SIGKILL.
     End(Instant),
 }
 
