@@ -42,8 +42,9 @@ pub struct Promise {
     #[serde(default)]
     pub rewinding: bool,
     /// A rewind sets this to the leader's timeline. It is cleared once PostgreSQL accepts a connection. Until
-    /// then the directory is not consistent, and it may hold WAL that a later leader lacks. So the member is
-    /// cloned again if the record moves to a higher timeline in the meantime (P12).
+    /// then the directory is not consistent. It may need WAL that this leader had not flushed, and may hold
+    /// WAL that a later leader lacks. So the member is cloned again if the record moves to a higher timeline
+    /// in the meantime (P12).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catching_up: Option<Timeline>,
     /// The last record that this member saw. An election's winner stores its record here before it promotes.

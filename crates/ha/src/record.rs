@@ -116,12 +116,13 @@ pub struct Record {
     /// Where `timeline` forked from its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_lsn: Option<Lsn>,
-    /// The electorates, oldest first. An election needs q seals from each of them. A commit needs w
-    /// acknowledgments from just one: the electorate that `synchronous_standby_names` currently lists (§6).
+    /// The electorates, oldest first. An election must satisfy each of them, with q seals of its standbys or
+    /// with the seal of its leader. A commit needs w acknowledgments from just one: the electorate that
+    /// `synchronous_standby_names` currently lists (§6).
     pub electorates: Vec<Electorate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
-    /// The id that the primary's next transaction would get, as read before the gate first opened in this
+    /// The primary's highest completed transaction id plus one, as read before the gate first opened in this
     /// term. Writing this field is called *committing the epoch* (§4 step 9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_xid: Option<u64>,

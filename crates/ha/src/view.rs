@@ -247,7 +247,8 @@ pub struct View {
     /// When the running promotion last made progress. A promotion can take long if it has much WAL to replay.
     #[serde(default)]
     pub promotion_moved_at: Option<Instant>,
-    /// The end of the local WAL after a `pg_rewind`. `None` once PostgreSQL accepts connections or streams.
+    /// The end of the local WAL after a `pg_rewind`. It is valid only while PostgreSQL neither accepts
+    /// connections nor streams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewound_wal_end: Option<Lsn>,
 }

@@ -4,15 +4,16 @@
 //! **Lease.** The leader must stop before any peer considers the lease expired. The leader stops after 9/10
 //! of the lease duration, counted from when it began to send its last renewal. A peer waits for 5/4 of the
 //! duration, counted from when it saw that renewal. The margin allows for clocks that run 10 % fast or slow.
-//! A restarted agent cannot tell how old its lease is, so it has no authority until it rewrites the lease.
+//! A restarted agent gets the lease's start time from the supervisor. Without that time, it has no authority
+//! until it rewrites the lease, because the lease that it reads may be old.
 //!
 //! **API server down.** Suppose that the API server is down, so that a healthy leader cannot renew its lease.
-//! The leader can then get more time from its peers. It notes the time and sends an announcement. Each peer
+//! It can then get more time from its peers (§1.4). It notes the time and sends an announcement. Each peer
 //! that receives the announcement confirms it, and starts no election for 7/10 of the lease duration. Once
 //! every possible successor has confirmed, the leader may run until 2/10 of the duration after the noted
 //! time. So the leader is due to stop half a lease duration before any election can start. This margin is
 //! needed because clocks drift, and because the stop can be late: if the driver hangs, the supervisor needs
-//! up to five seconds to kill PostgreSQL (§1.4).
+//! up to five seconds to kill PostgreSQL (§5).
 //!
 //! **Loss.** A failover may lose at most `maxLag` bytes, measured against the highest position that the
 //! leader is known to have written. That position comes from the leader's announcements, from the record, or
@@ -92,7 +93,8 @@ fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
 }
 
 /// Whether a candidate whose WAL ends at `position` is at most `maxLag` behind the leader. `leader` is the
-/// leader's own vote in this election, if there is one. That vote says where the leader's WAL ends.
+/// leader's own vote in this election, if there is one. That vote says where the leader's WAL ends. A vote
+/// from a later life than the one in the record is only a lower bound of what the leader wrote.
 ///
 /// During a switchover, until [`full_copy_needed_until`], the candidate must have all of that WAL. The
 /// leader's vote then counts only if no older life of the leader can still lead (`recorded_life`). Without

@@ -107,7 +107,8 @@ pub(super) fn run_campaign(
 }
 
 /// Whether a candidate whose WAL ends at `position` wins. A vote is a member's seal, and counts only if that
-/// member has no more WAL than the candidate. In asynchronous mode, only the lag behind the leader matters.
+/// member's position is not above `position`. Positions compare by timeline, then by LSN (I5). In
+/// asynchronous mode, only the lag behind the leader matters.
 fn votes_elect(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, position: Position) -> bool {
     let limited = ctx.holds(Rule::MaximumPosition);
     let counted: BTreeSet<MemberId> = votes

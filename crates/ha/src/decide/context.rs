@@ -191,8 +191,8 @@ impl<'a> DecisionContext<'a> {
         let one = |electorate: &Electorate| {
             let recorded = leader.as_ref() == Some(&electorate.leader);
             // For the current leader, ignore `doubtful`, even if an earlier life of that member created this
-            // electorate. The life that the record names has won an election since then, so its WAL holds
-            // every commit that was acknowledged in the earlier term.
+            // electorate. The life that the record names was elected, or led on after the older lives had
+            // ended. Either way, its WAL holds every commit that was acknowledged in the earlier term.
             let counts = if recorded { leader_counts } else { !doubtful.contains(&electorate.leader) };
             if counts {
                 electorate.satisfied_but_for(missing, sealed)

@@ -30,7 +30,7 @@ const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
 /// How many bytes a standby may lag when it joins the electorate. A busy primary writes this much in seconds.
 const MAX_LAG_TO_JOIN: u64 = 16 << 20;
 
-/// Remembers the health of each standby's stream, and how far the primary had flushed when the names changed.
+/// Remembers the health of each standby's stream, and a flush position read after the names took effect.
 pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let now = ctx.now;
     for (incarnation, sender) in &primary.walsenders {

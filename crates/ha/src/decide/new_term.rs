@@ -46,7 +46,8 @@ pub(super) fn next_term(
     next
 }
 
-/// A timeline higher than any that the record, a peer or this member knows of (I11, P11).
+/// A timeline above every one that was recorded, that a peer reported, or that this member replayed or wrote
+/// a history file for (I11, P11).
 fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, standby: &Standby) -> Timeline {
     if !ctx.holds(Rule::UniqueTimelines) {
         return Timeline(standby.timeline.0 + 1);

@@ -230,7 +230,8 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 /// Returns the leader if this member may replace its directory with a clone of the leader.
 ///
 /// The member first waits until another standby streams from the leader, because the old copy will be
-/// discarded: when the clone is complete, or earlier if the volume has no room for both.
+/// discarded: when the clone is complete, or earlier if the volume has no room for both. The driver never
+/// discards a usable copy early while this member is a standby in an electorate (S6).
 ///
 /// If no other standby streams, the member goes ahead after a timeout, provided that the leader has committed
 /// its epoch or that the newest electorate names this member. This loses no acknowledged transaction, because

@@ -2,8 +2,9 @@
 //!
 //! The leader names its successor in the record and stops cleanly. It then seals, as a standby would, and
 //! reports where its shutdown checkpoint ends. An election normally needs the seals of enough standbys to be
-//! sure that one of them has every commit. Here the old leader's seal is enough, because every commit lies
-//! before the position that it reports. So any standby that has the WAL up to that position can win at once.
+//! sure that one of them has every commit. Here the old leader's seal satisfies its own electorates, because
+//! every commit lies before the position that it reports. A standby with the WAL up to that position can win
+//! at once, unless the record still has an electorate of an earlier leader.
 //!
 //! The successor is named in advance, so that it can prepare while the leader stops. The other standbys let
 //! the successor try first.

@@ -76,6 +76,7 @@ pub struct Candidate {
     /// The TTL of the last holder that was seen.
     last_ttl: Duration,
     /// The highest `Content::renewal` so far. Counting goes on from here even if the Lease is recreated.
+    /// That keeps [`ElectionRecord::stamp`] unique, so other candidates notice every renewal.
     last_renewal: u64,
     abstains_until: Option<Instant>,
     successor: Option<String>,

@@ -100,8 +100,8 @@ impl Candidate {
         }
         self.must_read = true;
         if !ours && content.holder.is_some() {
-            // The write was an attempt to join the Lease's list of candidates. Back off, because other
-            // candidates may be joining at the same time.
+            // The write was an attempt to join or leave the Lease's list of candidates. Back off, because
+            // other candidates may be joining at the same time.
             self.next_at = now.after(self.times.retry);
         }
     }
