@@ -11,6 +11,7 @@ pub mod types {
     /// True while a member is missing, is not ready, or reports a problem.
     pub const DEGRADED: &str = "Degraded";
     /// True while enough standbys are ready to acknowledge commits. A failover may need more standbys.
+    /// In a cluster with several instances, it is false without a ready standby, even if commits need none.
     pub const QUORUM_AVAILABLE: &str = "QuorumAvailable";
     /// False if the operator refuses a spec that the API server has admitted.
     pub const SPEC_VALID: &str = "SpecValid";

@@ -173,6 +173,7 @@ pub struct FailoverSettings {
     /// How long the leader must be silent before the standbys elect a new one.
     pub detection_ms: u64,
     /// How long a leader may serve with neither enough confirmations nor a fresh read of the record.
+    /// In mode `async`, the leader's lease sets this limit instead.
     pub fence_ms: u64,
     /// With `WhenShort::Continue`: how long commits wait for missing standbys before going on without them.
     pub shrink_after_ms: u64,

@@ -96,6 +96,7 @@ pub struct Failover {
     pub detection: Duration,
 
     /// How long a leader may keep serving while it hears from neither enough standbys nor the API server.
+    /// In mode `async`, the leader's lease sets this limit instead.
     #[serde(default = "default_fence")]
     #[x_kube(validation = Rule::new(cel_between("1s", "60s"))
         .message("failover.fence: write a duration from 1s to 60s, such as 3s"))]

@@ -125,8 +125,8 @@ async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyh
         return copy_leader(context, from).await;
     };
     // Try a preferred backup before the leader, but only once per agent process. Suppose that this member was
-    // cloned from the backup and now needs another clone. Then the backup was probably so old that the member
-    // could not catch up with the leader. So this time, try the leader first.
+    // cloned from the backup and now needs another clone. Then the member probably could not catch up from
+    // the backup. So this time, try the leader first.
     if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())

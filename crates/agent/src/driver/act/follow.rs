@@ -28,7 +28,7 @@ pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Re
     promise_to_follow(context, upstream).await?;
     let names = context.server_facts.get().names;
     let settings = context.configuration(Some(upstream), &names, GateState::Open)?;
-    // A new leader cannot serve clients until its standbys stream, so reload at once and verify afterwards.
+    // A new leader may need this stream to serve clients, so reload at once and verify afterwards.
     settings.write_protocol(&context.layout).await?;
     context.postmaster.reload()?;
     tokio::time::sleep(VERIFY_DELAY).await;

@@ -14,7 +14,7 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 /// Opens the gate of a primary. The last known record must name this life of this member as leader. The agent
-/// must already know the first WAL position and the first transaction id of this leader's term.
+/// must already know the first WAL position and the first transaction id of this start as primary.
 pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let state = context.record.get();
     let record = state.record().context("the record is not known")?;

@@ -25,6 +25,7 @@ pub(super) async fn plant_history(
 /// stay forever, because `remove_planted_history` deletes only listed files. Standbys need each of them.
 ///
 /// Does nothing unless `chosen` is above all planted timelines: only then did the promotion use them (P11).
+/// Otherwise the list must stay, so that the files are removed before PostgreSQL next starts.
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

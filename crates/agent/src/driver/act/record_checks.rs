@@ -76,7 +76,8 @@ pub(super) async fn ensure_still_leads(
 /// Checks that the leader's data may replace this member's data. The record must still name the leader, and
 /// the leader must announce that others may rewind to it. That announcement has two conditions (I12, P22):
 /// - The leader's control file shows its new timeline.
-/// - A quorum has flushed the first WAL record of its epoch, or no quorum is possible without a rewind.
+/// - A quorum has flushed the first WAL record of its epoch. With `whenShort: block`, the leader waits at
+///   most `shrinkAfter` for that, because the quorum may need a member that must rewind first.
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let is_rewind_source = context

@@ -4,7 +4,7 @@
 //! A sealed standby may report the end of its WAL only once it can no longer stream. Without SQL, the only
 //! sure way to end the stream is a restart without an upstream.
 //!
-//! Unlike a normal promotion, this one terminates no client sessions, because the standby has none.
+//! Unlike a normal promotion, this one need not terminate client sessions first, because there are none.
 
 use std::time::Duration;
 

@@ -93,7 +93,8 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
 /// promise, where the member's next life reads it.
 ///
 /// A wrong `false` is safe. Normally the leader's seal alone is enough for an election. But if the next life
-/// cannot rule out that this one still leads, its seal does not count, and the standbys must seal (§2).
+/// cannot rule out that this one still leads, its seal counts only as a standby's. The election then waits
+/// until enough standbys have sealed (§2).
 async fn has_stopped_leading(context: &Context) -> bool {
     let led = context.promise.get().led;
     led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped)

@@ -53,7 +53,7 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
         let upstream = if let Some(upstream) = rewound_to {
             upstream
         } else {
-            // The agent has restarted since the rewind, and no longer knows which leader it rewound to.
+            // The agent has restarted since the rewind, or an earlier start took the value. Use the record.
             let state = context.record.get();
             upstream_after_rewind::recorded_leader(
                 state.record(),

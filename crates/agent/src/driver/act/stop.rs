@@ -2,8 +2,9 @@
 //!
 //! An immediate stop kills every process, and is used for fencing (§5, P7). A clean stop first pauses
 //! archiving (P17). PostgreSQL then writes its last WAL record, the shutdown checkpoint, and sends it to the
-//! standbys. Each walsender exits once its standby has that record. The agent kills the server if walsenders
-//! remain 200 ms after the checkpoint, except in asynchronous mode. It also kills a server whose stop stalls.
+//! standbys. Each walsender exits once its standby has that record. The agent kills the server once every
+//! walsender has exited, or 200 ms after the checkpoint, except in asynchronous mode. In either mode, it
+//! kills a server whose stop stalls.
 //!
 //! The agent may also terminate a stuck walsender before the checkpoint. Suppose that a standby freezes while
 //! its walsender still has WAL to send. The walsender then blocks in a write. PostgreSQL waits for it and
