@@ -2,7 +2,7 @@
 //!
 //! The *fork* is the last position that this member's WAL shares with the leader's. This module copies the
 //! segments from the fork onward, and the segments and history files of later timelines, into a new *kept
-//! directory*. All kept directories share one size limit, so that they never fill the volume. A directory's
+//! directory*. These copies share one size limit, so that they never fill the volume. A directory's
 //! manifest lists the files that did not fit. The directory gets its final name only after all files are
 //! written, so `keep_aside` can be repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
 
@@ -20,7 +20,7 @@ use crate::wal::SegmentSize;
 /// The file that lists the content of a [`KeptDirectory`].
 pub const MANIFEST: &str = "manifest.json";
 
-/// The default limit for the total size of all kept directories: 64 segments of 16 MiB.
+/// The default limit for the total size of all [`KeptContents::Log`] copies: 64 segments of 16 MiB.
 pub const LIMIT: u64 = 1 << 30;
 
 /// A file in `pg_wal`.
@@ -37,7 +37,7 @@ pub struct Manifest {
     pub files: Vec<LogFile>,
     /// Diverged files that were not copied because of the size limit.
     pub left_out: Vec<LogFile>,
-    /// The size limit for all kept directories together, in bytes, as it was at `kept_at`.
+    /// The size limit for all [`KeptContents::Log`] copies together, in bytes, as it was at `kept_at`.
     pub limit: u64,
     /// When the files were copied, as Unix time in seconds.
     pub kept_at: u64,
@@ -71,8 +71,8 @@ pub struct KeptDirectory {
 /// Copies the diverged WAL of a stopped server. Call it before every rewind. `None` if no WAL has diverged.
 ///
 /// `fork` is the last position that the leader's history shares with the server's WAL. If `fork` is `None`,
-/// the newest segments are copied. `limit` caps the total bytes of all kept directories. In addition, a new
-/// directory takes at most half of the free space. The same content is not copied twice.
+/// the newest segments are copied. `limit` caps the total bytes of these copies. Replaced data directories do
+/// not count. A new copy also takes at most half of the free space. The same content is not copied twice.
 pub async fn keep_aside(
     layout: &Layout,
     segment: SegmentSize,
