@@ -23,6 +23,7 @@
 //!     loop {
 //!         let mut lead = elector.lead().await;
 //!         println!("leading in epoch {}", lead.epoch());
+//!         // Real work must also check `lead.holds()` right before each action.
 //!         tokio::select! {
 //!             () = make_reports(lead.epoch()) => break, // `epoch` is the fencing token for its writes.
 //!             () = lead.lost() => println!("another candidate may lead now"),

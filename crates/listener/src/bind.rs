@@ -12,6 +12,7 @@ pub fn bind(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
     tokio::net::TcpListener::from_std(bind_std(address)?)
 }
 
+/// The returned socket is non-blocking.
 pub fn bind_std(address: SocketAddr) -> io::Result<TcpListener> {
     let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
     let socket = match Socket::new(Domain::for_address(address), Type::STREAM, None) {

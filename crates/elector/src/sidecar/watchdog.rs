@@ -1,8 +1,8 @@
 //! The watchdog, which kills a command and its descendants by a deadline, even if the sidecar hangs or dies.
 //!
-//! A user's command may run only while the sidecar holds a Lease. The sidecar starts the watchdog by running
-//! its own binary with `__ward` as the first argument. The sidecar writes the deadline to the watchdog's
-//! standard input, and sends a later deadline after each renewal of the Lease.
+//! The sidecar starts the watchdog by running its own binary with `__ward` as the first argument, and writes
+//! the deadline to the watchdog's standard input. A leader's command may run only while the sidecar holds the
+//! Lease, so each renewal extends its deadline. The command of `--exec-on-follow` has a fixed timeout.
 //!
 //! The watchdog is a subreaper: it adopts the command's orphans, so no process can escape by starting a new
 //! session. It kills all descendants at the deadline, or when its standard input is closed (tested in

@@ -35,7 +35,7 @@ pub struct ApiRequest {
 pub trait RequestObserver: Send + Sync {
     fn request_ended(&self, request: ApiRequest);
     /// Called with `true` when the API server refuses even renewed credentials. Called with `false` when it
-    /// accepts a request again.
+    /// next answers with any status other than 401.
     fn credentials_refused(&self, refused: bool);
 }
 
