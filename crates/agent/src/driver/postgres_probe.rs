@@ -29,7 +29,7 @@ const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
 const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the last result stays valid while a running server does not answer. The server may be merely
-/// busy. The limit is shorter than the time after which an isolated leader is fenced (by default 3 s).
+/// busy. The limit is shorter than the default of `failover.fence` (3 s).
 const MAX_RESULT_AGE: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone, PartialEq)]
