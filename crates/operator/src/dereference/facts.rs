@@ -50,7 +50,7 @@ pub struct ClusterFacts {
     /// How many acknowledgements a commit needs from the newest electorate.
     pub acks: u32,
     pub when_short: WhenShort,
-    /// After a pod has been unscheduled for this long, the operator deletes the pod's claim. `None`: never.
+    /// How long a pod must stay unscheduled before the operator may delete its claim. `None`: no time limit.
     pub replace_after: Option<Duration>,
     /// The digest of the certificates that each member uses, by pod name. `None` if it has reported none.
     pub certificates: BTreeMap<String, Option<String>>,

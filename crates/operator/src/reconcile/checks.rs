@@ -69,7 +69,7 @@ pub(super) async fn check_election(
 /// Restores a lost record from the duplicates that the members keep. Every member must answer. Returns:
 /// - `Continue(None)` if the record is not lost,
 /// - `Continue(Some(why))` if it is lost and could not be restored (`why` goes into the status),
-/// - `Break` if the record is back, so that the reconciliation starts over.
+/// - `Break` if a Lease exists again, even the empty placeholder. The reconciliation then starts over.
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,

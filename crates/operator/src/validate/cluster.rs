@@ -32,7 +32,7 @@ pub struct ValidatedCluster {
     pub restarted_at: Option<String>,
     /// The value of the annotation that requests a rotation of the certificate authority.
     pub rotate_ca: Option<String>,
-    /// Members that a rotation of the certificate authority does not wait for while they are unreachable.
+    /// Members that a rotation of the certificate authority does not wait for, even if they are running.
     pub rotate_ca_without: BTreeSet<String>,
     pub platform: Platform,
     pub promote: Option<api::settings::ForcedPromotion>,
