@@ -664,8 +664,9 @@ spec:
                   mode:
                     default: quorum
                     description: |-
-                      With `quorum`, a failover loses no acknowledged write. With `async`, it may lose up to `maxLag` of WAL
-                      before the old primary's last known position, and all writes after that position.
+                      With `quorum`, a failover loses no acknowledged write. With `async`, it may lose up to `maxLag` of the
+                      WAL that the old primary had reported to the other members. WAL that it had not reported yet may be
+                      lost as well.
                     enum:
                     - quorum
                     - async
@@ -696,7 +697,9 @@ spec:
                       rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('500ms') && duration(self) <= duration('60s')
                   fence:
                     default: 3s
-                    description: How long a leader may keep serving while it hears from neither enough standbys nor the API server.
+                    description: |-
+                      How long a leader may keep serving while it hears from neither enough standbys nor the API server.
+                      In mode `async`, the leader's lease sets this limit instead.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -2072,7 +2075,7 @@ spec:
                 maxLength: 63
                 type: string
               members:
-                description: The members, as they were when a role or the membership last changed. Written by the leader's agent.
+                description: The state of each member. Written by the leader's agent whenever a value changes.
                 items:
                   description: One member as the leader sees it.
                   properties:
