@@ -632,7 +632,7 @@ spec:
                 type: array
               deletionPolicy:
                 default: Retain
-                description: What happens to the volumes when this object is deleted.
+                description: Selects what happens to the volumes when this object is deleted.
                 enum:
                 - Retain
                 - Delete

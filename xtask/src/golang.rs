@@ -14,8 +14,8 @@ use crate::{command, conda};
 /// The Kubernetes version whose Go module is checked in. Others come from conda-forge or need [`resolve`].
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
-/// Large packages in which the rig spends little time. Go compiles them much faster without inlining. The
-/// other packages keep inlining, because the API server would otherwise need 50% more CPU time.
+/// Go compiles these large packages without inlining, to save build time. The other packages keep inlining,
+/// because the API server would otherwise need 50% more CPU time.
 const WITHOUT_INLINING: [&str; 5] =
     ["k8s.io/client-go", "k8s.io/kubernetes", "k8s.io/kubectl", "sigs.k8s.io/kustomize", "helm.sh"];
 
@@ -53,7 +53,7 @@ macro_rules! module {
 }
 
 impl RigPrograms {
-    /// Modules are built one at a time, because each build uses all processors.
+    /// Builds the missing programs one at a time, because each build uses all processors.
     pub(crate) fn ensure(cache: &Cache, kubernetes: &str) -> Result<Self> {
         let toolchain = toolchain()?;
         let build = |module: &GoModule| module.ensure(cache, &toolchain);

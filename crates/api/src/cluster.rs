@@ -195,7 +195,7 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub paused: bool,
 
-    /// What happens to the volumes when this object is deleted.
+    /// Selects what happens to the volumes when this object is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
@@ -243,7 +243,7 @@ impl ImagePullPolicy {
     }
 }
 
-/// What happens to the volumes when the PostgresCluster is deleted.
+/// Selects what happens to the volumes when the PostgresCluster is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
     /// Keeps the volume claims, the record, the certificate authority, and the Secrets of the superuser and

@@ -1,5 +1,5 @@
-//! What one agent remembers between decisions: timestamps of its observations, the seals that its peers
-//! reported, and fence tokens. An agent that loses this memory in a restart is slower but still safe.
+//! Between decisions, an agent remembers the times of its observations, the seals that its peers reported,
+//! and fence tokens. An agent that loses this memory in a restart is slower but still safe.
 
 use std::collections::BTreeMap;
 

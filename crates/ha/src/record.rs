@@ -72,7 +72,7 @@ pub struct HistoryEntry {
     pub parent: Option<Timeline>,
 }
 
-/// What a forced promotion may have lost.
+/// Records what a forced promotion may have lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DataLoss {

@@ -17,7 +17,7 @@ pub enum DurabilityMode {
     Async,
 }
 
-/// What the leader does when too few standbys are available to acknowledge commits.
+/// Selects what the leader does when too few standbys are available to acknowledge commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum WhenShort {

@@ -29,7 +29,7 @@ pub struct UpstreamServer {
     pub tls: ClientTls,
 }
 
-/// What a connection is for. The purpose determines its `application_name` and its timeouts (§2).
+/// The purpose of a connection determines its `application_name` and its timeouts (§2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionPurpose {
     /// Streaming replication. `synchronous_standby_names` lists the member by this application name.

@@ -23,7 +23,7 @@ pub struct SearchResult {
     pub depth: usize,
     /// The number of distinct inputs to the protocol's function `decide`.
     pub decisions: usize,
-    /// Whether the search reached its limit of steps. Such a search proves nothing.
+    /// True if the search stopped at its step limit. It then skipped some states, so it proves nothing.
     pub cut: bool,
     pub took: Duration,
     /// The first broken invariant, and the steps that led there.

@@ -144,7 +144,7 @@ pub(crate) struct FaultTimeline {
     pub(crate) bucket_ms: u64,
     /// For each kind of connection, the number of acknowledged writes in each interval of `bucket_ms`.
     pub(crate) acks: BTreeMap<String, Vec<u32>>,
-    /// Each change of leader or term, with its time. `…` marks a leader that cannot acknowledge writes yet.
+    /// Lists when the leader or term changed. `…` marks a leader that cannot acknowledge writes yet.
     pub(crate) leader: Vec<(i64, String)>,
     /// Each change of a member's label, with its time.
     pub(crate) roles: BTreeMap<String, Vec<(i64, String)>>,

@@ -17,7 +17,7 @@ pub struct MemberInstructions {
     pub zones: BTreeMap<String, String>,
 }
 
-/// What the operator is doing to the cluster. It is reported in the condition `Progressing`.
+/// Describes the operator's current work on the cluster, which the condition `Progressing` reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Progress {
     /// The cluster matches its spec.

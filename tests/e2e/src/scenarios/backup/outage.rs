@@ -1,6 +1,6 @@
 //! Makes the backup store unreachable, writes heavily, and deletes the leader's volume during the outage.
 //!
-//! Fails if standbys remove unarchived WAL segments, or if the new leader archives only its own WAL.
+//! The test fails if standbys remove unarchived WAL, or if the new leader archives only its own WAL.
 
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;
