@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use hyper::http;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, ServiceAccount};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, ResourceExt};
@@ -21,6 +21,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::Cluster;
 use crate::faults::ActiveFaults;
+use crate::wait;
 
 /// Timeout of one API call. It is long because some calls are proxied to the test client in its pod, which
 /// may have to count many rows before it answers.
@@ -199,6 +200,10 @@ impl E2eWorld {
             .await
             .with_context(|| format!("create namespace {name}"))?;
         self.namespaces.borrow_mut().push(name.clone());
+        // The API server refuses pods until the controller manager has created this ServiceAccount.
+        let accounts = self.api::<ServiceAccount>(&name);
+        let exists = async || wait::when(accounts.get_opt("default").await?.is_some(), || "missing".into());
+        wait::until("the ServiceAccount default exists", CALL_TIMEOUT, exists).await?;
         Ok(name)
     }
 

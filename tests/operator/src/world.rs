@@ -66,7 +66,10 @@ impl OperatorWorld {
         let namespace: Namespace =
             serde_json::from_value(json!({"metadata": {"generateName": format!("{name}-")}})).unwrap();
         let made = Api::all(client.clone()).create(&PostParams::default(), &namespace).await.unwrap();
-        Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: made.name_any() }
+        let world = Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: made.name_any() };
+        // The API server refuses pods until the controller manager has created this ServiceAccount.
+        world.wait_for_object(&SERVICE_ACCOUNT, "default").await;
+        world
     }
 
     /// Returns a view of the same namespace with the rights of another user.

@@ -102,12 +102,9 @@ pub(super) async fn start_server(
         })),
     }))?;
     let pods = world.api::<Pod>(namespace);
+    pods.create(&PostParams::default(), &pod).await.with_context(|| format!("create the store {name}"))?;
     let listens = async || {
-        // Create the pod inside the retry loop: a new namespace refuses pods until its ServiceAccount exists.
-        let pod = match pods.get_opt(name).await? {
-            Some(pod) => pod,
-            None => pods.create(&PostParams::default(), &pod).await?,
-        };
+        let pod = pods.get(name).await?;
         let containers = pod.status.unwrap_or_default().container_statuses.unwrap_or_default();
         wait::when(containers.iter().any(|it| it.ready), || format!("{containers:?}"))
     };
