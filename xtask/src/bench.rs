@@ -12,7 +12,7 @@ use crate::images::clock;
 use crate::rig::StartedRig;
 use crate::{end_to_end, workspace};
 
-/// What to measure.
+/// Selects the benchmark to run.
 #[derive(Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]

@@ -207,7 +207,8 @@ fn remove_namespace(target: &DeployTarget) -> Result<()> {
     command::run("remove the namespace of an earlier demonstration", delete)
 }
 
-/// What to remove if a step fails. Used only if Kubernetes was already running before the demonstration.
+/// Tracks whether the chart and the namespace must be removed if a step fails. Used only if Kubernetes was
+/// already running before the demonstration.
 struct Leftovers {
     target: DeployTarget,
     chart: bool,

@@ -33,7 +33,7 @@ pub(crate) use layout::CONTROL_PLANE_RIG;
 use layout::{RigLayout, RigNode};
 pub(crate) use started::StartedRig;
 
-/// What to do with the rig.
+/// Selects the action to perform on the rig.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]

@@ -81,7 +81,7 @@ pub struct PostgresBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub repository: Option<String>,
-    /// What the backup is waiting for, or why it was not made and what to do.
+    /// Explains why the backup is waiting, or why it was not made and how to fix that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub message: Option<String>,

@@ -72,7 +72,7 @@ pub struct PostgresRoleSpec {
     #[schemars(length(max = 32), inner(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$")))]
     pub member_of: Vec<String>,
 
-    /// What happens to the role when this object is deleted.
+    /// Decides whether the role is kept or dropped when this object is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
@@ -135,12 +135,12 @@ pub struct PostgresDatabaseSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["role".into()]))]
     pub grants: Vec<Grant>,
 
-    /// What happens to the database when this object is deleted.
+    /// Decides whether the database is kept or dropped when this object is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
 
-/// What happens to a role or database when its object is deleted.
+/// Decides whether a role or database is kept or dropped when its object is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
     /// Keeps the role and its Secret, or the database and its contents.
@@ -171,7 +171,7 @@ pub struct Grant {
     /// Name of the role in PostgreSQL.
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub role: String,
-    /// What the role may do with the tables.
+    /// The role's level of access to the tables.
     pub access: Access,
 }
 

@@ -149,7 +149,7 @@ pub struct DurabilitySettings {
     pub mode: DurabilityMode,
     /// How many standbys a commit waits for.
     pub acks: u32,
-    /// What to do without enough standbys.
+    /// Whether writes continue or wait while fewer than `acks` standbys are available.
     pub when_short: WhenShort,
     /// In mode `async`: how many bytes of WAL a standby may lag behind and still become the leader.
     pub max_lag_bytes: u64,

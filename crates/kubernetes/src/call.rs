@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::adaptive_timeout::AdaptiveTimeout;
 
-/// What the error of a call proves about the Kubernetes object that was read or written.
+/// Classifies the error of a call by what it proves about the Kubernetes object that was read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
     /// The object has a different resourceVersion, or a field has a different owner. This process may have

@@ -61,7 +61,7 @@ pub struct Placeholder {
     lease: Arc<Lease>,
 }
 
-/// What a read of the Lease proves.
+/// The result of reading the record from the Lease.
 #[derive(Debug, Clone)]
 pub enum RecordRead {
     /// The record at the time of the read.
@@ -116,7 +116,7 @@ impl RecordRead {
     }
 }
 
-/// What a compare-and-swap proves.
+/// The result of a compare-and-swap on the record.
 #[derive(Debug, Clone)]
 pub enum Swapped {
     /// The record has the new content.

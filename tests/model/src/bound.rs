@@ -42,7 +42,7 @@ pub struct Bound {
     pub epochs: u8,
     /// How many standbys must acknowledge a commit.
     pub acks: u8,
-    /// What the leader does when it has fewer than `acks` standbys.
+    /// Whether writes continue or wait while the leader has fewer than `acks` standbys.
     pub when_short: WhenShort,
     /// The maximum total number of crashes, whether of PostgreSQL, an agent or a pod.
     pub crashes: u8,

@@ -88,7 +88,7 @@ impl Decider {
         self.decisions.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// What the member would announce to its peers now.
+    /// Returns the announcement that the member `who` would send to its peers in `state`.
     pub fn announcement(&self, state: &ModelState, who: MemberIndex) -> PeerState {
         let own = self.own_state(state, who);
         get_or_compute(&self.announcements, &own, || {

@@ -56,7 +56,7 @@ pub enum ServerView {
     },
 }
 
-/// What a member knows without hearing from its peers. Fields without a comment are copies from
+/// The state that a member knows without hearing from its peers. Fields without a comment are copies from
 /// [`crate::state::ModelMember`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct OwnState {

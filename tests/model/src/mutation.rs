@@ -10,7 +10,7 @@ use crate::bound::{Bound, EnvironmentRules};
 pub struct ModelMutation {
     /// The same name as in the simulator's list of mutations.
     pub name: &'static str,
-    /// What goes wrong without the rule.
+    /// A description of the faulty behavior when the rule is switched off.
     pub what: &'static str,
     /// The name of the smallest [`Bound`] (limits on members, epochs, crashes and so on) within which the
     /// search finds a violation. `None` if no bound leads to a violation.

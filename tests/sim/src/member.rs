@@ -190,7 +190,7 @@ pub struct Agent {
     pub hidden: Option<Hidden>,
     /// The id of the latest request that found no readable record. Late answers to earlier ones are ignored.
     pub hidden_by: u64,
-    /// What the agent knew of the record at its last decision, with the time of that decision. The operator
+    /// The time of the agent's last decision, and its knowledge of the record at that time. The operator
     /// rebuilds a lost record from what the agents knew.
     pub kept: Option<(u64, ha::Kept)>,
     /// The decision log, if `World::logs` is set.

@@ -122,7 +122,7 @@ impl Data {
         self.planted.clone_from(&source.planted);
     }
 
-    /// What `pg_basebackup` copies of this running primary's directory.
+    /// Returns the data directory that `pg_basebackup` produces from this running primary's directory.
     pub(crate) fn cloned(mut self) -> Self {
         self.wal.records.truncate(self.wal.flushed);
         self.consistent_at = self.wal.end();

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 
 use crate::{checkout, images, servers};
 
-/// What to measure, and where to write the results.
+/// Configures the overhead benchmark and names the file for its results.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Arguments {

@@ -44,7 +44,7 @@ const DEFAULTS: [(&str, &str, &[&str]); 8] = [
     ("ValidatingAdmissionPolicyBinding", "-members-endpointslices", BINDING_PIECES),
     ("ValidatingAdmissionPolicyBinding", "-operator-operator", BINDING_PIECES),
 ];
-/// What a `ValidatingAdmissionPolicyBinding` must contain for its policy to have an effect.
+/// The strings that a `ValidatingAdmissionPolicyBinding` must contain for its policy to have an effect.
 const BINDING_PIECES: &[&str] = &["policyName: ", "validationActions:", "Deny"];
 
 pub(super) fn missing_parts(rendered: &str) -> Vec<String> {

@@ -29,7 +29,7 @@ pub(crate) struct ParameterState {
     pub(crate) proved: Option<PostgresSettings>,
     /// The last values that PostgreSQL refused, with its messages.
     pub(crate) refused: Option<(PostgresSettings, Vec<String>)>,
-    /// What the Secret `spec.postgres.hbaSecret` contained when the values were last checked.
+    /// The contents of the Secret `spec.postgres.hbaSecret` when the values were last checked.
     checked_with: Option<HbaSecretContents>,
     /// The server's own version, such as `17.6`.
     pub(crate) version: Option<String>,

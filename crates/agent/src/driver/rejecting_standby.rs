@@ -20,7 +20,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 const CONTROL_FILE_INTERVAL: Duration = Duration::from_secs(5);
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is known about the standby. A restart of PostgreSQL resets everything but `rejected_before`.
+/// The observed state of the standby. A restart of PostgreSQL resets everything but `rejected_before`.
 #[derive(Debug, Default)]
 pub(super) struct RejectingStandby {
     run: u64,

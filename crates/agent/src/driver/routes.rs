@@ -60,7 +60,7 @@ pub(crate) struct RoutePublisher {
     written: WrittenInEpoch,
     failovers: FailoverObserver,
     stored_failover: StoredFailover,
-    /// What each member, including this one, reports about itself for the status.
+    /// The notes that each member, including this one, reports about itself for the cluster's status.
     notes: BTreeMap<MemberName, MemberNotes>,
 }
 
@@ -81,7 +81,7 @@ enum StoredFailover {
     Read(Option<api::LastFailover>),
 }
 
-/// What a successful call has written or read.
+/// A successful call to the API server, with the values that it wrote or read.
 #[derive(Debug)]
 enum CompletedCall {
     WriteSlice(Epoch),

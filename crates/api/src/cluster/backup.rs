@@ -83,9 +83,9 @@ pub struct Schedule {
 pub enum BackupType {
     /// Everything.
     Full,
-    /// What has changed since the last full backup.
+    /// The changes since the last full backup.
     Differential,
-    /// What has changed since the last backup.
+    /// The changes since the last backup of any type.
     Incremental,
 }
 

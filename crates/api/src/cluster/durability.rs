@@ -26,7 +26,7 @@ pub struct Durability {
     #[schemars(range(min = 1, max = 15))]
     pub acks: i32,
 
-    /// What happens to writes while fewer than `acks` standbys are available.
+    /// Decides whether writes continue or wait while fewer than `acks` standbys are available.
     #[serde(default)]
     pub when_short: WhenShort,
 
@@ -67,7 +67,7 @@ pub enum DurabilityMode {
     Async,
 }
 
-/// What to do without enough standbys.
+/// Decides whether writes continue or wait while too few standbys are available.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum WhenShort {

@@ -8,7 +8,7 @@ use crate::types::{Epoch, MemberId, Position};
 
 use super::context::DecisionContext;
 
-/// What one member has reported: its seal and the end of its log.
+/// The seal and the end of the log that one member has reported.
 #[derive(Clone, Copy)]
 pub(super) struct Vote {
     pub(super) position: Position,

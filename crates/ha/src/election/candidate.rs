@@ -177,7 +177,8 @@ impl Candidate {
         matches!(&self.known, LeaseState::Record { record, .. } if self.is_mine(record))
     }
 
-    /// What to do at `now`. The caller must have at most one request in flight.
+    /// Returns the request to send at `now`, or the instant to wait for. The caller must have at most one
+    /// request in flight.
     pub fn next(&self, now: Instant) -> Next {
         if now < self.next_at {
             return Next::Wait(self.next_at);

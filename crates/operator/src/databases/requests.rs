@@ -17,7 +17,7 @@ use super::{
     resource::{RequestedNames, Resource, ResourceRefusal},
 };
 
-/// What one PostgresRole or PostgresDatabase requests from the leader.
+/// The request that one PostgresRole or PostgresDatabase makes to the leader.
 pub(super) struct ResourceRequest {
     pub(super) resource: Resource,
     /// The name of the Secret with the login credentials, if the resource is a role that can log in.

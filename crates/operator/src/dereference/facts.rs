@@ -172,7 +172,7 @@ impl ClusterFacts {
         }
     }
 
-    /// What keeps members from becoming ready, by pod name.
+    /// Returns the obstacles that keep members from becoming ready, each with the name of its pod.
     pub fn obstacles(&self) -> impl Iterator<Item = (&str, &PodObstacle)> {
         let of_members =
             self.members.iter().filter_map(|(pod, member)| Some((pod, member.obstacle.as_ref()?)));

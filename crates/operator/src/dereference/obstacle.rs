@@ -107,7 +107,8 @@ fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
     })
 }
 
-/// What the scheduler says if a pod's claim should get a volume at once (mode `Immediate`) but has none.
+/// Part of the scheduler's message when a pod's claim should get a volume at once (mode `Immediate`) but has
+/// none.
 const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
 
 fn of_scheduling(pod: &Pod, observed: &ObservedObjects) -> Option<PodObstacle> {
@@ -131,7 +132,8 @@ fn missing_volume(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
     Some(format!("the claim {name} has no volume: {class}; correct spec.storage"))
 }
 
-/// What a scheduled pod waits for. The kubelet sets up volumes and the network first, then pulls each image.
+/// Returns the reason why a scheduled pod is still starting. The kubelet sets up volumes and the network
+/// first, then pulls each image.
 fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<PodObstacle> {
     if !is_starting(pod) {
         return None;

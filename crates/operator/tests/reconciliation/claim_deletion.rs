@@ -19,8 +19,8 @@ fn pod(uid: &str, node: Option<&str>) -> Value {
         "status": {"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": scheduled}]}})
 }
 
-/// What the fake API server holds right before the claim is deleted. `deletion` is the HTTP status code with
-/// which it answers the DELETE request.
+/// The state of the fake API server right before the claim is deleted. `deletion` is the HTTP status code
+/// with which it answers the DELETE request.
 struct ServerState {
     epoch: u64,
     pod: Option<Value>,

@@ -24,7 +24,7 @@ pub(crate) const UNKNOWN: &str = "?";
 /// The value of a band when there is no leader, pod or label.
 pub(crate) const NOBODY: &str = "-";
 
-/// What the API server showed over time.
+/// The history of who leads, according to the objects in the API server.
 #[derive(Debug, Default)]
 pub(crate) struct ViewHistory {
     /// Each change of the leader, the labels or the write route, with its time in microseconds since 1970.

@@ -4,7 +4,7 @@
 
 use ha::{Epoch, Timeline};
 
-/// What this member does with finished segments.
+/// The way in which this member handles finished WAL segments.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::driver) enum Duty {
     /// Segments may be removed, because the cluster writes to no repository.

@@ -27,7 +27,7 @@ pub enum ReplacementStep {
     Replace(Replacement),
 }
 
-/// What to delete to replace a member: first its claim, then its pod.
+/// The objects that the operator deletes to replace a member: first its claim, then its pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
     /// Name and UID of the claim.
