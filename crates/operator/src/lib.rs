@@ -19,6 +19,7 @@ pub mod host_access;
 pub mod http;
 pub mod lost_record;
 pub mod metrics;
+mod missing_clusters;
 pub mod namespace_deletion;
 mod ownership;
 pub mod process;

@@ -3,20 +3,17 @@
 use std::sync::Arc;
 
 use api::PostgresBackup;
-use futures::StreamExt as _;
 use kube::{
     Client, ResourceExt as _,
     core::DeserializeGuard,
-    runtime::{
-        Controller,
-        controller::{Action, Error as ControllerError},
-        reflector::ObjectRef,
-        watcher,
-    },
+    runtime::{Controller, controller::Action, reflector::ObjectRef, watcher},
 };
 
 use super::reconcile::{BackupsContext, Error, reconcile, reconcile_backups};
-use crate::watches::{ClusterMetadata, scoped};
+use crate::{
+    missing_clusters::drive_controller,
+    watches::{ClusterKey, ClusterMetadata, scoped},
+};
 
 /// Reconciles the backups in `namespace` (in all namespaces if `None`) until `stopped` completes.
 pub async fn run_controller(
@@ -27,7 +24,7 @@ pub async fn run_controller(
 ) {
     let namespace = namespace.as_deref();
     let config = watcher::Config::default();
-    let (of_backups, of_missing) = (Arc::clone(&context), &context);
+    let of_backups = Arc::clone(&context);
     let backups = move |backup: DeserializeGuard<PostgresBackup>| {
         let backup = backup.0.ok()?;
         let key = (backup.namespace()?, backup.spec.cluster.name);
@@ -36,24 +33,13 @@ pub async fn run_controller(
     };
     let controller = Controller::new(scoped::<ClusterMetadata>(&client, namespace), config.clone())
         .watches(scoped::<DeserializeGuard<PostgresBackup>>(&client, namespace), config, backups)
-        .graceful_shutdown_on(stopped)
-        .run(reconcile, handle_error, Arc::clone(&context))
-        .for_each(|result| async move {
-            match result {
-                Ok(_) | Err(ControllerError::ReconcilerFailed(..)) => {}
-                Err(ControllerError::ObjectNotFound(cluster)) => {
-                    let namespace = cluster.namespace.clone().unwrap_or_default();
-                    if let Err(error) = reconcile_backups(of_missing, &namespace, &cluster.name).await {
-                        tracing::warn!(error = telemetry::report(&error), "cannot reconcile backups");
-                    }
-                }
-                Err(error) => tracing::warn!(
-                    error = telemetry::report(&error),
-                    "a watch or the queue of the controller for backups failed"
-                ),
-            }
-        });
-    Box::pin(controller).await;
+        .graceful_shutdown_on(stopped);
+    let cache = controller.store();
+    let results = controller.run(reconcile, handle_error, Arc::clone(&context));
+    let context = &context;
+    let reconcile_missing =
+        |key: ClusterKey| async move { reconcile_backups(context, &key.0, &key.1).await.map(drop) };
+    Box::pin(drive_controller("backups", results, cache, reconcile_missing)).await;
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]

@@ -4,24 +4,21 @@
 use std::sync::Arc;
 
 use api::{PostgresDatabase, PostgresRole, databases::ClusterReference, names::labels};
-use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{
     Client, Resource, ResourceExt as _,
     core::{DeserializeGuard, PartialObjectMeta},
-    runtime::{
-        Controller,
-        controller::{Action, Error as ControllerError},
-        reflector::ObjectRef,
-        watcher,
-    },
+    runtime::{Controller, controller::Action, reflector::ObjectRef, watcher},
 };
 
 use super::{
     context::DatabasesContext,
     reconcile::{Error, reconcile, reconcile_resources},
 };
-use crate::watches::{ClusterMetadata, scoped};
+use crate::{
+    missing_clusters::drive_controller,
+    watches::{ClusterKey, ClusterMetadata, scoped},
+};
 
 /// Reconciles the roles and databases in `namespace` (`None` means all namespaces) until `stopped` completes.
 pub async fn run_controller(
@@ -46,7 +43,6 @@ pub async fn run_controller(
         };
         note_reference(&secrets_context, secret.namespace(), cluster)
     };
-    let missing_context = &context;
     let controller = Controller::new(scoped::<ClusterMetadata>(&client, namespace), config.clone())
         .watches(scoped::<DeserializeGuard<PostgresRole>>(&client, namespace), config.clone(), roles)
         .watches(scoped::<DeserializeGuard<PostgresDatabase>>(&client, namespace), config.clone(), databases)
@@ -55,30 +51,16 @@ pub async fn run_controller(
             config.labels(labels::DATABASES),
             secrets,
         )
-        .graceful_shutdown_on(stopped)
-        .run(reconcile, handle_error, Arc::clone(&context))
-        .for_each(|result| async move {
-            match result {
-                Ok(_) | Err(ControllerError::ReconcilerFailed(..)) => {}
-                Err(ControllerError::ObjectNotFound(cluster)) => {
-                    // The cluster is not in this controller's cache, so kube did not call `reconcile`. Either
-                    // the cluster does not exist, or it is in a namespace that another controller watches.
-                    let key = (cluster.namespace.clone().unwrap_or_default(), cluster.name.clone());
-                    let from = missing_context.referenced_clusters().get(&key).cloned().unwrap_or_default();
-                    if let Err(error) = reconcile_resources(missing_context, &key.0, &key.1, &from).await {
-                        tracing::warn!(
-                            error = telemetry::report(&error),
-                            "cannot reconcile roles and databases"
-                        );
-                    }
-                }
-                Err(error) => tracing::warn!(
-                    error = telemetry::report(&error),
-                    "a watch or the queue of the controller for roles and databases failed"
-                ),
-            }
-        });
-    Box::pin(controller).await;
+        .graceful_shutdown_on(stopped);
+    let cache = controller.store();
+    let results = controller.run(reconcile, handle_error, Arc::clone(&context));
+    // Either the cluster does not exist, or it is in a namespace that another controller watches.
+    let context = &context;
+    let reconcile_missing = |key: ClusterKey| async move {
+        let from = context.referenced_clusters().get(&key).cloned().unwrap_or_default();
+        reconcile_resources(context, &key.0, &key.1, &from).await.map(drop)
+    };
+    Box::pin(drive_controller("roles and databases", results, cache, reconcile_missing)).await;
 }
 
 /// Returns a watch mapper that remembers which cluster a resource refers to, and queues that cluster.

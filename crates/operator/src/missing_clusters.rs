@@ -1,0 +1,99 @@
+//! Reconciles the roles, databases and backups whose cluster is not in their controller's cache.
+//!
+//! These controllers queue work by cluster. If that cluster is not in the cache, kube does not call the
+//! controller's `reconcile`, and does not requeue. But the resources still need a status, and a deleted
+//! resource needs its finalizer removed. So this module reconciles them, and retries after an error.
+
+use std::{collections::BTreeSet, error::Error, pin::pin, time::Duration};
+
+use futures::{Stream, StreamExt as _};
+use kube::runtime::{
+    controller::Error as ControllerError,
+    reflector::{ObjectRef, Store},
+};
+use tokio::time::{Instant, sleep_until};
+
+use crate::watches::{ClusterKey, ClusterMetadata};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs a controller until its stream `results` ends. Calls `reconcile_missing` for each queued cluster that
+/// is not in `cache`. `resources` names the controller in log messages.
+pub(crate) async fn drive_controller<T, R, Q, F>(
+    resources: &str,
+    results: impl Stream<Item = Result<T, ControllerError<R, Q>>>,
+    cache: Store<ClusterMetadata>,
+    reconcile_missing: impl Fn(ClusterKey) -> F,
+) where
+    R: Error + 'static,
+    Q: Error + 'static,
+    F: Future<Output = Result<(), R>>,
+{
+    let mut results = pin!(results);
+    let mut failed = BTreeSet::<ClusterKey>::new();
+    let mut retry_at = Instant::now();
+    loop {
+        let due = tokio::select! {
+            result = results.next() => match result {
+                None => return,
+                Some(Ok(_) | Err(ControllerError::ReconcilerFailed(..))) => continue,
+                Some(Err(ControllerError::ObjectNotFound(cluster))) => {
+                    vec![(cluster.namespace.clone().unwrap_or_default(), cluster.name.clone())]
+                }
+                Some(Err(error)) => {
+                    let error = telemetry::report(&error);
+                    tracing::warn!(error, "a watch or the queue of the controller for {resources} failed");
+                    continue;
+                }
+            },
+            () = sleep_until(retry_at), if !failed.is_empty() => {
+                // Leave a cluster to the controller if it has appeared in the cache since the error.
+                failed.retain(|(namespace, name)| cache.get(&ObjectRef::new(name).within(namespace)).is_none());
+                std::mem::take(&mut failed).into_iter().collect()
+            }
+        };
+        for cluster in due {
+            failed.remove(&cluster);
+            if let Err(error) = reconcile_missing(cluster.clone()).await {
+                let (namespace, name, error) = (&cluster.0, &cluster.1, telemetry::report(&error));
+                tracing::warn!(namespace, cluster = name, error, "cannot reconcile {resources}");
+                if failed.is_empty() {
+                    retry_at = Instant::now() + RETRY_INTERVAL;
+                }
+                failed.insert(cluster);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::RefCell, io};
+
+    use futures::stream;
+    use kube::runtime::{reflector, watcher::Event};
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_error_is_retried_until_it_ends_or_the_cluster_appears() {
+        let (cache, mut writer) = reflector::store::<ClusterMetadata>();
+        let not_found = |name| {
+            let cluster = ObjectRef::<ClusterMetadata>::new(name).within("shop").erase();
+            Err::<(), _>(ControllerError::<io::Error, io::Error>::ObjectNotFound(cluster.into()))
+        };
+        let results = stream::iter(["created", "deleted"].map(not_found)).chain(stream::pending());
+        let created = json!({"metadata": {"namespace": "shop", "name": "created"}});
+        writer.apply_watcher_event(&Event::Apply(serde_json::from_value(created).unwrap()));
+
+        let (started, calls) = (Instant::now(), RefCell::new(Vec::new()));
+        let fail_three_times = async |(_, name): ClusterKey| {
+            calls.borrow_mut().push(format!("{name} {}", started.elapsed().as_secs()));
+            if calls.borrow().len() <= 3 { Err(io::Error::other("unavailable")) } else { Ok(()) }
+        };
+        let controller = drive_controller("roles", results, cache, fail_three_times);
+        tokio::time::timeout(RETRY_INTERVAL * 10, controller).await.unwrap_err();
+        assert_eq!(*calls.borrow(), ["created 0", "deleted 0", "deleted 10", "deleted 20"]);
+    }
+}
