@@ -22,10 +22,10 @@ pub(super) fn parameters_as_text(spec: &PostgresClusterSpec) -> BTreeMap<String,
     spec.postgres.parameters.iter().map(|(name, value)| (name.clone(), value.to_string())).collect()
 }
 
-/// Parses the value of a parameter as bytes. A number without a suffix is multiplied by `unit`.
+/// Parses a value such as `128MB` or `1.5GB` as bytes. A number without a suffix is multiplied by `unit`.
 fn parse_bytes(value: &str, unit: u64) -> Option<u64> {
     let value = value.trim();
-    let end = value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len());
+    let end = value.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(value.len());
     let (number, suffix) = value.split_at(end);
     let factor = match suffix.trim() {
         "" => unit,
@@ -36,7 +36,10 @@ fn parse_bytes(value: &str, unit: u64) -> Option<u64> {
         "TB" => 1 << 40,
         _ => return None,
     };
-    number.parse::<u64>().ok()?.checked_mul(factor)
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let scaled = format!("{whole}{fraction}").parse::<u128>().ok()?;
+    u64::try_from(scaled.checked_mul(factor.into())? / scale).ok()
 }
 
 /// Returns the memory that PostgreSQL needs in bytes, and a breakdown for messages.
@@ -135,6 +138,10 @@ mod tests {
         assert_eq!(parse_bytes("128MB", 8192), Some(128 * MIB));
         assert_eq!(parse_bytes("16384", 8192), Some(128 * MIB));
         assert_eq!(parse_bytes("4 GB", 8192), Some(4096 * MIB));
+        assert_eq!(
+            (parse_bytes("1.5GB", 8192), parse_bytes(".25GB", 1)),
+            (Some(1536 * MIB), Some(256 * MIB))
+        );
         assert_eq!((parse_bytes("-1", 8192), parse_bytes("1gb", 1), parse_bytes("", 1)), (None, None, None));
     }
 
