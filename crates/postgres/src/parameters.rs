@@ -138,7 +138,6 @@ pub async fn validate(
         .arg(format!("--config-file={}", path.display()))
         .like_server()
         .run_any(timeout, |line| {
-            let line = line.rsplit_once('|').map_or(line, |(_, text)| text);
             // Skip PostgreSQL's closing summary, "configuration file ... contains errors".
             if !without_prefix(line).starts_with("configuration file") {
                 problems.push(line.to_owned());

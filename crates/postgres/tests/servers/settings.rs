@@ -41,7 +41,7 @@ each_major!(a_value_that_postgres_rejects_is_found_before_it_reaches_a_server, a
             .unwrap()
     };
     assert_eq!(validate(&[("work_mem", "7MB"), ("some_extension.x", "1")]).await, Vec::<String>::new());
-    let problems = validate(&[("work_mem", "lots")]).await;
+    let problems = validate(&[("work_mem", "4MB|8MB")]).await;
     assert!(problems.iter().any(|p| p.contains("work_mem")), "{problems:?}");
     let problems = validate(&[("no_such_parameter", "1")]).await;
     assert!(problems.iter().any(|p| p.contains("no_such_parameter")), "{problems:?}");
