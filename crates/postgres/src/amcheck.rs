@@ -17,19 +17,22 @@ const PREPARE: &str =
     "BEGIN READ WRITE; SET LOCAL session_replication_role = replica; SET LOCAL lock_timeout = 0;
     DROP EXTENSION IF EXISTS amcheck CASCADE; CREATE EXTENSION amcheck SCHEMA pg_catalog";
 /// This query and [`INDEXES`] skip exclusively locked relations. In a restored backup, a prepared transaction
-/// may still hold such a lock, and the check would wait for it forever.
+/// may still hold such a lock, and the check would wait for it forever. Both queries ignore locks in other
+/// databases, where the same OID means another relation. Shared catalogs have the database 0 in `pg_locks`.
 const TABLES: &str = "
     WITH tables AS MATERIALIZED (
         SELECT c.oid FROM pg_class c JOIN pg_am a ON a.oid = c.relam
         WHERE a.amname = 'heap' AND c.relkind IN ('r', 'm', 't') AND c.relpersistence = 'p'
-        AND c.oid NOT IN (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND relation IS NOT NULL))
+        AND c.oid NOT IN (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND relation IS NOT NULL
+            AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))))
     SELECT (SELECT format('table %s, block %s: %s', oid::regclass, blkno, msg)
             FROM tables, verify_heapam(oid, on_error_stop => true, check_toast => true) LIMIT 1)";
 const INDEXES: &str = "
     SELECT count(bt_index_check(c.oid))
     FROM pg_class c JOIN pg_am a ON a.oid = c.relam JOIN pg_index i ON i.indexrelid = c.oid
     WHERE a.amname = 'btree' AND c.relkind = 'i' AND c.relpersistence = 'p' AND i.indisready AND i.indisvalid
-    AND NOT ARRAY[c.oid, i.indrelid] && ARRAY(SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock')";
+    AND NOT ARRAY[c.oid, i.indrelid] && ARRAY(SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock'
+        AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())))";
 
 #[derive(Debug, thiserror::Error)]
 pub enum AmcheckError {

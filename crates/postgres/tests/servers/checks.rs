@@ -106,3 +106,19 @@ each_major!(b8_an_index_in_the_wrong_order_is_found_and_no_extension_stays, asyn
     let error = format!("{:?}", check().await.unwrap_err());
     assert!(error.contains("t_pkey"), "{error}");
 });
+
+each_major!(a_lock_hides_a_relation_only_in_its_own_database, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
+    one.sql("CREATE DATABASE shop").await;
+    let damaged = "CREATE TABLE public.t (x int PRIMARY KEY); INSERT INTO public.t VALUES (1), (2);
+        UPDATE pg_index SET indoption = '3' WHERE indrelid = 'public.t'::regclass";
+    one.session_in("shop").await.sql(damaged).await;
+    // The copy's relations have the same OIDs as those of its template.
+    one.sql("CREATE DATABASE copy TEMPLATE shop").await;
+    let locker = one.session_in("copy").await;
+    locker.sql("BEGIN; LOCK public.t").await;
+    let check = async |database| Amcheck::open(&one.layout, database).await.unwrap().run().await;
+    check("copy").await.unwrap();
+    let error = format!("{:?}", check("shop").await.unwrap_err());
+    assert!(error.contains("t_pkey"), "{error}");
+});
