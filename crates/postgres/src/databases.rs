@@ -112,6 +112,11 @@ pub enum DatabasesError {
          rename that schema"
     )]
     ForeignSchema { schema: String, owner: String },
+    #[error(
+        "the comment on the role {REGISTRY_ROLE} was changed, so it is unknown which resource owns which role or \
+         database; restore the comment, or clear it with COMMENT ON ROLE {REGISTRY_ROLE} IS NULL"
+    )]
+    DamagedRegistry,
     #[error("{}", describe_sql_error(.0))]
     Sql(#[from] SqlError),
 }

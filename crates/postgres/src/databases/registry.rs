@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Access, DatabasesError, ObjectKind};
 use crate::quoting::{quote_identifier, quote_literal};
 use crate::scram::Verifier;
-use crate::session::{Session, SqlError, column};
+use crate::session::{Session, column};
 
 pub(crate) const REGISTRY_ROLE: &str = "matriarch_resources";
 
@@ -82,7 +82,10 @@ impl RegistryEntry {
 
 impl Registry {
     /// Reads the registry. A registry that was restored from a dump of another cluster counts as empty.
-    pub(super) async fn read(session: &Session) -> Result<Self, SqlError> {
+    ///
+    /// Fails if the comment cannot be parsed. If it counted as empty, a database that a user has dropped or
+    /// renamed would be created again, and applications would write to the new, empty database.
+    pub(super) async fn read(session: &Session) -> Result<Self, DatabasesError> {
         const WHAT: &str = "read which resource a role or database belongs to";
         const QUERY: &str =
             "SELECT system_identifier::text, oid IS NOT NULL, shobj_description(oid, 'pg_authid')
@@ -90,7 +93,8 @@ impl Registry {
         let row = session.row(WHAT, QUERY, &[&REGISTRY_ROLE]).await?;
         let (system, role_exists): (String, bool) = (column(WHAT, &row, 0)?, column(WHAT, &row, 1)?);
         let text: Option<String> = column(WHAT, &row, 2)?;
-        let kept = text.and_then(|text| serde_json::from_str::<Self>(&text).ok());
+        let kept = text.as_deref().map(serde_json::from_str::<Self>).transpose();
+        let kept = kept.map_err(|_| DatabasesError::DamagedRegistry)?;
         let objects = kept.filter(|kept| kept.system == system).map(|kept| kept.objects);
         Ok(Self { system, objects: objects.unwrap_or_default(), role_exists })
     }

@@ -112,6 +112,19 @@ each_major!(a_role_logs_in_to_its_database_and_what_sql_changes_outlives_a_failo
     assert!(!log.contains("second") && !log.contains("SCRAM"), "{log}");
 });
 
+each_major!(a_damaged_registry_does_not_count_as_empty, async |lab| {
+    let one = alone(&lab).await;
+    let session = one.session().await;
+    create_shop(&session).await;
+    session.sql("ALTER DATABASE shop RENAME TO old_shop").await;
+    session.sql("COMMENT ON ROLE matriarch_resources IS 'ask the platform team'").await;
+    let error = ensure_database(&session, &database("d", true)).await.unwrap_err().to_string();
+    assert!(error.contains("COMMENT ON ROLE matriarch_resources IS NULL"), "{error}");
+    assert_eq!(session.get::<String>(ROLE_AND_DATABASE_COUNTS).await, "1 0");
+    session.sql("COMMENT ON ROLE matriarch_resources IS NULL").await;
+    ensure_database(&session, &database("d", true)).await.unwrap();
+});
+
 each_major!(no_verifier_is_kept_with_the_statistics, async |lab| {
     let mut one = PgMember::new(&lab, 1);
     let parameters = [("shared_buffers", "16MB")];
