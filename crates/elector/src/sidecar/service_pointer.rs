@@ -20,7 +20,7 @@ use kubernetes::{
 
 use crate::{elector::ElectorHandle, lead::Lead};
 
-/// How often the leader rechecks its EndpointSlices, which another client may have changed or deleted.
+/// How often the leader rereads the Service and its EndpointSlices, which another client may have changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Points a Service at this pod.
@@ -41,11 +41,8 @@ impl ServicePointer {
         let boot = Boot(rand::random());
         loop {
             let mut lead = elector.lead().await;
-            let route = tokio::select! {
-                route = self.wait_for_route(&calls, retry) => route,
-                () = lead.lost() => continue,
-            };
-            self.publish_while_leading(&slices, &route, &mut lead, boot, retry).await;
+            let route = self.publish_while_leading(&calls, &slices, &mut lead, boot, retry).await;
+            let Some(route) = route else { continue };
             // Remove the endpoints while `lead` still delays the release of the Lease. Do not retry, because
             // the next leader overwrites them anyway.
             for family in self.families() {
@@ -57,20 +54,25 @@ impl ServicePointer {
         }
     }
 
+    /// Returns the last route that was read from the Service, or `None` if the term ended before any was.
     async fn publish_while_leading(
         &self,
+        calls: &Calls,
         slices: &Slices,
-        route: &SliceRoute,
         lead: &mut Lead,
         boot: Boot,
         retry: Duration,
-    ) {
-        let mut is_reported = false;
+    ) -> Option<SliceRoute> {
+        let (mut last_route, mut is_reported) = (None, false);
         loop {
+            let route = tokio::select! {
+                route = self.wait_for_route(calls, retry) => last_route.insert(route),
+                () = lead.lost() => return last_route,
+            };
             let mut succeeded = true;
             for family in self.families() {
                 if !lead.holds() {
-                    return;
+                    return last_route;
                 }
                 let targets = std::slice::from_ref(&self.target);
                 match slices.publish(route, family, Epoch(lead.epoch()), boot, targets).await {
@@ -92,7 +94,7 @@ impl ServicePointer {
             }
             tokio::select! {
                 () = tokio::time::sleep(if succeeded { CHECK_INTERVAL } else { retry }) => {}
-                () = lead.lost() => return,
+                () = lead.lost() => return last_route,
             }
         }
     }

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
-use kube::api::PostParams;
+use kube::api::{DeleteParams, PostParams};
 use kubernetes::FieldManager;
 use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, Published, SliceRoute, Slices};
 use rustix::process::Signal;
@@ -149,6 +149,24 @@ async fn a_service_with_a_selector_is_refused_in_one_sentence() {
 }
 
 #[tokio::test]
+async fn a_service_that_is_created_again_gets_a_slice_within_the_term() {
+    let world = ElectorWorld::new("recreated").await;
+    world.free_lease("web").await;
+    service(&world, json!({"ports": [{"port": 80}]})).await;
+    let arguments = ["--election=web", "--service=web", "--ttl=10m"];
+    let one = start_in_pod(&world.administrator(), "web-0", "10.9.0.1", &arguments);
+    points_at(&world, "web-0", one.until_leads()).await;
+    world.api::<Service>().delete("web", &DeleteParams::default()).await.unwrap();
+    let uid = service(&world, json!({"ports": [{"port": 81}]})).await.uid().unwrap();
+    until("the slice belongs to the new Service", || async {
+        let slice = world.api::<EndpointSlice>().get("web-ipv4").await.map_err(|error| error.to_string())?;
+        let seen = (&slice.owner_references()[0].uid, slice.ports.as_ref().unwrap()[0].port);
+        if seen == (&uid, Some(81)) { Ok(()) } else { Err(format!("{seen:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn the_own_pod_is_labelled_and_no_other_of_its_name() {
     let world = ElectorWorld::new("labels").await;
     world.free_lease("web").await;
@@ -157,12 +175,7 @@ async fn the_own_pod_is_labelled_and_no_other_of_its_name() {
         let pod = json!({"metadata": {"name": name}, "spec": {"automountServiceAccountToken": false,
             "containers": [{"name": "app", "image": "registry.test/app:1"}]}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        // Retry, because the API server refuses pods until the namespace has its default service account.
-        let made = until("a pod", || async {
-            let made = world.api::<Pod>().create(&PostParams::default(), &pod).await;
-            made.map_err(|error| error.to_string())
-        })
-        .await;
+        let made = world.api::<Pod>().create(&PostParams::default(), &pod).await.unwrap();
         uids.push(made.uid().unwrap());
     }
     let kubeconfig = world.administrator();

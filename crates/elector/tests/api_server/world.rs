@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::GroupVersionKind;
@@ -40,13 +41,18 @@ impl ElectorWorld {
         let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
         let client = Client::try_from(for_calls(config, CALL_TIMEOUT)).unwrap();
         let namespace = json!({"metadata": {"generateName": format!("{name}-")}});
-        let namespaces = Api::<k8s_openapi::api::core::v1::Namespace>::all(client.clone());
+        let namespaces = Api::<Namespace>::all(client.clone());
         let made = namespaces
             .create(&PostParams::default(), &serde_json::from_value(namespace).unwrap())
             .await
             .unwrap();
         let directory = tempfile::tempdir().unwrap();
-        Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: made.name_any(), directory }
+        let world = Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: made.name_any(), directory };
+        // The API server refuses pods until the controller manager has created this ServiceAccount.
+        let accounts = world.api::<ServiceAccount>();
+        let exists = || async { accounts.get("default").await.map_err(|error| error.to_string()) };
+        until("the ServiceAccount default exists", exists).await;
+        world
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
