@@ -93,7 +93,7 @@ impl Elector {
         &self.times
     }
 
-    /// What this candidate knows about the election. The receiver is notified of every change.
+    /// Returns a receiver for this candidate's view of the election, which is notified of every change.
     pub fn view(&self) -> watch::Receiver<ElectionView> {
         self.handle.view()
     }
@@ -110,7 +110,8 @@ impl Elector {
 
     /// Ends this candidate's term and hands the Lease to the candidate named `to`. If `to` is `None`, the
     /// successor is the candidate with the highest priority. Returns after every [`Lead`] of the term has
-    /// been dropped and the request to release the Lease has finished.
+    /// been dropped and the request to release the Lease has finished. If that request has failed, the
+    /// reason is in [`ElectionView::problem`], and the candidate repeats the request.
     ///
     /// # Errors
     /// If this candidate does not lead, or no candidate is named `to`.
@@ -129,7 +130,7 @@ impl Elector {
 }
 
 impl ElectorHandle {
-    /// What this candidate knows about the election. The receiver is notified of every change.
+    /// Returns a receiver for this candidate's view of the election, which is notified of every change.
     pub fn view(&self) -> watch::Receiver<ElectionView> {
         self.view.clone()
     }

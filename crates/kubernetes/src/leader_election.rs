@@ -73,7 +73,7 @@ impl Leadership {
     }
 }
 
-/// What this process knows about the election.
+/// The state of the election, as far as this process knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ElectionView {
     pub leadership: Leadership,
@@ -274,6 +274,8 @@ impl Election {
         let request = self.candidate.step_down(to, boottime())?;
         self.publish(&channels.view);
         self.send_request(&request).await;
+        // Publish before the command is answered, so that its sender can see whether the release failed.
+        self.publish(&channels.view);
         tracing::info!(lease = %self.name, ?to, "stepped down");
         Ok(())
     }

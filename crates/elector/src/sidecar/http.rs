@@ -232,6 +232,14 @@ async fn step_down(
     match reporter.0.handle.step_down(query.to.as_deref()).await {
         Ok(()) => {
             tracing::info!(%from, to = query.to, took = ?started.elapsed(), "stepped down on request");
+            if let Some(problem) = &reporter.0.view.borrow().problem {
+                let why = format!(
+                    "this candidate has stopped leading, but could not release the Lease: {}. It keeps trying; \
+                     the next leader is elected at the latest when the Lease expires\n",
+                    problem.message
+                );
+                return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
+            }
             (StatusCode::OK, "released\n").into_response()
         }
         Err(error @ StepDownError::NotInOffice(_)) => {

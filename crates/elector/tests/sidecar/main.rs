@@ -17,6 +17,7 @@ mod credentials;
 mod defects;
 mod input;
 mod run;
+mod step_down;
 
 use std::time::Duration;
 
