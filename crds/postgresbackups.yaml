@@ -171,7 +171,7 @@ spec:
                 - type
                 type: object
               message:
-                description: What the backup is waiting for, or why it was not made and what to do.
+                description: Explains why the backup is waiting, or why it was not made and how to fix that.
                 maxLength: 1024
                 type: string
               percent:

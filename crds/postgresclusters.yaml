@@ -673,7 +673,7 @@ spec:
                     type: string
                   whenShort:
                     default: continue
-                    description: What happens to writes while fewer than `acks` standbys are available.
+                    description: Decides whether writes continue or wait while fewer than `acks` standbys are available.
                     enum:
                     - continue
                     - block

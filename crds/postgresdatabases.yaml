@@ -70,7 +70,7 @@ spec:
                 type: object
               deletionPolicy:
                 default: Retain
-                description: What happens to the database when this object is deleted.
+                description: Decides whether the database is kept or dropped when this object is deleted.
                 enum:
                 - Retain
                 - Delete
@@ -105,7 +105,7 @@ spec:
                   description: The rights of one role on the tables of a database.
                   properties:
                     access:
-                      description: What the role may do with the tables.
+                      description: The role's level of access to the tables.
                       enum:
                       - read
                       - write

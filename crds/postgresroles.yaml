@@ -79,7 +79,7 @@ spec:
                 type: string
               deletionPolicy:
                 default: Retain
-                description: What happens to the role when this object is deleted.
+                description: Decides whether the role is kept or dropped when this object is deleted.
                 enum:
                 - Retain
                 - Delete

@@ -160,7 +160,7 @@ fn read_defaults(args: &RunArgs) -> anyhow::Result<Defaults> {
     Ok(Defaults { allow_host_access: args.allow_host_access, platform, ..defaults.context("flags")? })
 }
 
-/// What each controller watches: one namespace, or all (`None`).
+/// Returns the scope of each controller: one namespace, or `None` for all namespaces.
 fn watched_scopes(namespaces: Vec<String>) -> Vec<Option<String>> {
     if namespaces.is_empty() { vec![None] } else { namespaces.into_iter().map(Some).collect() }
 }

@@ -1,4 +1,4 @@
-//! What all scenarios use: the API server, the rig (the local test Kubernetes), and the shared cluster.
+//! Gives scenarios access to the API server, the rig (the local test Kubernetes), and the shared cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -29,7 +29,7 @@ const ALL_ROLES: &str = "public";
 /// An extension is not tried again after PostgreSQL has crashed this many times in a row while creating it.
 pub(super) const MAX_CRASHES: u8 = 3;
 
-/// What a resource wants to have inside a database.
+/// The extensions and grants that a PostgresDatabase declares for its database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatabaseContents {
     /// The extensions, each listed after the extensions that it depends on.
