@@ -2,7 +2,7 @@
 //!
 //! These controllers queue work by cluster. If that cluster is not in the cache, kube does not call the
 //! controller's `reconcile`, and does not requeue. But the resources still need a status, and a deleted
-//! resource needs its finalizer removed. So this module reconciles them, and retries after an error.
+//! resource needs its finalizer removed. So this module reconciles them, and retries after transient errors.
 
 use std::{collections::BTreeSet, error::Error, pin::pin, time::Duration};
 
@@ -11,6 +11,7 @@ use kube::runtime::{
     controller::Error as ControllerError,
     reflector::{ObjectRef, Store},
 };
+use kubernetes::{CallError, ErrorClass};
 use tokio::time::{Instant, sleep_until};
 
 use crate::watches::{ClusterKey, ClusterMetadata};
@@ -55,15 +56,24 @@ pub(crate) async fn drive_controller<T, R, Q, F>(
         for cluster in due {
             failed.remove(&cluster);
             if let Err(error) = reconcile_missing(cluster.clone()).await {
-                let (namespace, name, error) = (&cluster.0, &cluster.1, telemetry::report(&error));
-                tracing::warn!(namespace, cluster = name, error, "cannot reconcile {resources}");
-                if failed.is_empty() {
-                    retry_at = Instant::now() + RETRY_INTERVAL;
+                let ((namespace, name), report) = (&cluster, telemetry::report(&error));
+                tracing::warn!(namespace, cluster = name, error = report, "cannot reconcile {resources}");
+                if is_transient(&error) {
+                    if failed.is_empty() {
+                        retry_at = Instant::now() + RETRY_INTERVAL;
+                    }
+                    failed.insert(cluster);
                 }
-                failed.insert(cluster);
             }
         }
     }
+}
+
+/// Returns false for a refused request. For example, a resource may name a namespace that the operator may
+/// not read. Retrying would then go on forever, even after the user has corrected the resource.
+fn is_transient(error: &dyn Error) -> bool {
+    let class = error.source().and_then(|source| source.downcast_ref()).map(CallError::class);
+    !matches!(class, Some(ErrorClass::Denied | ErrorClass::Invalid))
 }
 
 #[cfg(test)]
@@ -71,29 +81,37 @@ mod tests {
     use std::{cell::RefCell, io};
 
     use futures::stream;
-    use kube::runtime::{reflector, watcher::Event};
+    use kube::{
+        core::Status,
+        runtime::{reflector, watcher::Event},
+    };
     use serde_json::json;
 
     use super::*;
+    use crate::backups::Error as BackupsError;
 
     #[tokio::test(start_paused = true)]
-    async fn an_error_is_retried_until_it_ends_or_the_cluster_appears() {
+    async fn a_transient_error_is_retried_until_it_ends_or_the_cluster_appears() {
         let (cache, mut writer) = reflector::store::<ClusterMetadata>();
         let not_found = |name| {
             let cluster = ObjectRef::<ClusterMetadata>::new(name).within("shop").erase();
-            Err::<(), _>(ControllerError::<io::Error, io::Error>::ObjectNotFound(cluster.into()))
+            Err::<(), _>(ControllerError::<BackupsError, io::Error>::ObjectNotFound(cluster.into()))
         };
-        let results = stream::iter(["created", "deleted"].map(not_found)).chain(stream::pending());
+        let results =
+            stream::iter(["created", "deleted", "forbidden"].map(not_found)).chain(stream::pending());
         let created = json!({"metadata": {"namespace": "shop", "name": "created"}});
         writer.apply_watcher_event(&Event::Apply(serde_json::from_value(created).unwrap()));
 
         let (started, calls) = (Instant::now(), RefCell::new(Vec::new()));
-        let fail_three_times = async |(_, name): ClusterKey| {
+        let reconcile = async |(_, name): ClusterKey| {
             calls.borrow_mut().push(format!("{name} {}", started.elapsed().as_secs()));
-            if calls.borrow().len() <= 3 { Err(io::Error::other("unavailable")) } else { Ok(()) }
+            let code = if name == "forbidden" { 403 } else { 503 };
+            let source = Box::new(kube::Error::Api(Status { code, ..Status::default() }.into()));
+            let is_over = code == 503 && started.elapsed() >= RETRY_INTERVAL * 2;
+            if is_over { Ok(()) } else { Err(CallError::Api { call: "get", source }.into()) }
         };
-        let controller = drive_controller("roles", results, cache, fail_three_times);
+        let controller = drive_controller("backups", results, cache, reconcile);
         tokio::time::timeout(RETRY_INTERVAL * 10, controller).await.unwrap_err();
-        assert_eq!(*calls.borrow(), ["created 0", "deleted 0", "deleted 10", "deleted 20"]);
+        assert_eq!(*calls.borrow(), ["created 0", "deleted 0", "forbidden 0", "deleted 10", "deleted 20"]);
     }
 }
