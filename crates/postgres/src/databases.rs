@@ -114,7 +114,8 @@ pub enum DatabasesError {
     ForeignSchema { schema: String, owner: String },
     #[error(
         "the comment on the role {REGISTRY_ROLE} was changed, so it is unknown which resource owns which role or \
-         database; restore the comment, or clear it with COMMENT ON ROLE {REGISTRY_ROLE} IS NULL"
+         database; restore the comment from a backup. COMMENT ON ROLE {REGISTRY_ROLE} IS NULL also ends this error, \
+         but then every resource counts as new, and dropped databases are created again, empty"
     )]
     DamagedRegistry,
     #[error("{}", describe_sql_error(.0))]
