@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::{Api, Client, Config, config::Kubeconfig};
 use serde_json::Value;
 
 use crate::process::Sidecar;
@@ -42,6 +43,16 @@ async fn apply_example(world: &ElectorWorld, name: &str) -> Vec<String> {
     arguments
 }
 
+/// Returns a kubeconfig for an example's service account, once the account may read the Lease of its name.
+async fn authorized_kubeconfig(world: &ElectorWorld, account: &str) -> PathBuf {
+    let path = world.kubeconfig_of(account).await;
+    let config = Config::from_custom_kubeconfig(Kubeconfig::read_from(&path).unwrap(), &<_>::default()).await;
+    let leases = Api::<Lease>::default_namespaced(Client::try_from(config.unwrap()).unwrap());
+    let may_read = || async { leases.get(account).await.map_err(|error| error.to_string()) };
+    until("the RoleBinding is in effect", may_read).await;
+    path
+}
+
 fn assert_nothing_forbidden(sidecars: &[&Sidecar]) {
     for sidecar in sidecars {
         let metrics = sidecar.get("/metrics").body;
@@ -55,7 +66,7 @@ async fn the_web_applications_rights_are_enough_and_no_more() {
     let world = ElectorWorld::new("exampleweb").await;
     let arguments = apply_example(&world, "web.yaml").await;
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let kubeconfig = world.kubeconfig_of("web").await;
+    let kubeconfig = authorized_kubeconfig(&world, "web").await;
     let one = start_in_pod(&kubeconfig, "web-0", "10.9.0.1", &arguments);
     let two = start_in_pod(&kubeconfig, "web-1", "10.9.0.2", &arguments);
     one.until_candidates(2);
@@ -83,7 +94,7 @@ async fn the_singletons_rights_are_enough() {
     arguments.truncate(run + 1);
     arguments.extend(["sleep".to_owned(), "3600".to_owned()]);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let kubeconfig = world.kubeconfig_of("singleton").await;
+    let kubeconfig = authorized_kubeconfig(&world, "singleton").await;
     let one = start_in_pod(&kubeconfig, "singleton-0", "10.9.0.1", &arguments);
     let two = start_in_pod(&kubeconfig, "singleton-1", "10.9.0.2", &arguments);
     one.until_candidates(2);

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
+use k8s_openapi::api::core::v1::{Namespace, Pod, ResourceQuota};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use operator::config::Defaults;
 use serde_json::{Value, json};
@@ -135,6 +135,14 @@ async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_dele
     let enforce = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}});
     let namespaces = Api::<Namespace>::all(world.calls.client().clone());
     namespaces.patch(&world.namespace, &PatchParams::default(), &Patch::Merge(&enforce)).await.unwrap();
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}});
+    let pod: Pod = serde_json::from_value(pod).unwrap();
+    let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+    wait::until("Pod Security is in effect", async || match world.api().create(&dry_run, &pod).await {
+        Err(kube::Error::Api(status)) if status.message.contains("violates PodSecurity") => Ok(()),
+        other => Err(other.map(drop)),
+    })
+    .await;
 
     let side_car = json!({"spec": {"containers": [{"name": "side", "image": "registry.test/side:1"}]}});
     world.edit("pg", json!({"podTemplate": side_car})).await;
