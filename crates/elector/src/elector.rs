@@ -6,7 +6,7 @@ use ha::election::{Candidate, NotInOffice, Times};
 use kubernetes::{
     Calls,
     client::Clients,
-    leader_election::{Election, ElectionChannels, ElectionCommand, ElectionView, Leadership},
+    leader_election::{Election, ElectionChannels, ElectionCommand, ElectionView, Leadership, LeaseRelease},
 };
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -111,7 +111,7 @@ impl Elector {
     /// Ends this candidate's term and hands the Lease to the candidate named `to`. If `to` is `None`, the
     /// successor is the candidate with the highest priority. Returns after every [`Lead`] of the term has
     /// been dropped and the request to release the Lease has finished. If that request has failed, the
-    /// reason is in [`ElectionView::problem`], and the candidate repeats the request.
+    /// candidate repeats it in the background for one TTL.
     ///
     /// # Errors
     /// If this candidate does not lead, or no candidate is named `to`.
@@ -154,6 +154,14 @@ impl ElectorHandle {
     /// # Errors
     /// As for [`Elector::step_down`], and also if this candidate has left the election.
     pub async fn step_down(&self, to: Option<&str>) -> Result<(), StepDownError> {
+        self.step_down_and_confirm(to).await.map(drop)
+    }
+
+    /// Like [`ElectorHandle::step_down`], but also returns whether the Lease was released.
+    pub(crate) async fn step_down_and_confirm(
+        &self,
+        to: Option<&str>,
+    ) -> Result<LeaseRelease, StepDownError> {
         let (answer, answered) = oneshot::channel();
         let command = ElectionCommand::StepDown { to: to.map(ToOwned::to_owned), answer };
         self.commands.send(command).await.map_err(|_| StepDownError::Left)?;

@@ -120,8 +120,16 @@ pub enum ElectionCommand {
         /// The name or the identity of the next leader.
         to: Option<String>,
         /// Receives the result after the attempt to release the Lease.
-        answer: oneshot::Sender<Result<(), NotInOffice>>,
+        answer: oneshot::Sender<Result<LeaseRelease, NotInOffice>>,
     },
+}
+
+/// Tells whether a candidate that has ended its term could also release the Lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseRelease {
+    Confirmed,
+    /// The Lease may still name this candidate, which keeps trying to release it for one TTL.
+    Unconfirmed,
 }
 
 /// The channels between an [`Election`] and the code that does the leader's work.
@@ -204,7 +212,14 @@ impl Election {
         if let Some(request) = last_request {
             self.send_request(&request).await;
         }
-        // Retry the release if its answer was lost, or if another candidate has changed the Lease meanwhile.
+        let released = self.confirm_release().await == LeaseRelease::Confirmed;
+        if led {
+            tracing::info!(lease = %self.name, released, "left the election");
+        }
+    }
+
+    /// Retries the release if its answer was lost, or if another candidate has changed the Lease meanwhile.
+    async fn confirm_release(&mut self) -> LeaseRelease {
         let deadline = boottime().after(self.candidate.times().call() * 2);
         while self.candidate.holds() && boottime() < deadline {
             match self.candidate.next(boottime()) {
@@ -214,9 +229,7 @@ impl Election {
                 }
             }
         }
-        if led {
-            tracing::info!(lease = %self.name, released = !self.candidate.holds(), "left the election");
-        }
+        if self.candidate.holds() { LeaseRelease::Unconfirmed } else { LeaseRelease::Confirmed }
     }
 
     /// Sleeps until `until`. Wakes earlier if this process's term ends first, so that the end is published.
@@ -263,7 +276,7 @@ impl Election {
         &mut self,
         to: Option<&str>,
         channels: &mut ElectionChannels,
-    ) -> Result<(), NotInOffice> {
+    ) -> Result<LeaseRelease, NotInOffice> {
         if !self.candidate.leads(boottime()) {
             return Err(NotInOffice::NotLeading);
         }
@@ -274,10 +287,9 @@ impl Election {
         let request = self.candidate.step_down(to, boottime())?;
         self.publish(&channels.view);
         self.send_request(&request).await;
-        // Publish before the command is answered, so that its sender can see whether the release failed.
-        self.publish(&channels.view);
-        tracing::info!(lease = %self.name, ?to, "stepped down");
-        Ok(())
+        let release = self.confirm_release().await;
+        tracing::info!(lease = %self.name, ?to, released = release == LeaseRelease::Confirmed, "stepped down");
+        Ok(release)
     }
 
     fn publish(&self, sender: &watch::Sender<ElectionView>) {

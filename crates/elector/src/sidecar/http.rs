@@ -17,7 +17,10 @@ use axum::{
     routing::{get, post},
 };
 use futures::Stream;
-use kubernetes::{clock::boottime, leader_election::ElectionView};
+use kubernetes::{
+    clock::boottime,
+    leader_election::{ElectionView, LeaseRelease},
+};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::{net::TcpListener, sync::watch, time::Instant};
@@ -229,17 +232,14 @@ async fn step_down(
         return (StatusCode::FORBIDDEN, why).into_response();
     }
     let started = Instant::now();
-    match reporter.0.handle.step_down(query.to.as_deref()).await {
-        Ok(()) => {
+    match reporter.0.handle.step_down_and_confirm(query.to.as_deref()).await {
+        Ok(LeaseRelease::Unconfirmed) => {
+            let why = "this candidate has stopped leading, but could not release the Lease, because requests to \
+                       the API server fail; its log has the errors. It keeps trying for one TTL\n";
+            (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
+        }
+        Ok(LeaseRelease::Confirmed) => {
             tracing::info!(%from, to = query.to, took = ?started.elapsed(), "stepped down on request");
-            if let Some(problem) = &reporter.0.view.borrow().problem {
-                let why = format!(
-                    "this candidate has stopped leading, but could not release the Lease: {}. It keeps trying; \
-                     the next leader is elected at the latest when the Lease expires\n",
-                    problem.message
-                );
-                return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
-            }
             (StatusCode::OK, "released\n").into_response()
         }
         Err(error @ StepDownError::NotInOffice(_)) => {

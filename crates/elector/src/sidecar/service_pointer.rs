@@ -87,7 +87,7 @@ impl ServicePointer {
                         succeeded = false;
                         if !is_reported {
                             is_reported = true;
-                            tracing::warn!(service = %self.service, error = %error.message(), "the Service does not point here yet");
+                            tracing::warn!(service = %self.service, error = %error.message(), "cannot update the endpoints of the Service");
                         }
                     }
                 }
@@ -113,7 +113,7 @@ impl ServicePointer {
                 Ok(route) => return route,
                 Err(error) if !is_reported => {
                     is_reported = true;
-                    tracing::warn!(service = %self.service, error = telemetry::report(error.as_ref()), "the Service does not point here yet");
+                    tracing::warn!(service = %self.service, error = telemetry::report(error.as_ref()), "cannot update the endpoints of the Service");
                 }
                 Err(_) => {}
             }
