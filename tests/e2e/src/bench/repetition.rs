@@ -298,7 +298,7 @@ impl<S: System> InjectedFault<'_, S> {
     /// Waits until the first fault has taken effect, then injects the second fault into the current leader.
     /// Returns that leader's term.
     async fn inject_second(&self, then: Fault) -> Result<u64> {
-        if S::expected(self.fault) == Expected::NewEpoch {
+        if S::expected(self.fault) == Expected::NewEpoch && self.conditions.lasts(self.fault).is_none() {
             wait::until("a later term", HANG_LIMIT, async || {
                 let later = self.observed.last().is_some_and(|view| view.term > self.term);
                 wait::when(later, || format!("{:?}", self.observed.last()))
