@@ -69,11 +69,16 @@ pub(crate) async fn drive_controller<T, R, Q, F>(
     }
 }
 
-/// Returns false for a refused request. For example, a resource may name a namespace that the operator may
-/// not read. Retrying would then go on forever, even after the user has corrected the resource.
+/// Returns false for an invalid or forbidden request. For example, a resource may name a namespace that the
+/// operator may not read. Retrying would then go on forever, even after the user has corrected the resource.
+/// A 401 is transient, because the client reads its credentials again.
 fn is_transient(error: &dyn Error) -> bool {
-    let class = error.source().and_then(|source| source.downcast_ref()).map(CallError::class);
-    !matches!(class, Some(ErrorClass::Denied | ErrorClass::Invalid))
+    let Some(call) = error.source().and_then(|source| source.downcast_ref::<CallError>()) else {
+        return true;
+    };
+    let CallError::Api { source, .. } = call else { return true };
+    let is_forbidden = matches!(source.as_ref(), kube::Error::Api(status) if status.code == 403);
+    !is_forbidden && call.class() != ErrorClass::Invalid
 }
 
 #[cfg(test)]
@@ -105,10 +110,14 @@ mod tests {
         let (started, calls) = (Instant::now(), RefCell::new(Vec::new()));
         let reconcile = async |(_, name): ClusterKey| {
             calls.borrow_mut().push(format!("{name} {}", started.elapsed().as_secs()));
-            let code = if name == "forbidden" { 403 } else { 503 };
+            let code = match (name.as_str(), started.elapsed().as_secs()) {
+                ("forbidden", _) => 403,
+                (_, 0) => 503,
+                (_, 10) => 401,
+                _ => return Ok(()),
+            };
             let source = Box::new(kube::Error::Api(Status { code, ..Status::default() }.into()));
-            let is_over = code == 503 && started.elapsed() >= RETRY_INTERVAL * 2;
-            if is_over { Ok(()) } else { Err(CallError::Api { call: "get", source }.into()) }
+            Err(CallError::Api { call: "get", source }.into())
         };
         let controller = drive_controller("backups", results, cache, reconcile);
         tokio::time::timeout(RETRY_INTERVAL * 10, controller).await.unwrap_err();
