@@ -110,8 +110,8 @@ impl Elector {
 
     /// Ends this candidate's term and hands the Lease to the candidate named `to`. If `to` is `None`, the
     /// successor is the candidate with the highest priority. Returns after every [`Lead`] of the term has
-    /// been dropped and the request to release the Lease has finished. If that request has failed, the
-    /// candidate repeats it in the background for one TTL.
+    /// been dropped and the Lease is released, or after about half a TTL of failed releases. The candidate
+    /// then keeps trying in the background, and may lead again if the release has failed for one TTL.
     ///
     /// # Errors
     /// If this candidate does not lead, or no candidate is named `to`.

@@ -128,7 +128,8 @@ pub enum ElectionCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseRelease {
     Confirmed,
-    /// The Lease may still name this candidate, which keeps trying to release it for one TTL.
+    /// The Lease may still name this candidate, which keeps trying to release it. After one TTL of failures,
+    /// the candidate may begin a new term instead.
     Unconfirmed,
 }
 
@@ -212,16 +213,17 @@ impl Election {
         if let Some(request) = last_request {
             self.send_request(&request).await;
         }
-        let released = self.confirm_release().await == LeaseRelease::Confirmed;
+        let released = self.confirm_release(&channels.view).await == LeaseRelease::Confirmed;
         if led {
             tracing::info!(lease = %self.name, released, "left the election");
         }
     }
 
     /// Retries the release if its answer was lost, or if another candidate has changed the Lease meanwhile.
-    async fn confirm_release(&mut self) -> LeaseRelease {
+    async fn confirm_release(&mut self, view: &watch::Sender<ElectionView>) -> LeaseRelease {
         let deadline = boottime().after(self.candidate.times().call() * 2);
         while self.candidate.holds() && boottime() < deadline {
+            self.publish(view);
             match self.candidate.next(boottime()) {
                 Next::Ask(request) => self.send_request(&request).await,
                 Next::Wait(until) => {
@@ -229,6 +231,7 @@ impl Election {
                 }
             }
         }
+        self.publish(view);
         if self.candidate.holds() { LeaseRelease::Unconfirmed } else { LeaseRelease::Confirmed }
     }
 
@@ -287,7 +290,7 @@ impl Election {
         let request = self.candidate.step_down(to, boottime())?;
         self.publish(&channels.view);
         self.send_request(&request).await;
-        let release = self.confirm_release().await;
+        let release = self.confirm_release(&channels.view).await;
         tracing::info!(lease = %self.name, ?to, released = release == LeaseRelease::Confirmed, "stepped down");
         Ok(release)
     }

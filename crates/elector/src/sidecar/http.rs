@@ -234,8 +234,8 @@ async fn step_down(
     let started = Instant::now();
     match reporter.0.handle.step_down_and_confirm(query.to.as_deref()).await {
         Ok(LeaseRelease::Unconfirmed) => {
-            let why = "this candidate has stopped leading, but could not release the Lease, because requests to \
-                       the API server fail; its log has the errors. It keeps trying for one TTL\n";
+            let why = "this candidate has ended its term, but could not release the Lease; the error is in its log. \
+                       The candidate keeps trying, and may lead again if the release has failed for one TTL\n";
             (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
         }
         Ok(LeaseRelease::Confirmed) => {
