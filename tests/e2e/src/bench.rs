@@ -110,6 +110,12 @@ pub(crate) async fn run(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
         ensure!(!then.affects_whole_node(), "--then {} may take the clients' node along", then.name());
         ensure!(then != Fault::Switchover, "a planned switchover is no second fault");
         ensure!(!then.without_operator(), "--then {} is made while the operator is down", then.name());
+        let cuts_from_peers = then == Fault::CutFromPeers || faults.contains(&Fault::CutFromPeers);
+        ensure!(
+            !(cuts_from_peers && repetition::is_asynchronous(&settings)),
+            "in asynchronous mode, cut-from-peers causes no failover and cannot be combined with a second fault; \
+             choose other faults with --faults and --then"
+        );
     }
     ensure_no_other_cluster(world).await?;
     Box::pin(series::measure::<Matriarch>(world, &faults, &settings, arguments)).await?;

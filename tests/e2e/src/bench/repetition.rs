@@ -67,9 +67,13 @@ impl Conditions {
     /// In asynchronous mode, a primary that is cut off only from its peers still renews its lease at the API
     /// server. There is no failover to wait for, so that fault always gets a fixed duration.
     fn lasts(&self, fault: Fault) -> Option<Duration> {
-        let leased = self.settings.pointer("/spec/durability/mode").is_some_and(|mode| mode == "async");
-        self.lasts.or((leased && fault == Fault::CutFromPeers).then_some(self.away))
+        let is_leased = is_asynchronous(&self.settings);
+        self.lasts.or((is_leased && fault == Fault::CutFromPeers).then_some(self.away))
     }
+}
+
+pub(super) fn is_asynchronous(settings: &Value) -> bool {
+    settings.pointer("/spec/durability/mode").is_some_and(|mode| mode == "async")
 }
 
 /// The times at which the phases of a repetition begin, in microseconds since 1970.
@@ -243,7 +247,7 @@ impl<S: System> InjectedFault<'_, S> {
     ) -> Option<u64> {
         let mut note = |outcome| note_error(problems, outcome);
         let (world, sequence) = (self.world, self.faults());
-        if let Some(lasts) = self.conditions.lasts(self.fault).filter(|_| sequence.then.is_none()) {
+        if let Some(lasts) = self.conditions.lasts(self.fault) {
             tokio::time::sleep(lasts).await;
             let mended = now();
             note(faults::end_all(world).await.context("end the faults"));
@@ -298,7 +302,7 @@ impl<S: System> InjectedFault<'_, S> {
     /// Waits until the first fault has taken effect, then injects the second fault into the current leader.
     /// Returns that leader's term.
     async fn inject_second(&self, then: Fault) -> Result<u64> {
-        if S::expected(self.fault) == Expected::NewEpoch && self.conditions.lasts(self.fault).is_none() {
+        if S::expected(self.fault) == Expected::NewEpoch {
             wait::until("a later term", HANG_LIMIT, async || {
                 let later = self.observed.last().is_some_and(|view| view.term > self.term);
                 wait::when(later, || format!("{:?}", self.observed.last()))
