@@ -69,7 +69,8 @@ pub(super) async fn check_election(
 /// Restores a lost record from the duplicates that the members keep. Every member must answer. Returns:
 /// - `Continue(None)` if the record is not lost,
 /// - `Continue(Some(why))` if it is lost and could not be restored (`why` goes into the status),
-/// - `Break` if a Lease exists again, even the empty placeholder. The reconciliation then starts over.
+/// - `Break` if the Lease was just written, so that the reconciliation has to start over. The Lease then holds
+///   either the record, or no record yet because the restore has only begun.
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,

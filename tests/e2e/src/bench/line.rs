@@ -77,8 +77,9 @@ pub(crate) struct ResultLine {
     /// measurement covers the period from the injection of the fault until writes resume. For a fault that
     /// must not cause a failover, the period ends when the fault does.
     pub(crate) gap_ms: BTreeMap<String, u64>,
-    /// Like `gap_ms`, but from the end of that measurement until the cluster has healed. It has healed
-    /// when the record, the pod labels, the write Service and the databases agree again.
+    /// For each connection mode, the longest time without an acknowledged write while the cluster heals.
+    /// Healing begins when the benchmark removes the fault. It ends when the record, the pod labels, the
+    /// write Service and the databases agree again.
     #[serde(default)]
     pub(crate) healing_gap_ms: BTreeMap<String, u64>,
     /// The time from the end of the fault until the cluster had healed.

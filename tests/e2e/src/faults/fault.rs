@@ -255,8 +255,8 @@ impl Fault {
 
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // Do not require the new epoch of the switchover. The switchover comes last, after the standbys
-            // have restarted. It may never happen if a second fault replaces the primary first.
+            // A rolling restart ends with a switchover, but the benchmark does not wait for that new epoch.
+            // If a second fault replaces the primary first, the switchover may never happen.
             Self::RollingRestart => Expected::Pause,
             // This relies on the order of the variants: faults without a failover start at `AgentKilled`.
             _ if self < Self::AgentKilled => Expected::NewEpoch,
@@ -264,7 +264,7 @@ impl Fault {
         }
     }
 
-    /// Whether the fault is injected by changing one of Matriarch's own Kubernetes objects.
+    /// Whether the fault changes a Kubernetes object that the benchmark's Patroni clusters do not have.
     pub(crate) fn concerns_objects(self) -> bool {
         matches!(
             self,
