@@ -4,7 +4,7 @@
 //! controller's `reconcile`, and does not requeue. But the resources still need a status, and a deleted
 //! resource needs its finalizer removed. So this module reconciles them, and retries after transient errors.
 
-use std::{collections::BTreeSet, error::Error, pin::pin, time::Duration};
+use std::{collections::VecDeque, error::Error, pin::pin, time::Duration};
 
 use futures::{Stream, StreamExt as _};
 use kube::runtime::{
@@ -31,15 +31,15 @@ pub(crate) async fn drive_controller<T, R, Q, F>(
     F: Future<Output = Result<(), R>>,
 {
     let mut results = pin!(results);
-    let mut failed = BTreeSet::<ClusterKey>::new();
-    let mut retry_at = Instant::now();
+    // Each turn of the loop handles one cluster, so that many retries cannot starve the controller.
+    let mut retries = VecDeque::<(Instant, ClusterKey)>::new();
     loop {
-        let due = tokio::select! {
+        let cluster = tokio::select! {
             result = results.next() => match result {
                 None => return,
                 Some(Ok(_) | Err(ControllerError::ReconcilerFailed(..))) => continue,
                 Some(Err(ControllerError::ObjectNotFound(cluster))) => {
-                    vec![(cluster.namespace.clone().unwrap_or_default(), cluster.name.clone())]
+                    (cluster.namespace.clone().unwrap_or_default(), cluster.name.clone())
                 }
                 Some(Err(error)) => {
                     let error = telemetry::report(&error);
@@ -47,26 +47,28 @@ pub(crate) async fn drive_controller<T, R, Q, F>(
                     continue;
                 }
             },
-            () = sleep_until(retry_at), if !failed.is_empty() => {
-                // Leave a cluster to the controller if it has appeared in the cache since the error.
-                failed.retain(|(namespace, name)| cache.get(&ObjectRef::new(name).within(namespace)).is_none());
-                std::mem::take(&mut failed).into_iter().collect()
+            Some((namespace, name)) = next_retry(&mut retries) => {
+                // The controller reconciles a cluster itself once that cluster is in the cache.
+                if cache.get(&ObjectRef::new(&name).within(&namespace)).is_some() {
+                    continue;
+                }
+                (namespace, name)
             }
         };
-        for cluster in due {
-            failed.remove(&cluster);
-            if let Err(error) = reconcile_missing(cluster.clone()).await {
-                let ((namespace, name), report) = (&cluster, telemetry::report(&error));
-                tracing::warn!(namespace, cluster = name, error = report, "cannot reconcile {resources}");
-                if is_transient(&error) {
-                    if failed.is_empty() {
-                        retry_at = Instant::now() + RETRY_INTERVAL;
-                    }
-                    failed.insert(cluster);
-                }
-            }
+        retries.retain(|(_, queued)| *queued != cluster);
+        let Err(error) = reconcile_missing(cluster.clone()).await else { continue };
+        let ((namespace, name), report) = (&cluster, telemetry::report(&error));
+        tracing::warn!(namespace, cluster = name, error = report, "cannot reconcile {resources}");
+        if is_transient(&error) {
+            retries.push_back((Instant::now() + RETRY_INTERVAL, cluster));
         }
     }
+}
+
+/// Waits until the oldest retry is due, and then removes it. Returns `None` at once if there is no retry.
+async fn next_retry(retries: &mut VecDeque<(Instant, ClusterKey)>) -> Option<ClusterKey> {
+    sleep_until(retries.front()?.0).await;
+    retries.pop_front().map(|(_, cluster)| cluster)
 }
 
 /// Returns false for an invalid or forbidden request. For example, a resource may name a namespace that the
@@ -76,8 +78,8 @@ fn is_transient(error: &dyn Error) -> bool {
     let Some(call) = error.source().and_then(|source| source.downcast_ref::<CallError>()) else {
         return true;
     };
-    let CallError::Api { source, .. } = call else { return true };
-    let is_forbidden = matches!(source.as_ref(), kube::Error::Api(status) if status.code == 403);
+    let is_forbidden = matches!(call, CallError::Api { source, .. }
+        if matches!(source.as_ref(), kube::Error::Api(status) if status.code == 403));
     !is_forbidden && call.class() != ErrorClass::Invalid
 }
 

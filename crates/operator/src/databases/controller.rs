@@ -54,8 +54,8 @@ pub async fn run_controller(
         .graceful_shutdown_on(stopped);
     let cache = controller.store();
     let results = controller.run(reconcile, handle_error, Arc::clone(&context));
-    // Either the cluster does not exist, or it is in a namespace that another controller watches.
     let context = &context;
+    // A cluster is missing from the cache if it does not exist, or if another controller watches its namespace.
     let reconcile_missing = |key: ClusterKey| async move {
         let from = context.referenced_clusters().get(&key).cloned().unwrap_or_default();
         reconcile_resources(context, &key.0, &key.1, &from).await.map(drop)
