@@ -65,38 +65,52 @@ impl ServicePointer {
     ) -> Option<SliceRoute> {
         let (mut last_route, mut is_reported) = (None, false);
         loop {
-            let route = tokio::select! {
-                route = self.wait_for_route(calls, retry) => last_route.insert(route),
+            let read = tokio::select! {
+                read = self.read_route(calls) => read,
                 () = lead.lost() => return last_route,
             };
-            let mut succeeded = true;
-            for family in self.families() {
-                if !lead.holds() {
-                    return last_route;
-                }
-                let targets = std::slice::from_ref(&self.target);
-                match slices.publish(route, family, Epoch(lead.epoch()), boot, targets).await {
-                    Ok(Published::Written) => {
-                        tracing::info!(service = %self.service, epoch = lead.epoch(), "the Service points here");
-                    }
-                    Ok(Published::Unchanged) => {}
-                    Ok(Published::Superseded { by }) => {
-                        tracing::warn!(service = %self.service, epoch = lead.epoch(), %by, "a later leader wrote the slice");
-                    }
-                    Err(error) => {
-                        succeeded = false;
-                        if !is_reported {
-                            is_reported = true;
-                            tracing::warn!(service = %self.service, error = %error.message(), "cannot update the endpoints of the Service");
-                        }
-                    }
-                }
+            // If the Service cannot be read or used, keep repairing the slices with the last good route.
+            let read = read.map(|route| last_route = Some(route));
+            let published = match &last_route {
+                Some(route) => Some(self.publish(slices, route, lead, boot).await),
+                None => None,
+            };
+            let pause = if matches!(published, Some(Ok(()))) { CHECK_INTERVAL } else { retry };
+            let error = read.and(published.transpose()).err();
+            if let Some(error) = error.as_ref().filter(|_| !is_reported) {
+                tracing::warn!(service = %self.service, error = telemetry::report(error.as_ref()), "cannot update the endpoints of the Service");
             }
+            is_reported = error.is_some();
             tokio::select! {
-                () = tokio::time::sleep(if succeeded { CHECK_INTERVAL } else { retry }) => {}
+                () = tokio::time::sleep(pause) => {}
                 () = lead.lost() => return last_route,
             }
         }
+    }
+
+    /// Writes the slice of each IP family, even if another family fails. Returns the last error.
+    async fn publish(
+        &self,
+        slices: &Slices,
+        route: &SliceRoute,
+        lead: &Lead,
+        boot: Boot,
+    ) -> anyhow::Result<()> {
+        let mut result = Ok(());
+        for family in self.families().into_iter().take_while(|_| lead.holds()) {
+            let targets = std::slice::from_ref(&self.target);
+            match slices.publish(route, family, Epoch(lead.epoch()), boot, targets).await {
+                Ok(Published::Written) => {
+                    tracing::info!(service = %self.service, epoch = lead.epoch(), "the Service points here");
+                }
+                Ok(Published::Unchanged) => {}
+                Ok(Published::Superseded { by }) => {
+                    tracing::warn!(service = %self.service, epoch = lead.epoch(), %by, "a later leader wrote the slice");
+                }
+                Err(error) => result = Err(anyhow::anyhow!(error.message())),
+            }
+        }
+        result
     }
 
     fn families(&self) -> Vec<IpFamily> {
@@ -104,21 +118,6 @@ impl ServicePointer {
         families.sort_unstable();
         families.dedup();
         families
-    }
-
-    async fn wait_for_route(&self, calls: &Calls, retry: Duration) -> SliceRoute {
-        let mut is_reported = false;
-        loop {
-            match self.read_route(calls).await {
-                Ok(route) => return route,
-                Err(error) if !is_reported => {
-                    is_reported = true;
-                    tracing::warn!(service = %self.service, error = telemetry::report(error.as_ref()), "cannot update the endpoints of the Service");
-                }
-                Err(_) => {}
-            }
-            tokio::time::sleep(retry).await;
-        }
     }
 
     async fn read_route(&self, calls: &Calls) -> anyhow::Result<SliceRoute> {
