@@ -13,7 +13,7 @@
 //! true rate. Each candidate uses only its own clock, whose time the caller passes in. Each term has an epoch
 //! (a fencing token) that is higher than all earlier epochs.
 //!
-//! `tests::no_interleaving_lets_two_lead` tries every order of events for two candidates, including lost
+//! `tests::exhaustive` tries every order of events for two candidates, including lost
 //! responses. The simulator `matriarch-elector-sim` adds clock drift, pauses and API faults, with three or
 //! more candidates. It also switches off each [rule](crate::Rule) in turn.
 

@@ -10,7 +10,7 @@
 //! decision. The write may arrive late or twice. It may even arrive after the record was deleted again. The
 //! write then fails, because the Lease is a different object.
 //!
-//! A restored record must never be older than a record that any member uses. `invariants.rs` checks this when
+//! A restored record must never be older than a record that any member uses. `judge_rebuilt` checks this when
 //! the record is restored, and when a member learns that its swap succeeded. See also
 //! `scenarios/record-rebuilt.txt`. Each mutation `rebuild-…` in `mutation.rs` switches off one safeguard.
 
