@@ -103,8 +103,8 @@ pub struct Announcement {
     /// the record's timeline and its epoch is committed.
     ///
     /// With `whenShort: block` in the spec, the leader also sets this if the epoch is still uncommitted after
-    /// `shrinkAfter`. Committing the epoch may need a flush from a diverged standby, which must rewind first.
-    /// Without the time limit, the two would wait for each other forever (§4 step 10, I12).
+    /// `shrinkAfter`. This prevents a deadlock: the leader may need a diverged standby to commit the epoch,
+    /// while that standby waits for this flag before it rewinds (§4 step 10, I12).
     pub rewind_source: bool,
     /// The oldest WAL position that the leader can still send. A standby whose WAL ends before this position
     /// can never stream from this leader. `None` if the position is unknown or the sender is not the leader.

@@ -25,8 +25,8 @@ const MAX_EXPLAINED_LINES: usize = 300;
 const NOISE: [&str; 4] =
     ["waiting for WAL", "recovery has paused", "Execute pg_wal_replay_resume", "received SIGHUP"];
 
-/// Prints what the members logged during `when`. Leaves out the `NOISE` messages and the lines that
-/// PostgreSQL's client backends wrote. Skips logs that cannot be read.
+/// Prints the members' logs for the period `when`, to show why a failover took as long as it did. The output
+/// omits unreadable logs, the messages in [`NOISE`], and the messages of client backends.
 pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     let seconds = Timestamp::now().as_second().saturating_sub(when.start.as_second()).saturating_add(1);
     let mut lines = Vec::new();

@@ -128,8 +128,8 @@ impl Context {
         self.sample_work(what, patience, ProcessWork::of_server)
     }
 
-    /// Like [`Self::sample_server_work`], but for any processes. The callback `of` gets the postmaster's PID
-    /// and returns the work that those processes have done.
+    /// Returns a function that samples the progress of some of PostgreSQL's processes. The callback `of`
+    /// selects these processes: it gets the postmaster's PID, and returns how much work they have done.
     ///
     /// The first sample measures nothing, so that it does not delay an operation that clients may be waiting
     /// for. Most operations end before the second sample.

@@ -84,8 +84,9 @@ each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab
     let (mut two, _three, end, planned) = planted(&lab).await;
     // Pause the promotion just before it writes the new timeline's history file, and kill the server there.
     // At that point PostgreSQL fetches timeline 3's history file, so `restore_command` sleeps on that file.
-    // First wait until the standby has found timeline 3. Without this, the sleep could hit the standby's
-    // own search for newer timelines, which fetches the same file.
+    //
+    // The standby fetches the same file when it searches for newer timelines. So the test waits for that
+    // search to end before it sets `restore_command`.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

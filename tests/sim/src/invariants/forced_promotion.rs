@@ -14,8 +14,9 @@ impl World {
     /// Whether there was a forced promotion, and the current life of member `m` has won neither the forced
     /// epoch nor a later one.
     ///
-    /// Suppose that `m` leads epoch 4, and a human forces another member to lead epoch 5. Then `m` may still
-    /// acknowledge commits or show them to readers. They are part of the loss that the human accepted.
+    /// Suppose that `m` leads epoch 4, and a human forces another member to lead epoch 5. Member `m` may
+    /// still acknowledge commits or show them to readers. Losing these commits violates no invariant, because
+    /// the human accepted that loss by forcing the promotion.
     pub(super) fn is_forced_out(&self, m: usize) -> bool {
         let Some(forced) = self.oracle.forced else { return false };
         let boot = self.boot(m);

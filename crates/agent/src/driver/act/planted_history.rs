@@ -21,11 +21,11 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// Empties the promise's list of planted files after a promotion to the timeline `chosen`. The files then
-/// stay forever, because `remove_planted_history` deletes only listed files. Standbys need each of them.
+/// Keeps the planted history files for good after a promotion to the timeline `chosen`, because standbys need
+/// them. To do so, it removes them from the promise, which lists the files for `remove_planted_history`.
 ///
-/// Does nothing unless `chosen` is above all planted timelines: only then did the promotion use them (P11).
-/// Otherwise the list must stay, so that the files are removed before PostgreSQL next starts.
+/// This function does nothing unless `chosen` is above all planted timelines. Otherwise the promotion has not
+/// used the files, and they must be deleted before PostgreSQL next starts (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,
