@@ -7,6 +7,7 @@
 
 pub mod frame;
 mod member_client;
+pub mod proxy;
 pub mod question;
 
 pub use member_client::{ANSWER_TIMEOUT, AskError, MemberClient, MemberClientError};

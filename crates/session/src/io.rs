@@ -1,0 +1,103 @@
+//! What goes into a session and what comes out.
+
+/// Names one run: one postmaster's time as primary. The caller numbers the runs that it hears of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct RunId(pub u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// The run serves no clients, or a newer leader has no run yet.
+    Closed,
+    Open,
+    /// The run is about to stop. Open transactions may finish, and new ones wait.
+    Stopping,
+}
+
+/// The run that the proxy follows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Primary {
+    pub run: RunId,
+    pub phase: Phase,
+}
+
+/// The names and values of a server's `ParameterStatus` messages.
+pub type Parameters = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// A server connection that has logged in, and has been read up to its first `ReadyForQuery`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Login {
+    pub run: RunId,
+    pub parameters: Parameters,
+}
+
+#[derive(Debug)]
+pub enum Input<'a> {
+    /// Bytes from the client, cut anywhere.
+    Client(&'a [u8]),
+    /// The client will send nothing more.
+    ClientClosed,
+    /// Bytes from the server, cut anywhere.
+    Server(&'a [u8]),
+    /// The server connection ended or failed. The caller has dropped it.
+    ServerClosed,
+    /// The answer to [`Action::Attach`].
+    Attached(Login),
+    /// The answer to [`Action::Attach`] if another attempt cannot help, with the reason for the client.
+    AttachRefused(&'a str),
+    /// The run that the proxy follows, or its phase, has changed.
+    Primary(Primary),
+    /// The answer to [`Action::Confirm`]: whether a query that began afterwards found the run open. It is
+    /// `false` if no answer came.
+    Confirmed { run: RunId, open: bool },
+    /// A cancel request with this session's key has arrived.
+    Cancel,
+    /// The proxy is terminating. The session ends as soon as it is between transactions.
+    Drain,
+    /// [`crate::Session::deadline`] has passed, or [`Action::WakeDatabase`] asked for this. It is harmless at
+    /// any other time.
+    Wake,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Log in to this run with the client's startup parameters. Retry until that succeeds, is refused for
+    /// good, or [`Action::Detach`] follows.
+    Attach(RunId),
+    /// Drop the server connection with its unsent bytes, or give up the attempt to make one. No input from it
+    /// may follow.
+    Detach,
+    /// Ask the leader's agent whether this run is open. Exactly one [`Input::Confirmed`] must follow.
+    Confirm(RunId),
+    /// Send a cancel request with the server connection's key.
+    CancelOnServer,
+    /// Give [`Input::Wake`] to the other sessions of this database.
+    WakeDatabase,
+    /// Write what is left for both sides, then close both connections. It is the last action.
+    Close,
+    Report(Occurrence),
+}
+
+/// What metrics and logs count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occurrence {
+    /// The session's state was restored on another run.
+    Carried,
+    /// A request that was in flight is sent to another run.
+    RanAgain,
+    /// A request has begun to wait for a primary.
+    Held,
+    /// The session's state was read from the server.
+    Census,
+    /// The client got an error from the proxy, with this SQLSTATE.
+    Error(&'static str),
+}
+
+/// A step appends to these. The caller removes what it has written or carried out.
+///
+/// After [`Action::Detach`], `to_server` holds nothing for the dropped connection.
+#[derive(Debug, Default)]
+pub struct Output {
+    pub to_client: Vec<u8>,
+    pub to_server: Vec<u8>,
+    pub actions: Vec<Action>,
+}

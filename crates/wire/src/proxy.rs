@@ -1,0 +1,136 @@
+//! The messages between a proxy and an agent, on the agent's port for proxies.
+//!
+//! A proxy keeps one connection to every member. Both sides send their whole state every [`STATE_INTERVAL`] and
+//! at each change, and requests share the connection. The two sides may run different versions, so each skips
+//! a frame that it cannot read.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ha::{Boot, Epoch, Timeline};
+use serde::{Deserialize, Serialize};
+
+pub const STATE_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FromAgent {
+    Event(RoleEvent),
+    Reply { id: u64, reply: Reply },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FromProxy {
+    State(ProxyState),
+    Request { id: u64, request: Request },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RoleEvent {
+    pub cluster_uid: String,
+    /// The sender's pod.
+    pub member: String,
+    /// Where the members that the sender knows listen for proxies.
+    pub members: Vec<SocketAddr>,
+    /// Where the proxies that the sender hears listen for clients, and so for cancel requests.
+    pub proxies: Vec<SocketAddr>,
+    /// Only the leader sends this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader: Option<Leader>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Leader {
+    pub epoch: Epoch,
+    /// `None` while the agent knows of no primary, for example right after the agent has restarted.
+    pub run: Option<Run>,
+    pub timeline: Timeline,
+    pub phase: Phase,
+    /// PostgreSQL listens on this port, at the address of the agent.
+    pub port: u16,
+    /// The name that PostgreSQL's certificate must have.
+    pub host: String,
+}
+
+/// One postmaster's time as primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Run {
+    pub boot: Boot,
+    /// `pg_postmaster_start_time()`, in microseconds since 1970.
+    pub started: i64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Phase {
+    Closed,
+    Open,
+    /// The number tells one attempt to stop from the next, since a stop can fail.
+    Stopping(u64),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProxyState {
+    pub pod: String,
+    pub pod_uid: String,
+    pub node: String,
+    /// Where the proxy listens for clients.
+    pub address: SocketAddr,
+    /// Whether the proxy wants new clients. False once it is terminating.
+    pub serving: bool,
+    /// The number of a [`Phase::Stopping`] for which the proxy has no open transaction left, and begins none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quiet_for: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Request {
+    /// Gets [`Reply::Challenge`]. The proxy sends it when it has the client's first SCRAM message.
+    BeginLogin {
+        user: String,
+        database: String,
+        client: IpAddr,
+        tls: bool,
+        /// The `client-first-message-bare` of RFC 5802.
+        client_first_bare: String,
+    },
+    /// Gets [`Reply::Admitted`]. The proxy has checked the channel binding in `client_final`.
+    FinishLogin {
+        /// The id of [`Request::BeginLogin`] on the same connection. It is good for one attempt.
+        login: u64,
+        /// The whole `client-final-message`, with the proof.
+        client_final: String,
+    },
+    /// Gets [`Reply::Confirmed`] if a query that begins after this request finds the run open.
+    ConfirmRun(Run),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Reply {
+    Challenge { server_first: String },
+    Admitted { server_final: String, client_key: Key, server_key: Key },
+    /// The client gets this as a FATAL error.
+    Refused { sqlstate: String, message: String, hint: Option<String> },
+    Confirmed,
+    /// The member is no open leader, or cannot tell now. The proxy asks again.
+    Unavailable,
+}
+
+/// A SCRAM key. It is never printed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Key(pub [u8; 32]);
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Key(..)")
+    }
+}
