@@ -6,6 +6,7 @@
 
 pub mod functions;
 mod io;
+pub mod scram;
 pub mod sql;
 
 pub use io::{Action, Input, Login, Occurrence, Output, Parameters, Phase, Primary, RunId};

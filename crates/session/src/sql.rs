@@ -34,7 +34,10 @@ pub enum Kind {
 pub enum Change {
     /// A `SET` without `LOCAL`, or the `RESET` of one setting. `text` is this statement alone. `setting` is in
     /// lower case, and is the name that `set_config` takes, such as `role` or `session_authorization`.
-    Set { setting: Name, text: Vec<u8> },
+    Set {
+        setting: Name,
+        text: Vec<u8>,
+    },
     ResetAll,
     DiscardAll,
     DiscardTemp,

@@ -115,10 +115,20 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Reply {
-    Challenge { server_first: String },
-    Admitted { server_final: String, client_key: Key, server_key: Key },
+    Challenge {
+        server_first: String,
+    },
+    Admitted {
+        server_final: String,
+        client_key: Key,
+        server_key: Key,
+    },
     /// The client gets this as a FATAL error.
-    Refused { sqlstate: String, message: String, hint: Option<String> },
+    Refused {
+        sqlstate: String,
+        message: String,
+        hint: Option<String>,
+    },
     Confirmed,
     /// The member is no open leader, or cannot tell now. The proxy asks again.
     Unavailable,
