@@ -1,0 +1,7 @@
+//! The entry point of `matriarch-proxy`.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    proxy::main(std::env::args_os())
+}
