@@ -70,6 +70,11 @@ pub fn read_service(cluster: &str) -> String {
     format!("{cluster}-pgread")
 }
 
+/// The name shared by the Service, Deployment and other objects of the session proxy.
+pub fn proxy(cluster: &str) -> String {
+    format!("{cluster}-pgproxy")
+}
+
 /// The Lease that carries the record.
 pub fn lease(cluster: &str) -> String {
     cluster.to_owned()

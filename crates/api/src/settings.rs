@@ -86,6 +86,18 @@ pub struct MemberSettings {
     /// A switchover that a user asks for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<RequestedSwitchover>,
+    /// If set, members listen for session proxies, and the leader routes the proxies' Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ProxySettings>,
+}
+
+/// What members need to know about the session proxy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProxySettings {
+    /// The Service that routes to the proxies. Its EndpointSlices have the same owner, labels, port and IP
+    /// families as those of [`ServiceSettings::write`].
+    pub service: String,
 }
 
 /// Asks the leader of `epoch` to hand over. That ends the epoch, so the request takes effect at most once.

@@ -1,4 +1,4 @@
-//! The certificates that a CA signs: server, peer and client. The kinds are not interchangeable.
+//! The certificates that a CA signs: server, peer, proxy and client. The kinds are not interchangeable.
 
 use crate::{
     authority::{AuthorityError, common_name},
@@ -15,6 +15,10 @@ pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 /// registration. This OID must never change, because old and new agents connect to each other during an
 /// upgrade.
 pub const PEER_USAGE: [u64; 3] = [2, 25, 4_712_036_839_105_528_871];
+
+/// The OID of the only extended key usage of a proxy's client certificate. Without the usual `clientAuth`,
+/// neither PostgreSQL nor the peer channel accepts the certificate. Like [`PEER_USAGE`], it must never change.
+pub const PROXY_USAGE: [u64; 3] = [2, 25, 6_093_417_558_270_431_907];
 
 /// The kind and names of a certificate to issue. The operator stores a digest of this type's `Debug` output
 /// to detect changes. So renaming a variant or field would make the operator reissue every certificate.
@@ -36,6 +40,11 @@ pub enum Leaf {
     },
     /// A client certificate for a PostgreSQL login. The common name is the role.
     Client { role: String },
+    /// A client certificate with only [`PROXY_USAGE`], which opens the agents' port for proxies.
+    Proxy {
+        /// The subject.
+        name: String,
+    },
 }
 
 impl Leaf {
@@ -51,6 +60,10 @@ impl Leaf {
 
     pub fn client(role: impl Into<String>) -> Self {
         Self::Client { role: role.into() }
+    }
+
+    pub fn proxy(name: impl Into<String>) -> Self {
+        Self::Proxy { name: name.into() }
     }
 
     pub(crate) fn params(
@@ -72,6 +85,9 @@ impl Leaf {
                 ],
             ),
             Self::Client { role } => (role, Vec::new(), vec![ExtendedKeyUsagePurpose::ClientAuth]),
+            Self::Proxy { name } => {
+                (name, Vec::new(), vec![ExtendedKeyUsagePurpose::Other(PROXY_USAGE.to_vec())])
+            }
         };
         let mut params = CertificateParams::new(names)
             .map_err(|source| AuthorityError::Name { name: subject.clone(), source })?;

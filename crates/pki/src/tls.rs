@@ -3,8 +3,14 @@
 //! The *peer channel* is the connection between two agents. Both ends need a certificate with the extended
 //! key usage [`PEER_USAGE`]. The same authority also signs PostgreSQL's server certificate and the client
 //! certificates of roles. Those certificates lack this usage, so the peer channel refuses them.
+//!
+//! The *proxy channel* leads from a session proxy to an agent. The agent shows its peer certificate, and the
+//! proxy one with [`PROXY_USAGE`](crate::PROXY_USAGE), which no other port accepts.
+
+mod proxy_verifier;
 
 use crate::{bundle::Bundle, leaf::PEER_USAGE};
+use proxy_verifier::ProxyClientVerifier;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error as RustlsError,
     RootCertStore, ServerConfig, SignatureScheme,
@@ -53,14 +59,42 @@ pub fn peer_server_config(
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<ServerConfig, TlsError> {
-    let (chain, key) = identity(certificate_pem, key_pem)?;
     let webpki = WebPkiClientVerifier::builder_with_provider(roots(bundle)?, provider())
         .build()
         .map_err(TlsError::Verifier)?;
+    server_config(Arc::new(PeerClientVerifier(webpki)), certificate_pem, key_pem)
+}
+
+/// The agent's side of the proxy channel. It shows the member's peer certificate, and requires TLS 1.3 and a
+/// proxy's certificate of this cluster.
+pub fn proxy_server_config(
+    bundle: &Bundle,
+    peer_certificate_pem: &str,
+    peer_key_pem: &str,
+) -> Result<ServerConfig, TlsError> {
+    server_config(Arc::new(ProxyClientVerifier::new(roots(bundle)?)), peer_certificate_pem, peer_key_pem)
+}
+
+/// The proxy's side of the proxy channel. It accepts only a peer certificate. Callers connect to an IP
+/// address, but must pass the host name of any member as the TLS server name.
+pub fn proxy_client_config(
+    bundle: &Bundle,
+    proxy_certificate_pem: &str,
+    proxy_key_pem: &str,
+) -> Result<ClientConfig, TlsError> {
+    peer_client_config(bundle, proxy_certificate_pem, proxy_key_pem)
+}
+
+fn server_config(
+    verifier: Arc<dyn ClientCertVerifier>,
+    certificate_pem: &str,
+    key_pem: &str,
+) -> Result<ServerConfig, TlsError> {
+    let (chain, key) = identity(certificate_pem, key_pem)?;
     ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::Build)?
-        .with_client_cert_verifier(Arc::new(PeerClientVerifier(webpki)))
+        .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)
         .map_err(TlsError::Build)
 }
@@ -207,7 +241,10 @@ impl ServerCertVerifier for PeerServerVerifier {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bundle, identity, keys_match, peer_client_config, peer_server_config, provider, roots};
+    use super::{
+        Bundle, identity, keys_match, peer_client_config, peer_server_config, provider, proxy_client_config,
+        proxy_server_config, roots,
+    };
     use crate::{Authority, IssuedCertificate, Leaf, names};
     use jiff::Timestamp;
     use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
@@ -239,6 +276,14 @@ mod tests {
 
         fn peer_client(&self, with: &IssuedCertificate) -> ClientConfig {
             peer_client_config(&self.bundle, with.certificate_pem(), with.key_pem()).unwrap()
+        }
+
+        fn proxy_server(&self, with: &IssuedCertificate) -> ServerConfig {
+            proxy_server_config(&self.bundle, with.certificate_pem(), with.key_pem()).unwrap()
+        }
+
+        fn proxy_client(&self, with: &IssuedCertificate) -> ClientConfig {
+            proxy_client_config(&self.bundle, with.certificate_pem(), with.key_pem()).unwrap()
         }
 
         fn anonymous_client(&self) -> ClientConfig {
@@ -294,6 +339,29 @@ mod tests {
         let server = cluster.issue(&Leaf::server(names::server_names("pg", "shop", &["pgwrite"])));
         assert!(handshake(cluster.peer_client(&peer), cluster.peer_server(&server), POD).is_err());
         assert!(handshake(cluster.peer_client(&server), cluster.peer_server(&peer), POD).is_err());
+    }
+
+    #[test]
+    fn the_proxy_channel_admits_only_a_current_proxy_of_this_cluster() {
+        let cluster = ClusterPki::new();
+        let (peer, leaf) = (cluster.peer(), Leaf::proxy("pg"));
+        let connect = |with| handshake(cluster.proxy_client(&with), cluster.proxy_server(&peer), POD);
+        connect(cluster.issue(&leaf)).unwrap();
+        let long_ago = Timestamp::now() - jiff::SignedDuration::from_hours(24 * 91);
+        assert!(connect(cluster.authority.issue(&leaf, long_ago).unwrap()).is_err());
+        assert!(connect(ClusterPki::new().issue(&leaf)).is_err());
+        assert!(connect(cluster.peer()).is_err());
+        assert!(connect(cluster.issue(&Leaf::client("postgres"))).is_err());
+        assert!(handshake(cluster.anonymous_client(), cluster.proxy_server(&peer), POD).is_err());
+    }
+
+    #[test]
+    fn a_proxy_is_no_peer_and_listens_only_to_peers() {
+        let cluster = ClusterPki::new();
+        let (peer, proxy) = (cluster.peer(), cluster.issue(&Leaf::proxy("pg")));
+        assert!(handshake(cluster.proxy_client(&proxy), cluster.peer_server(&peer), POD).is_err());
+        let server = cluster.issue(&Leaf::server(names::server_names("pg", "shop", &["pgwrite"])));
+        assert!(handshake(cluster.proxy_client(&proxy), cluster.proxy_server(&server), POD).is_err());
     }
 
     #[test]

@@ -21,6 +21,9 @@ pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";
 /// On the pod and claim of a volume repository (a backup server with its own volume): the cluster's name.
 /// These objects do not have the label [`CLUSTER`], because the pod is not a member.
 pub const REPOSITORY: &str = "matriarch.dev/repository";
+/// On the pods of the session proxy: the cluster's name. They do not have the label [`CLUSTER`], because they
+/// are not members.
+pub const PROXY: &str = "matriarch.dev/proxy";
 /// The standard label for the tool that manages an object.
 pub const MANAGED_BY_KEY: &str = "app.kubernetes.io/managed-by";
 /// The standard label for the application that an object belongs to.

@@ -20,3 +20,5 @@ pub const PEER_NAME: &str = "peer";
 /// pgBackRest's server, with mutual TLS. It runs on standbys from which a backup is taken, and in the pod
 /// that serves a backup repository from a volume.
 pub const BACKUP: u16 = 8010;
+/// The channel from session proxies to the agent, with mutual TLS. It is open only while `spec.proxy` is set.
+pub const PROXY_EVENTS: u16 = 8011;

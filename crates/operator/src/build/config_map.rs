@@ -77,6 +77,7 @@ pub fn member_settings(
         paused: spec.paused,
         promote: instructions.promote.clone(),
         switchover: instructions.switchover.clone(),
+        proxy: None,
     }
 }
 
