@@ -82,6 +82,9 @@ pub struct ProxyState {
     pub node: String,
     /// Where the proxy listens for clients.
     pub address: SocketAddr,
+    /// The pod's addresses in both IP families, because a dual-stack Service has a slice for each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pod_ips: Vec<IpAddr>,
     /// Whether the proxy wants new clients. False once it is terminating.
     pub serving: bool,
     /// The number of a [`Phase::Stopping`] for which the proxy has no open transaction left, and begins none.
