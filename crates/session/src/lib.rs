@@ -4,9 +4,25 @@
 //! carries out what it returns. This crate knows no clock and no socket, so `tests/proxy-sim` runs the same
 //! code with a fault at every byte. A session is carried whole or it is ended.
 
+mod census;
+mod database;
+mod failure;
 pub mod functions;
+mod inbox;
+pub mod internal;
 mod io;
+pub mod limits;
+pub mod message;
+mod parameters;
+mod prepared;
+mod request;
+pub mod rules;
 pub mod scram;
+mod session;
 pub mod sql;
+mod state;
 
+pub use database::Database;
 pub use io::{Action, Input, Login, Occurrence, Output, Parameters, Phase, Primary, RunId};
+pub use rules::{Rule, Rules};
+pub use session::{Config, Session};

@@ -1,0 +1,62 @@
+//! What the sessions of one database share: the scans of its functions.
+
+use std::time::Duration;
+
+use crate::functions::{Findings, Scan};
+use crate::io::RunId;
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Scans are numbered from 1, in the order in which they begin.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ScanNumber(u64);
+
+#[derive(Debug, Clone, Default)]
+pub struct Database {
+    pub(crate) findings: Findings,
+    begun: ScanNumber,
+    begun_at: Option<Duration>,
+    finished: ScanNumber,
+    finished_on: Option<RunId>,
+    /// For each scan that found more, the last scan that had finished before it.
+    surprises: Vec<ScanNumber>,
+}
+
+impl Database {
+    pub(crate) fn is_scan_due(&self, now: Duration) -> bool {
+        self.begun_at.is_none_or(|begun| now.saturating_sub(begun) >= SCAN_INTERVAL)
+    }
+
+    pub(crate) fn was_scanned_on(&self, run: RunId) -> bool {
+        self.finished_on == Some(run)
+    }
+
+    pub(crate) fn last_scan(&self) -> ScanNumber {
+        self.begun
+    }
+
+    pub(crate) fn begin_scan(&mut self, now: Duration) -> ScanNumber {
+        self.begun_at = Some(now);
+        self.begun.0 += 1;
+        self.begun
+    }
+
+    /// Returns whether the scan found more.
+    pub(crate) fn finish_scan(&mut self, number: ScanNumber, run: RunId, scan: Scan) -> bool {
+        let found_more = self.findings.add(scan);
+        if found_more {
+            self.surprises.push(self.finished);
+        }
+        self.finished = self.finished.max(number);
+        self.finished_on = Some(run);
+        found_more
+    }
+
+    /// Looks at the scans that found more since `seen` of them. A write may have called what they found,
+    /// unless it ended before the returned scan began.
+    pub(crate) fn take_surprise(&self, seen: &mut usize) -> Option<ScanNumber> {
+        let first = self.surprises.get(*seen).copied();
+        *seen = self.surprises.len();
+        first
+    }
+}

@@ -1,0 +1,99 @@
+//! The errors that a client gets from the proxy instead of from PostgreSQL.
+
+use crate::io::{Action, Occurrence, Output};
+use crate::message::{self, Severity};
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("the transaction was rolled back, because the primary changed")]
+    RolledBack,
+    #[error(
+        "the connection to the primary was lost, and it is unknown whether the transaction has committed"
+    )]
+    OutcomeUnknown,
+    #[error("the connection to the primary was lost")]
+    Interrupted,
+    #[error("the connection to the primary was lost, and the session cannot continue, because {0}")]
+    NotCarried(Obstacle),
+    #[error("no primary accepted the request in time")]
+    NoPrimary,
+    #[error("canceling statement due to user request")]
+    Cancelled,
+    /// Drivers match this text to prepare the statement again.
+    #[error("cached plan must not change result type")]
+    ColumnsChanged,
+    #[error("terminating connection because the proxy is shutting down")]
+    Drained,
+    #[error("invalid frontend message type {0}")]
+    UnknownMessage(u8),
+    #[error("invalid message length")]
+    InvalidLength,
+    #[error("invalid message format")]
+    InvalidFormat,
+}
+
+/// Why a session cannot be carried.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("a recent statement may have changed its state")]
+    Dirty,
+    #[error("it has used LOAD, a setting with a computed name, or statements that are too large to remember")]
+    UnknownState,
+    #[error("it had temporary objects")]
+    TemporaryObjects,
+    #[error("it held advisory locks")]
+    AdvisoryLocks,
+    #[error("it had open cursors")]
+    Cursors,
+    #[error("it was listening for notifications")]
+    Channels,
+    #[error("the new primary refused its login: {0}")]
+    Login(String),
+    #[error("its state could not be restored on the new primary: {0}")]
+    Restore(String),
+}
+
+impl Failure {
+    fn sqlstate(&self) -> &'static str {
+        match self {
+            Self::RolledBack => "40001",
+            Self::OutcomeUnknown => "08007",
+            Self::Interrupted => "08006",
+            Self::NotCarried(_) | Self::Drained => "57P01",
+            Self::NoPrimary => "57P03",
+            Self::Cancelled => "57014",
+            Self::ColumnsChanged => "0A000",
+            Self::UnknownMessage(_) | Self::InvalidLength | Self::InvalidFormat => "08P01",
+        }
+    }
+
+    fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::RolledBack => Some("Run the whole transaction again. The session is still usable."),
+            Self::OutcomeUnknown => {
+                Some("Connect again, and check the data before you repeat the transaction.")
+            }
+            Self::Interrupted | Self::NotCarried(_) | Self::Drained => Some("Connect again."),
+            Self::NoPrimary => Some("Check the conditions of the PostgresCluster, and connect again."),
+            Self::ColumnsChanged => Some("Prepare the statement again."),
+            Self::Cancelled | Self::UnknownMessage(_) | Self::InvalidLength | Self::InvalidFormat => None,
+        }
+    }
+
+    pub(crate) fn send(&self, severity: Severity, output: &mut Output) {
+        let (text, hint) = (self.to_string(), self.hint());
+        if *self == Self::ColumnsChanged {
+            // pgjdbc and asyncpg recognise the error by the server's routine.
+            let start = output.to_client.len();
+            message::error(&mut output.to_client, severity, self.sqlstate(), &text, hint);
+            let fields = output.to_client.split_off(start);
+            message::write(&mut output.to_client, b'E', |out| {
+                out.extend_from_slice(&fields[message::HEADER..fields.len() - 1]);
+                out.extend_from_slice(b"RRevalidateCachedQuery\0\0");
+            });
+        } else {
+            message::error(&mut output.to_client, severity, self.sqlstate(), &text, hint);
+        }
+        output.actions.push(Action::Report(Occurrence::Error(self.sqlstate())));
+    }
+}

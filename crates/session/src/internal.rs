@@ -1,0 +1,55 @@
+//! The statements that the proxy runs on a client's connection.
+//!
+//! They run with the client's `search_path`, so every name and operator is qualified. They use the extended
+//! protocol under a reserved name, because a simple Query would destroy the client's unnamed statement.
+
+use crate::message::{self, NO_TYPES, Target};
+
+/// The name of the proxy's own statement and portal.
+pub const NAME: &[u8] = b"matriarch.dev/proxy";
+
+/// Reads a session's state as rows of kind, name and value. `$1` lists custom settings, separated by commas.
+pub const CENSUS: &str = "\
+SELECT source, name, setting FROM pg_catalog.pg_settings \
+WHERE source OPERATOR(pg_catalog.=) 'session' \
+OR name OPERATOR(pg_catalog.=) ANY (pg_catalog.string_to_array($1::pg_catalog.text, ',')) \
+UNION ALL SELECT 'custom', name, pg_catalog.current_setting(name, true) \
+FROM pg_catalog.unnest(pg_catalog.string_to_array($1::pg_catalog.text, ',')) AS name \
+WHERE pg_catalog.current_setting(name, true) IS NOT NULL \
+UNION ALL SELECT 'role', session_user::pg_catalog.text, pg_catalog.current_setting('role') \
+UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, \
+CASE WHEN from_sql THEN statement END FROM pg_catalog.pg_prepared_statements \
+UNION ALL SELECT 'holds', 'temporary', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_depend \
+WHERE refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass::pg_catalog.oid \
+AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()) \
+UNION ALL SELECT 'holds', 'lock', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_locks \
+WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()) \
+UNION ALL SELECT 'holds', 'cursor', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE is_holdable) \
+UNION ALL SELECT 'holds', 'channel', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_listening_channels())";
+
+pub const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
+/// Unlike `SET TRANSACTION`, this gives no warning outside a block.
+pub const READ_ONLY: &str = "SELECT pg_catalog.set_config('transaction_read_only', 'on', true)";
+pub const BEGIN: &str = "BEGIN";
+pub const ROLLBACK: &str = "ROLLBACK";
+/// A syntax error, which fails the server's transaction when the client gets an error from the proxy.
+pub const FAIL: &str = "matriarch_proxy fails this transaction after a change of primary";
+
+/// The number of messages that [`run`] writes.
+pub(crate) const MESSAGES: usize = 6;
+
+/// Writes the messages that run one statement, without a Sync.
+pub(crate) fn run(out: &mut Vec<u8>, text: &[u8], parameters: &[&[u8]]) {
+    // An error in an earlier statement has left the name taken.
+    message::close(out, Target::Statement, NAME);
+    message::parse(out, NAME, text, NO_TYPES);
+    message::bind(out, NAME, NAME, parameters);
+    message::execute(out, NAME);
+    message::close(out, Target::Portal, NAME);
+    message::close(out, Target::Statement, NAME);
+}
+
+/// Writes one message that the server answers with an error.
+pub(crate) fn fail(out: &mut Vec<u8>) {
+    message::parse(out, NAME, FAIL.as_bytes(), NO_TYPES);
+}

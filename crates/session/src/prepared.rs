@@ -1,0 +1,149 @@
+//! The statements that a client has prepared with Parse messages, and the portals that it has bound to them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::rc::Rc;
+
+use crate::limits;
+use crate::message::{self, Fields, Target};
+use crate::sql::{Name, Statement};
+
+/// A digest of the names and types of a statement's columns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Columns(u64);
+
+impl Columns {
+    /// `body` is that of a `RowDescription`, or the empty one of `NoData`.
+    pub(crate) fn read(body: &[u8]) -> Self {
+        let (mut fields, mut hasher) = (Fields(body.get(2..).unwrap_or_default()), DefaultHasher::new());
+        while let (Some(name), Some(column)) = (fields.string(), fields.bytes(18)) {
+            // As for PostgreSQL, the column's table and the format may change.
+            (name, &column[6..16]).hash(&mut hasher);
+        }
+        Self(hasher.finish())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Parsed {
+    pub name: Name,
+    pub statement: Statement,
+    /// `None` if the Parse cannot be sent again.
+    text: RefCell<Option<Vec<u8>>>,
+    /// The parameters' types. A new server must use those that the client was told.
+    pub types: RefCell<Vec<u8>>,
+    /// The columns that the client was told.
+    pub columns: Cell<Option<Columns>>,
+    pub is_on_server: Cell<bool>,
+}
+
+impl Parsed {
+    pub(crate) fn new(name: &[u8], text: Option<&[u8]>, types: &[u8], statement: Statement) -> Rc<Self> {
+        Rc::new(Self {
+            name: name.to_vec(),
+            statement,
+            text: RefCell::new(text.map(<[u8]>::to_vec)),
+            types: RefCell::new(types.to_vec()),
+            columns: Cell::new(None),
+            is_on_server: Cell::new(true),
+        })
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.text.borrow().as_ref().map_or(0, Vec::len)
+    }
+
+    pub(crate) fn copy_text(&self, to: &mut Vec<u8>) {
+        to.extend(self.text.borrow().iter().flatten());
+    }
+
+    /// Writes Close, Parse and Describe. Returns false, and writes nothing, if the text was not kept.
+    pub(crate) fn write_again(&self, out: &mut Vec<u8>) -> bool {
+        let Some(text) = &*self.text.borrow() else { return false };
+        message::close(out, Target::Statement, &self.name);
+        message::parse(out, &self.name, text, &self.types.borrow());
+        message::describe(out, Target::Statement, &self.name);
+        true
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Prepared {
+    statements: BTreeMap<Name, Rc<Parsed>>,
+    size: usize,
+    unnamed_portal: Option<Rc<Parsed>>,
+    portals: BTreeMap<Name, Rc<Parsed>>,
+}
+
+impl Prepared {
+    pub(crate) fn statement(&self, name: &[u8]) -> Option<&Rc<Parsed>> {
+        self.statements.get(name)
+    }
+
+    pub(crate) fn insert(&mut self, parsed: Rc<Parsed>) {
+        self.remove(&parsed.name);
+        if self.size + parsed.size() > limits::STATE {
+            parsed.text.take();
+        }
+        self.size += parsed.size();
+        self.statements.insert(parsed.name.clone(), parsed);
+    }
+
+    pub(crate) fn remove(&mut self, name: &[u8]) {
+        self.size -= self.statements.remove(name).map_or(0, |parsed| parsed.size());
+    }
+
+    /// `DEALLOCATE ALL` spares the unnamed statement.
+    pub(crate) fn remove_named(&mut self) {
+        self.retain(|parsed| parsed.name.is_empty());
+    }
+
+    /// Forgets the statements that a census did not find, for example because a function removed them.
+    pub(crate) fn remove_missing(&mut self, found: &BTreeSet<Name>) {
+        self.retain(|parsed| {
+            parsed.name.is_empty() || !parsed.is_on_server.get() || found.contains(&parsed.name)
+        });
+    }
+
+    /// Forgets the texts that the server would now read differently.
+    pub(crate) fn forget_texts(&mut self, is_affected: impl Fn(&[u8]) -> bool) {
+        self.retain(|parsed| {
+            parsed.text.borrow_mut().take_if(|text| is_affected(text));
+            true
+        });
+    }
+
+    fn retain(&mut self, keep: impl Fn(&Parsed) -> bool) {
+        self.statements.retain(|_, parsed| keep(parsed));
+        self.size = self.statements.values().map(|parsed| parsed.size()).sum();
+    }
+
+    pub(crate) fn has_all_texts(&self) -> bool {
+        self.statements.values().all(|parsed| parsed.text.borrow().is_some())
+    }
+
+    pub(crate) fn portal(&self, name: &[u8]) -> Option<&Rc<Parsed>> {
+        if name.is_empty() { self.unnamed_portal.as_ref() } else { self.portals.get(name) }
+    }
+
+    pub(crate) fn set_portal(&mut self, name: &[u8], parsed: Option<Rc<Parsed>>) {
+        match parsed {
+            _ if name.is_empty() => self.unnamed_portal = parsed,
+            Some(parsed) => drop(self.portals.insert(name.to_vec(), parsed)),
+            None => drop(self.portals.remove(name)),
+        }
+    }
+
+    pub(crate) fn forget_portals(&mut self) {
+        self.unnamed_portal = None;
+        self.portals.clear();
+    }
+
+    pub(crate) fn leave_server(&mut self) {
+        self.forget_portals();
+        for parsed in self.statements.values() {
+            parsed.is_on_server.set(false);
+        }
+    }
+}

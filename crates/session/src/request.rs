@@ -1,0 +1,182 @@
+//! One request in flight: a Query, a `FunctionCall`, or the messages up to a Sync.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use crate::failure::Failure;
+use crate::functions::Findings;
+use crate::message::Status;
+use crate::prepared::Parsed;
+use crate::rules::{Rule, Rules};
+use crate::sql::{Change, Kind, Name, Statement};
+use crate::state::Knowledge;
+
+/// A message that the server has not answered completely.
+#[derive(Debug)]
+pub(crate) enum Unanswered {
+    Parse(Rc<Parsed>),
+    Bind,
+    DescribeStatement(Option<Rc<Parsed>>),
+    DescribePortal(Option<Rc<Parsed>>),
+    Execute,
+    CloseStatement(Name),
+    ClosePortal,
+    Sync,
+    Query,
+    FunctionCall,
+    /// A message of the proxy. The client gets its answer only if that is an error.
+    Own,
+    /// The proxy's Describe of a statement that it has parsed again.
+    Recheck(Rc<Parsed>),
+    /// The proxy's message that fails. The client gets this error instead of the server's.
+    Fail(Failure),
+}
+
+impl Unanswered {
+    /// Whether the answer ends with `ReadyForQuery`.
+    pub(crate) fn ends_request(&self) -> bool {
+        matches!(self, Self::Sync | Self::Query | Self::FunctionCall)
+    }
+
+    pub(crate) fn is_own(&self) -> bool {
+        matches!(self, Self::Own | Self::Recheck(_) | Self::Fail(_))
+    }
+}
+
+/// Whether the client's next message may be sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Flow {
+    #[default]
+    Free,
+    /// Not before all messages are answered.
+    Paused,
+    /// The server waits for `COPY` data.
+    CopyIn,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    #[default]
+    First,
+    Again,
+    /// The first attempt may have committed, which is harmless only if it wrote nothing.
+    AgainReadOnly,
+}
+
+/// What the statements that a request has sent so far can do.
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(crate) struct Effects {
+    pub statements: usize,
+    /// Whether a transaction block is open behind the last statement, if none fails.
+    pub in_block: bool,
+    pub begins: bool,
+    pub rolls_back: bool,
+    pub reads_outside_block: bool,
+    pub may_commit: bool,
+    pub is_opaque: bool,
+    pub writes: bool,
+    pub may_define: bool,
+    pub dirties: bool,
+    pub knowledge: Knowledge,
+}
+
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(crate) struct Request {
+    /// Whether the server has got a part of the request, and has not answered with `ReadyForQuery`.
+    pub is_open: bool,
+    pub attempt: Attempt,
+    pub unanswered: VecDeque<Unanswered>,
+    pub flow: Flow,
+    /// Somebody waits for the answers so far, so they are not withheld.
+    pub is_flushed: bool,
+    /// The request has more than Parse, Describe and Close of statements.
+    pub does_work: bool,
+    /// The client has an answer to such work.
+    pub is_answered: bool,
+    /// The client has an error.
+    pub has_failed: bool,
+    pub effects: Effects,
+    pub changes: Vec<Change>,
+    /// The names of the `DEALLOCATE` statements that have not completed.
+    pub deallocates: VecDeque<Name>,
+    /// A `ParameterDescription`. It waits for the `RowDescription`, so that a Describe is answered whole.
+    pub parameter_description: Vec<u8>,
+}
+
+impl Request {
+    pub(crate) fn open(&mut self, status: Status) {
+        self.is_open = true;
+        self.effects.in_block = status != Status::Idle;
+    }
+
+    /// Keeps the queue's memory, so that a request allocates nothing.
+    pub(crate) fn reset(&mut self) {
+        let mut unanswered = std::mem::take(&mut self.unanswered);
+        unanswered.clear();
+        unanswered.shrink_to(16);
+        *self = Self { unanswered, ..Self::default() };
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.unanswered.back().is_some_and(Unanswered::ends_request)
+    }
+
+    /// The newest Parse of this name that is not answered yet.
+    pub(crate) fn unanswered_parse(&self, name: &[u8]) -> Option<&Rc<Parsed>> {
+        self.unanswered.iter().rev().find_map(|message| match message {
+            Unanswered::Parse(parsed) if parsed.name == name => Some(parsed),
+            _ => None,
+        })
+    }
+
+    /// Notes that `statement` is sent for execution. `status` is the one at the request's start.
+    pub(crate) fn add(&mut self, statement: &Statement, status: Status, findings: &Findings, rules: Rules) {
+        let effects = &mut self.effects;
+        let is_first = effects.statements == 0;
+        effects.statements += 1;
+        match statement.kind {
+            Kind::Control | Kind::RollbackTo => {}
+            Kind::Begin => (effects.begins, effects.in_block) = (true, true),
+            Kind::Rollback => effects.in_block = false,
+            Kind::Commit => {
+                let has_work = !is_first || status == Status::InBlock;
+                effects.may_commit |= has_work && rules.hold(Rule::CommitIsUnknown);
+                effects.rolls_back |= !has_work;
+                effects.in_block = false;
+            }
+            Kind::Read => effects.reads_outside_block |= !effects.in_block,
+            Kind::Write => effects.may_commit |= !effects.in_block && rules.hold(Rule::WriteIsUnknown),
+            Kind::Opaque => {
+                let may_commit = !effects.in_block || statement.may_end_block;
+                effects.may_commit |= may_commit && rules.hold(Rule::OpaqueIsUnknown);
+                effects.is_opaque = true;
+            }
+        }
+        effects.rolls_back |= statement.starts_with_rollback;
+        effects.may_define |= statement.may_define;
+        effects.dirties |= statement.dirties;
+        let mut hides_setting = statement.hides_setting;
+        if matches!(statement.kind, Kind::Write | Kind::Opaque) {
+            effects.writes = true;
+            if rules.hold(Rule::FunctionsDirty) {
+                let reach = findings.reach(statement);
+                effects.dirties |= reach.dirties;
+                hides_setting |= reach.hides_setting;
+            }
+        }
+        // A `PREPARE` can set its hidden setting again after any reset.
+        if statement.loads || statement.hides_setting && !statement.uses_prepared.is_empty() {
+            effects.knowledge = Knowledge::Lost;
+        } else if hides_setting {
+            effects.knowledge = effects.knowledge.max(Knowledge::HiddenSetting);
+        }
+        if self.changes.len() < crate::limits::CHANGES {
+            self.changes.extend_from_slice(&statement.changes);
+        } else {
+            effects.dirties |= !statement.changes.is_empty();
+        }
+        self.deallocates.extend(statement.deallocates.iter().cloned());
+    }
+}

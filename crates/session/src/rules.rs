@@ -1,0 +1,95 @@
+//! Names the rules that keep a session correct, so that the simulator can switch each off and show what goes
+//! wrong. Without the cargo feature `switchable-rules`, every rule holds.
+
+/// Every program with switchable rules contains this string. The image build refuses such a program.
+pub const MARK: &str = "matriarch: the rules of the protocol can be switched off in this program";
+
+#[cfg(feature = "switchable-rules")]
+#[used]
+static MARKED: &str = MARK;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// A `COMMIT` in flight has an unknown outcome.
+    CommitIsUnknown,
+    /// A write in flight outside a block has an unknown outcome.
+    WriteIsUnknown,
+    /// An opaque statement in flight that could commit has an unknown outcome.
+    OpaqueIsUnknown,
+    /// A request does not run again after one of its answers was passed on.
+    NoAnswerTwice,
+    /// A request runs again at most once.
+    RunAgainOnce,
+    /// A read runs again as `READ ONLY`, because a view can write.
+    ReadOnlyAgain,
+    /// A lost transaction block becomes a failed one on the new server.
+    LostBlockFails,
+    /// The first statement in a lost block gets 40001, even a `COMMIT`.
+    ReportLostBlock,
+    /// A block in which only `BEGIN` was answered begins again on the new server.
+    RepeatBegin,
+    /// A session ends if the run that closed its connection is still open.
+    SameRunEnds,
+    /// A dirty session is not carried.
+    DirtyEnds,
+    /// A session with temporary objects, advisory locks, cursors or channels is not carried.
+    HoldingEnds,
+    /// A session with state that no census shows is not carried.
+    UnknownStateEnds,
+    /// The settings of the last census are restored.
+    RestoreSettings,
+    /// The role of the last census is restored.
+    RestoreRole,
+    /// The `PREPARE` statements of the last census are restored.
+    RestorePrepare,
+    /// Each `SET` and `RESET` since the last census is repeated.
+    RepeatChanges,
+    /// A `SET` is remembered only if its transaction committed.
+    ChangesNeedCommit,
+    /// Restored state is read back.
+    ReadBack,
+    /// A Parse is sent again when a message first names it.
+    ParseAgain,
+    /// A statement whose columns changed gives 0A000.
+    CompareColumns,
+    /// After attaching, the client gets each reported parameter that differs.
+    ReportParameters,
+    /// A write makes its session dirty if a function of the database can change state.
+    FunctionsDirty,
+    /// A scan that finds more makes the sessions dirty that wrote since the scan before.
+    LateFindingDirties,
+    /// A session that wrote is carried only after a scan on the new run.
+    ScanNewRun,
+    /// No transaction begins while the run is stopping or closed.
+    HoldUntilOpen,
+    /// A connection to another run than the newest is dropped.
+    DropOldRun,
+    /// A request waits at most for the hold timeout.
+    HoldTimeout,
+}
+
+/// Which rules hold: all of them, unless a simulator switched some off.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Rules {
+    #[cfg(feature = "switchable-rules")]
+    off: u64,
+}
+
+impl Rules {
+    #[cfg(not(feature = "switchable-rules"))]
+    pub const fn hold(self, _rule: Rule) -> bool {
+        true
+    }
+
+    #[cfg(feature = "switchable-rules")]
+    pub const fn hold(self, rule: Rule) -> bool {
+        self.off & (1 << rule as u64) == 0
+    }
+
+    #[cfg(feature = "switchable-rules")]
+    #[must_use]
+    pub const fn without(mut self, rule: Rule) -> Self {
+        self.off |= 1 << rule as u64;
+        self
+    }
+}

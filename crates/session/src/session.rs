@@ -1,0 +1,307 @@
+//! One client's session. This file has its state and the order of its work; the submodules have the rules.
+//!
+//! The server gets one request at a time. So a later request of a pipeline is still unsent when the server is
+//! lost, and the proxy's own statements fit between any two requests.
+
+mod answers;
+mod exchange;
+mod loss;
+mod requests;
+
+use std::time::Duration;
+
+use crate::database::{Database, ScanNumber};
+use crate::failure::{Failure, Obstacle};
+use crate::inbox::Inbox;
+use crate::io::{Action, Input, Login, Occurrence, Output, Parameters, Phase, Primary, RunId};
+use crate::message::{Severity, Status};
+use crate::prepared::Prepared;
+use crate::request::Request;
+use crate::rules::{Rule, Rules};
+use crate::sql::{Dialect, Kind, Statement};
+use crate::state::{Knowledge, State};
+use crate::{limits, parameters};
+use exchange::Exchange;
+use loss::Loss;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Config {
+    /// How long a request may wait for a primary.
+    pub hold_timeout: Duration,
+    pub rules: Rules,
+}
+
+/// The session's server connection.
+#[derive(Debug)]
+enum Link {
+    Attached(RunId),
+    /// The connection has ended, and it is not known yet whether its run has.
+    Lost(Box<Loss>),
+    Detached,
+    Attaching(RunId),
+    /// The connection does not have the session's state yet.
+    Restoring(Login),
+    Closed,
+}
+
+/// What the proxy must know of the client's transaction block.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Block {
+    /// There is none, or it has done work on the server.
+    Ordinary,
+    /// Only its `BEGIN` was answered, so it can begin again.
+    Begun,
+    /// It has ended with its server. The next statement gets 40001, unless the client `was_told`.
+    Lost { was_told: bool },
+}
+
+/// Client messages that are dropped because of an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Skip {
+    Nothing,
+    UntilSync,
+    /// The next message is the one that failed. If it is a Query, no Sync will follow.
+    FromNext,
+}
+
+/// The rest of a message that is too large to wait for.
+#[derive(Debug, Clone, Copy, Default)]
+struct Tail {
+    size: usize,
+    is_passed_on: bool,
+}
+
+/// What one step works with besides the session.
+struct Step<'a> {
+    now: Duration,
+    database: &'a mut Database,
+    output: &'a mut Output,
+}
+
+impl Step<'_> {
+    fn act(&mut self, action: Action) {
+        self.output.actions.push(action);
+    }
+}
+
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct Session {
+    config: Config,
+    primary: Primary,
+    link: Link,
+    /// The status and the parameters that the client was last told.
+    status: Status,
+    parameters: Parameters,
+    dialect: Dialect,
+    block: Block,
+    /// The text of the block's `BEGIN`.
+    begin: Vec<u8>,
+    /// The client is in a block that the server does not have yet.
+    must_reopen_block: bool,
+    state: State,
+    prepared: Prepared,
+    inbox: Inbox,
+    client_tail: Tail,
+    skip: Skip,
+    request: Request,
+    exchange: Option<Box<Exchange>>,
+    /// Bytes from the server that have had no effect yet, because they are incomplete or withheld.
+    answers: Vec<u8>,
+    server_tail: Tail,
+    held_since: Option<Duration>,
+    /// The last scan that had begun when the session's last write ended.
+    last_write: Option<ScanNumber>,
+    surprises_seen: usize,
+    is_scan_due: bool,
+    is_client_closed: bool,
+    is_draining: bool,
+}
+
+impl Session {
+    /// The client has just got its first `ReadyForQuery`. Step the session with [`Input::Wake`] next.
+    pub fn new(config: Config, login: Login, primary: Primary) -> Self {
+        Self {
+            config,
+            primary,
+            link: Link::Attached(login.run),
+            status: Status::Idle,
+            dialect: parameters::dialect(&login.parameters),
+            parameters: login.parameters,
+            block: Block::Ordinary,
+            begin: Vec::new(),
+            must_reopen_block: false,
+            state: State::default(),
+            prepared: Prepared::default(),
+            inbox: Inbox::default(),
+            client_tail: Tail::default(),
+            skip: Skip::Nothing,
+            request: Request::default(),
+            exchange: None,
+            answers: Vec::new(),
+            server_tail: Tail::default(),
+            held_since: None,
+            last_write: None,
+            surprises_seen: 0,
+            is_scan_due: false,
+            is_client_closed: false,
+            is_draining: false,
+        }
+    }
+
+    /// `now` is any monotonic time. All sessions of one database share `database`.
+    pub fn step(&mut self, input: Input<'_>, now: Duration, database: &mut Database, output: &mut Output) {
+        if self.is_closed() {
+            return;
+        }
+        let step = &mut Step { now, database, output };
+        self.review_findings(step.database);
+        match input {
+            Input::Client(bytes) => self.inbox.push(bytes),
+            Input::ClientClosed => self.is_client_closed = true,
+            Input::Server(bytes) => self.receive_answers(bytes, step),
+            Input::ServerClosed => self.lose_server(step),
+            Input::Attached(login) => {
+                if matches!(self.link, Link::Attaching(run) if run == login.run) {
+                    self.link = Link::Restoring(login);
+                }
+            }
+            Input::AttachRefused(reason) => {
+                self.end(&Failure::NotCarried(Obstacle::Login(reason.to_owned())), step);
+            }
+            Input::Primary(primary) => self.primary = primary,
+            Input::Confirmed { run, open } => self.receive_confirmation(run, open, step),
+            Input::Cancel => self.cancel(step),
+            Input::Drain => self.is_draining = true,
+            Input::Wake => {}
+        }
+        self.advance(step);
+    }
+
+    /// When the session needs [`Input::Wake`].
+    pub fn deadline(&self) -> Option<Duration> {
+        let loss = match &self.link {
+            Link::Closed => return None,
+            Link::Lost(loss) => loss.deadline(self.primary),
+            _ => None,
+        };
+        loss.into_iter().chain(self.hold_deadline()).min()
+    }
+
+    /// False while enough of the client's bytes wait.
+    pub fn wants_client_bytes(&self) -> bool {
+        let unsent = self.inbox.unsent();
+        let has_room = unsent.len() < limits::BUFFER || unsent.len() < requests::bytes_needed(unsent);
+        has_room && !self.is_client_closed && !self.is_closed()
+    }
+
+    /// Whether the primary could stop now without an error for the client, as far as waiting can help.
+    pub fn is_quiet(&self) -> bool {
+        match self.link {
+            Link::Attached(_) => self.is_between_transactions() && self.exchange.is_none(),
+            _ => true,
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        matches!(self.link, Link::Closed)
+    }
+
+    /// A request that has only prepared statements does not count: asyncpg leaves such requests open.
+    fn is_between_transactions(&self) -> bool {
+        let request = &self.request;
+        let has_only_prepared = !request.does_work && !request.has_failed && request.unanswered.is_empty();
+        self.status == Status::Idle && has_only_prepared
+    }
+
+    fn hold_deadline(&self) -> Option<Duration> {
+        let since = self.held_since.filter(|_| self.holds(Rule::HoldTimeout))?;
+        Some(since.saturating_add(self.config.hold_timeout))
+    }
+
+    fn holds(&self, rule: Rule) -> bool {
+        self.config.rules.hold(rule)
+    }
+
+    /// Does whatever has become possible.
+    fn advance(&mut self, step: &mut Step<'_>) {
+        self.follow_primary(step);
+        loop {
+            self.keep_state_known(step);
+            self.send_requests(step);
+            // A Flush among these requests releases answers, which can let more requests go.
+            let waiting = self.answers.len();
+            if waiting == 0 {
+                break;
+            }
+            self.receive_answers(&[], step);
+            self.follow_primary(step);
+            if self.answers.len() == waiting {
+                break;
+            }
+        }
+        if self.hold_deadline().is_some_and(|deadline| step.now >= deadline) {
+            self.end(&Failure::NoPrimary, step);
+        } else if self.is_draining && self.is_idle() {
+            self.end(&Failure::Drained, step);
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.is_between_transactions() && self.inbox.unsent().is_empty() && self.skip == Skip::Nothing
+    }
+
+    /// The client's next request waits for a primary.
+    fn hold(&mut self, step: &mut Step<'_>) {
+        if self.held_since.is_none() {
+            self.held_since = Some(step.now);
+            step.act(Action::Report(Occurrence::Held));
+        }
+        if matches!(self.link, Link::Detached) && self.primary.phase == Phase::Open {
+            self.link = Link::Attaching(self.primary.run);
+            step.act(Action::Attach(self.primary.run));
+        }
+    }
+
+    /// Makes the session dirty if it may have called a function that a scan has found only since.
+    fn review_findings(&mut self, database: &Database) {
+        let Some(last_clean_scan) = database.take_surprise(&mut self.surprises_seen) else { return };
+        if !self.holds(Rule::LateFindingDirties) {
+            return;
+        }
+        let is_hidden = database.findings.reach(&Statement::plain(Kind::Write)).hides_setting;
+        let knowledge = if is_hidden { Knowledge::HiddenSetting } else { Knowledge::Whole };
+        let effects = &mut self.request.effects;
+        if effects.writes {
+            effects.dirties = true;
+            effects.knowledge = effects.knowledge.max(knowledge);
+        }
+        if self.last_write.is_some_and(|scan| scan >= last_clean_scan) {
+            self.state.make_dirty();
+            self.state.lower_knowledge(knowledge);
+            // A census in flight does not ask for the settings that were found.
+            if let Some(exchange) = &mut self.exchange {
+                exchange.is_outdated = true;
+            }
+        }
+    }
+
+    fn end(&mut self, failure: &Failure, step: &mut Step<'_>) {
+        if !self.is_closed() && !self.is_inside_answer() {
+            failure.send(Severity::Fatal, step.output);
+        }
+        self.close(step);
+    }
+
+    /// Whether the client has half a message, so that nothing else can be sent to it.
+    fn is_inside_answer(&self) -> bool {
+        self.server_tail.size > 0 && self.server_tail.is_passed_on
+    }
+
+    fn close(&mut self, step: &mut Step<'_>) {
+        if !self.is_closed() {
+            self.link = Link::Closed;
+            step.act(Action::Close);
+        }
+    }
+}

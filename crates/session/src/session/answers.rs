@@ -1,0 +1,354 @@
+//! Passes the server's messages on to the client, and follows what they say.
+//!
+//! Answers are withheld until their request is complete, so that it can still run again. A withheld answer is
+//! not even interpreted, so the session always knows exactly as much as the client.
+
+use super::{Block, Link, Session, Skip, Step, Tail};
+use crate::failure::Failure;
+use crate::message::{self, Fields, HEADER, Header, Severity, Status, error_field};
+use crate::prepared::Columns;
+use crate::request::{Attempt, Flow, Unanswered};
+use crate::rules::Rule;
+use crate::sql::Kind;
+use crate::{limits, parameters};
+
+const READ_ONLY_TRANSACTION: &[u8] = b"25006";
+const NO_SUCH_SAVEPOINT: &[u8] = b"3B001";
+
+pub(super) fn is_fatal(tag: u8, body: &[u8]) -> bool {
+    tag == b'E' && matches!(error_field(body, b'V'), Some(b"FATAL" | b"PANIC"))
+}
+
+/// Whether this is the warning with which a server process ends in an immediate shutdown or a crash.
+pub(super) fn is_last_warning(tag: u8, body: &[u8]) -> bool {
+    tag == b'N' && matches!(error_field(body, b'C'), Some(b"57P01" | b"57P02"))
+}
+
+enum Ahead {
+    /// This many bytes may be passed on.
+    Release(usize),
+    Wait,
+    /// The server has ended the connection, or does not speak the protocol.
+    End,
+}
+
+fn look_ahead(bytes: &[u8], withhold: bool) -> Ahead {
+    let mut end = 0;
+    while let Some(Header { tag, size }) = Header::read(&bytes[end..]) {
+        if size < HEADER {
+            return Ahead::End;
+        }
+        let start = end;
+        end += size;
+        if end > limits::BUFFER {
+            return Ahead::Release(end);
+        }
+        let Some(body) = bytes.get(start + HEADER..end) else { break };
+        if is_fatal(tag, body) {
+            return Ahead::End;
+        }
+        if !is_last_warning(tag, body) && (!withhold || matches!(tag, b'Z' | b'E' | b'N' | b'G')) {
+            return Ahead::Release(end);
+        }
+    }
+    Ahead::Wait
+}
+
+impl Session {
+    pub(super) fn receive_answers(&mut self, bytes: &[u8], step: &mut Step<'_>) {
+        if !matches!(self.link, Link::Attached(_) | Link::Restoring(_)) {
+            return;
+        }
+        let mut waiting = std::mem::take(&mut self.answers);
+        let has_ended;
+        if waiting.is_empty() {
+            let mut rest = bytes;
+            has_ended = self.read_answers(&mut rest, step);
+            waiting.extend_from_slice(rest);
+        } else {
+            waiting.extend_from_slice(bytes);
+            let mut rest = &waiting[..];
+            has_ended = self.read_answers(&mut rest, step);
+            waiting.drain(..waiting.len() - rest.len());
+        }
+        if waiting.is_empty() && !self.request.is_open {
+            waiting.shrink_to(limits::IDLE_BUFFER);
+        }
+        self.answers = waiting;
+        if has_ended {
+            self.lose_server(step);
+        }
+    }
+
+    /// Takes what it can from `bytes`. Returns whether the rest ends the connection.
+    fn read_answers(&mut self, bytes: &mut &[u8], step: &mut Step<'_>) -> bool {
+        let mut released = 0_usize;
+        while !bytes.is_empty() && !self.is_closed() {
+            if self.server_tail.size == 0 {
+                if released == 0 {
+                    released = match look_ahead(bytes, self.is_withholding()) {
+                        Ahead::Release(count) => count,
+                        Ahead::Wait => return false,
+                        Ahead::End => return true,
+                    };
+                }
+                let Some(Header { tag, size }) = Header::read(bytes) else { return false };
+                let is_data = matches!(tag, b'D' | b'd' | b'V') && self.exchange.is_none();
+                let count = size.min(if is_data { limits::BUFFER } else { limits::ANSWER });
+                let Some(body) = bytes.get(HEADER..count) else { return false };
+                let is_passed_on = self.follow_answer(tag, body, count == size, step);
+                self.server_tail = Tail { size, is_passed_on };
+            }
+            let (part, rest) = bytes.split_at(bytes.len().min(self.server_tail.size));
+            if self.server_tail.is_passed_on {
+                step.output.to_client.extend_from_slice(part);
+            }
+            self.server_tail.size -= part.len();
+            released = released.saturating_sub(part.len());
+            *bytes = rest;
+        }
+        false
+    }
+
+    fn is_withholding(&self) -> bool {
+        let request = &self.request;
+        !request.unanswered.is_empty()
+            && !request.is_flushed
+            && !request.is_answered
+            && !request.effects.is_opaque
+    }
+
+    /// Returns whether the client gets the message. `body` is only the start of one that is not `whole`.
+    fn follow_answer(&mut self, tag: u8, body: &[u8], whole: bool, step: &mut Step<'_>) -> bool {
+        match tag {
+            b'A' => true,
+            b'S' => self.follow_parameter(body),
+            _ if self.exchange.is_some() => {
+                self.follow_exchange(tag, body, whole, step);
+                false
+            }
+            b'N' => !self.request.unanswered.front().is_some_and(Unanswered::is_own),
+            b'E' => self.follow_error(body, step),
+            b'Z' => {
+                self.finish_request(Status::read(body), step);
+                true
+            }
+            _ => self.follow_result(tag, body, step),
+        }
+    }
+
+    fn follow_parameter(&mut self, body: &[u8]) -> bool {
+        let mut fields = Fields(body);
+        let (Some(name), Some(value)) = (fields.string(), fields.string()) else { return true };
+        if let Link::Restoring(login) = &mut self.link {
+            parameters::set(&mut login.parameters, name, value);
+            return false;
+        }
+        self.set_parameter(name, value);
+        true
+    }
+
+    /// Returns whether the value is new to the client.
+    pub(super) fn set_parameter(&mut self, name: &[u8], value: &[u8]) -> bool {
+        if !parameters::set(&mut self.parameters, name, value) {
+            return false;
+        }
+        self.dialect = parameters::dialect(&self.parameters);
+        match name {
+            parameters::ENCODING => self.prepared.forget_texts(|text| !text.is_ascii()),
+            parameters::STANDARD_STRINGS => self.prepared.forget_texts(|text| text.contains(&b'\\')),
+            _ => {}
+        }
+        true
+    }
+
+    fn follow_result(&mut self, tag: u8, body: &[u8], step: &mut Step<'_>) -> bool {
+        let request = &mut self.request;
+        let Some(first) = request.unanswered.front() else { return true };
+        let is_own = first.is_own();
+        let completes = match (tag, first) {
+            (b't', _) => {
+                if !is_own {
+                    request.parameter_description = body.to_vec();
+                }
+                return false;
+            }
+            (b'G', _) => {
+                request.flow = Flow::CopyIn;
+                false
+            }
+            (_, Unanswered::Query | Unanswered::FunctionCall | Unanswered::Sync) => false,
+            _ => matches!(tag, b'1' | b'2' | b'3' | b'T' | b'n' | b'C' | b'I' | b's'),
+        };
+        if tag == b'C' {
+            self.follow_command_tag(body);
+        }
+        let message = if completes { self.request.unanswered.pop_front() } else { None };
+        let only_prepares = message.is_some_and(|message| self.follow_completion(message, body, step));
+        let request = &mut self.request;
+        if only_prepares && !request.is_answered {
+            self.inbox.skip_answered();
+        } else if !is_own {
+            request.is_answered = true;
+        }
+        if request.unanswered.is_empty() {
+            (request.flow, request.is_flushed) = (Flow::Free, false);
+            if !request.does_work && self.client_tail.size == 0 {
+                self.inbox.mark();
+            }
+        }
+        !is_own
+    }
+
+    /// Returns whether the message was the client's, and only concerned a prepared statement.
+    fn follow_completion(&mut self, message: Unanswered, body: &[u8], step: &mut Step<'_>) -> bool {
+        match message {
+            Unanswered::Parse(parsed) => self.prepared.insert(parsed),
+            Unanswered::CloseStatement(name) => {
+                self.prepared.remove(&name);
+                self.state.deallocate(&name);
+            }
+            Unanswered::DescribeStatement(parsed) => {
+                let types = std::mem::take(&mut self.request.parameter_description);
+                message::write(&mut step.output.to_client, b't', |out| out.extend_from_slice(&types));
+                if let Some(parsed) = parsed {
+                    parsed.types.replace(types);
+                    parsed.columns.set(Some(Columns::read(body)));
+                }
+            }
+            Unanswered::DescribePortal(Some(parsed)) => {
+                parsed.columns.set(Some(Columns::read(body)));
+                return false;
+            }
+            Unanswered::Recheck(parsed) => {
+                let is_same = parsed.columns.get().is_none_or(|columns| columns == Columns::read(body));
+                // PostgreSQL too lets the columns of `FETCH` and `EXECUTE` change.
+                let is_query =
+                    parsed.statement.uses_prepared.is_empty() && parsed.statement.kind != Kind::Opaque;
+                if is_same || !is_query || !self.holds(Rule::CompareColumns) {
+                    parsed.is_on_server.set(true);
+                } else {
+                    self.refuse(Failure::ColumnsChanged, step);
+                }
+                return false;
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Follows the commands whose effect does not wait for a commit.
+    fn follow_command_tag(&mut self, body: &[u8]) {
+        match body {
+            b"DEALLOCATE ALL\0" | b"DISCARD ALL\0" => {
+                self.prepared.remove_named();
+                self.state.deallocate_all();
+            }
+            b"DEALLOCATE\0" => {
+                if let Some(name) = self.request.deallocates.pop_front() {
+                    self.prepared.remove(&name);
+                    self.state.deallocate(&name);
+                }
+            }
+            b"ROLLBACK\0" if !self.request.unanswered.front().is_some_and(Unanswered::is_own) => {
+                self.block = Block::Ordinary;
+            }
+            _ => {}
+        }
+    }
+
+    fn follow_error(&mut self, body: &[u8], step: &mut Step<'_>) -> bool {
+        let sqlstate = error_field(body, b'C');
+        if self.request.attempt == Attempt::AgainReadOnly && sqlstate == Some(READ_ONLY_TRANSACTION) {
+            self.end(&Failure::OutcomeUnknown, step);
+            return false;
+        }
+        let mut replacement = self.skip_after_error(step);
+        if let Block::Lost { was_told } = &mut self.block {
+            let is_news = !*was_told || sqlstate == Some(NO_SUCH_SAVEPOINT);
+            if is_news && self.config.rules.hold(Rule::ReportLostBlock) {
+                replacement = Some(Failure::RolledBack);
+            }
+            *was_told = true;
+        }
+        self.prepared.forget_portals();
+        let request = &mut self.request;
+        (request.has_failed, request.is_answered, request.flow) = (true, true, Flow::Free);
+        replacement.inspect(|failure| failure.send(Severity::Error, step.output)).is_none()
+    }
+
+    /// Drops the messages that the server skips. Returns the error that the proxy has caused on purpose.
+    fn skip_after_error(&mut self, step: &mut Step<'_>) -> Option<Failure> {
+        let unanswered = &mut self.request.unanswered;
+        if unanswered.front().is_none_or(Unanswered::ends_request) {
+            return None;
+        }
+        let failed = unanswered.pop_front()?;
+        // The proxy's messages stand for the client's next one. That is either unsent or the first in the queue.
+        let next = unanswered.iter().find(|message| !message.is_own());
+        if matches!(unanswered.back(), Some(Unanswered::Sync)) {
+            unanswered.drain(..unanswered.len() - 1);
+        } else if failed.is_own() && next.is_some_and(Unanswered::ends_request) {
+            message::sync(&mut step.output.to_server);
+            unanswered.clear();
+            unanswered.push_back(Unanswered::Sync);
+        } else {
+            self.skip = if failed.is_own() && next.is_none() { Skip::FromNext } else { Skip::UntilSync };
+            unanswered.clear();
+        }
+        match failed {
+            Unanswered::Parse(parsed) if parsed.name.is_empty() => self.prepared.remove(b""),
+            Unanswered::Fail(failure) => return Some(failure),
+            _ => {}
+        }
+        None
+    }
+
+    fn finish_request(&mut self, status: Status, step: &mut Step<'_>) {
+        let request = &self.request;
+        if matches!(request.unanswered.front(), Some(Unanswered::Query)) {
+            self.prepared.remove(b"");
+        }
+        let effects = &request.effects;
+        let was_outside_block = self.status == Status::Idle && status == Status::Idle;
+        let has_committed =
+            was_outside_block && !request.has_failed && !effects.rolls_back && !effects.is_opaque;
+        let has_only_begun = match self.block {
+            _ if status != Status::InBlock => false,
+            Block::Begun => !request.does_work,
+            _ => self.status == Status::Idle && effects.begins && effects.statements == 1,
+        };
+        if has_only_begun && !self.begin.is_empty() {
+            self.block = Block::Begun;
+        } else if self.block == Block::Begun || status != Status::Failed {
+            self.block = Block::Ordinary;
+        }
+        if status == Status::Idle {
+            self.prepared.forget_portals();
+        }
+        self.status = status;
+        self.apply_effects(has_committed || !self.holds(Rule::ChangesNeedCommit), step);
+        self.request.reset();
+        self.inbox.unmark();
+    }
+
+    /// Makes the request's effects part of the session's state, because it will not run again.
+    pub(super) fn apply_effects(&mut self, has_committed: bool, step: &Step<'_>) {
+        for change in self.request.changes.drain(..) {
+            if has_committed {
+                self.state.apply(change);
+            } else {
+                self.state.doubt(&change);
+            }
+        }
+        let effects = &self.request.effects;
+        if effects.dirties {
+            self.state.make_dirty();
+        }
+        if effects.writes {
+            self.last_write = Some(step.database.last_scan());
+        }
+        self.state.lower_knowledge(effects.knowledge);
+        self.is_scan_due |= effects.may_define;
+    }
+}

@@ -1,0 +1,189 @@
+//! The proxy's own requests between those of the client: census, scan, and what a new connection needs.
+
+use super::{Block, Link, Session, Step};
+use crate::census::CensusReader;
+use crate::database::ScanNumber;
+use crate::failure::{Failure, Obstacle};
+use crate::functions::{SCAN, Scan};
+use crate::internal;
+use crate::io::{Action, Occurrence, Phase, RunId};
+use crate::message::{self, Status};
+use crate::rules::Rule;
+
+#[derive(Debug)]
+enum Purpose {
+    Census(CensusReader),
+    Scan(Scan, ScanNumber, RunId),
+    Restore(CensusReader),
+    /// Opens the client's transaction block, which must then have this status.
+    Reopen(Status),
+}
+
+#[derive(Debug)]
+pub(super) struct Exchange {
+    purpose: Purpose,
+    error: Option<String>,
+    pub is_outdated: bool,
+}
+
+impl Exchange {
+    pub(super) fn opens_block(&self) -> bool {
+        matches!(self.purpose, Purpose::Reopen(_))
+    }
+}
+
+impl Session {
+    /// Begins the exchange that is due, if the connection is free for it.
+    pub(super) fn keep_state_known(&mut self, step: &mut Step<'_>) {
+        if self.exchange.is_some() || self.request.is_open {
+            return;
+        }
+        match self.link {
+            Link::Attached(run) if self.status == Status::Idle && !self.is_draining => {
+                let is_routine = step.database.is_scan_due(step.now) && self.primary.phase == Phase::Open;
+                // The scan is first, because it finds the custom settings that the census asks for.
+                if self.is_scan_due || is_routine {
+                    self.begin_scan(run, step);
+                } else if self.state.is_census_due() {
+                    self.state.write_census(&step.database.findings, &mut step.output.to_server);
+                    self.begin_exchange(Purpose::Census(CensusReader::default()), step);
+                    step.act(Action::Report(Occurrence::Census));
+                }
+            }
+            Link::Restoring(ref login) => {
+                let run = login.run;
+                let is_unscanned = !step.database.was_scanned_on(run) && self.holds(Rule::ScanNewRun);
+                if let Some(obstacle) = self.obstacle() {
+                    self.end(&Failure::NotCarried(obstacle), step);
+                } else if self.last_write.is_some() && is_unscanned {
+                    self.begin_scan(run, step);
+                } else if self.state.is_as_at_login() {
+                    self.finish_restore(step);
+                } else {
+                    self.state.write_restore(
+                        &step.database.findings,
+                        self.config.rules,
+                        &mut step.output.to_server,
+                    );
+                    self.begin_exchange(Purpose::Restore(CensusReader::default()), step);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Gives a new server the block that the client believes it is in.
+    pub(super) fn reopen_block(&mut self, step: &mut Step<'_>) {
+        self.must_reopen_block = false;
+        let out = &mut step.output.to_server;
+        if self.block == Block::Begun && self.holds(Rule::RepeatBegin) {
+            internal::run(out, &self.begin, &[]);
+            self.begin_exchange(Purpose::Reopen(Status::InBlock), step);
+        } else if self.block != Block::Begun && self.holds(Rule::LostBlockFails) {
+            internal::run(out, internal::BEGIN.as_bytes(), &[]);
+            internal::fail(out);
+            self.begin_exchange(Purpose::Reopen(Status::Failed), step);
+        }
+    }
+
+    fn begin_scan(&mut self, run: RunId, step: &mut Step<'_>) {
+        self.is_scan_due = false;
+        internal::run(&mut step.output.to_server, SCAN.as_bytes(), &[step.database.findings.fingerprint()]);
+        let number = step.database.begin_scan(step.now);
+        self.begin_exchange(Purpose::Scan(Scan::default(), number, run), step);
+    }
+
+    fn begin_exchange(&mut self, purpose: Purpose, step: &mut Step<'_>) {
+        message::sync(&mut step.output.to_server);
+        self.exchange = Some(Box::new(Exchange { purpose, error: None, is_outdated: false }));
+    }
+
+    pub(super) fn follow_exchange(&mut self, tag: u8, body: &[u8], whole: bool, step: &mut Step<'_>) {
+        let Some(exchange) = &mut self.exchange else { return };
+        match tag {
+            b'D' => {
+                let is_read = match (message::columns(body).filter(|_| whole), &mut exchange.purpose) {
+                    (Some(columns), Purpose::Census(reader) | Purpose::Restore(reader)) => {
+                        reader.read_row(&columns, self.dialect)
+                    }
+                    (Some(columns), Purpose::Scan(scan, ..)) => {
+                        scan.read_row(&columns);
+                        true
+                    }
+                    _ => false,
+                };
+                if !is_read {
+                    exchange.error = Some("it is too large".to_owned());
+                }
+            }
+            b'E' => {
+                let text = message::error_field(body, b'M').unwrap_or_default();
+                // The text is in the server's encoding of the moment, which may not be the client's.
+                let ascii = text.iter().map(|&byte| if byte.is_ascii() { char::from(byte) } else { '?' });
+                exchange.error = Some(ascii.collect());
+            }
+            b'Z' => {
+                if let Some(exchange) = self.exchange.take()
+                    && let Err(reason) = self.finish_exchange(*exchange, Status::read(body), step)
+                {
+                    self.end(&Failure::NotCarried(Obstacle::Restore(reason)), step);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Fails with the reason if the session cannot continue on this connection.
+    fn finish_exchange(
+        &mut self,
+        exchange: Exchange,
+        status: Status,
+        step: &mut Step<'_>,
+    ) -> Result<(), String> {
+        let Exchange { purpose, error, is_outdated } = exchange;
+        match (purpose, error) {
+            (Purpose::Reopen(wanted), error) if status != wanted => {
+                return Err(error.unwrap_or_else(|| "its transaction did not begin".to_owned()));
+            }
+            (Purpose::Reopen(_), _) => {}
+            (Purpose::Census(_), _) if is_outdated => {}
+            (Purpose::Census(_), Some(_)) => self.state.finish_census(None),
+            (Purpose::Census(reader), None) => {
+                let (census, parsed) = reader.finish();
+                self.prepared.remove_missing(&parsed);
+                self.state.finish_census(Some(census));
+            }
+            (Purpose::Scan(..), Some(_)) if matches!(self.link, Link::Attached(_)) => {}
+            (Purpose::Scan(..) | Purpose::Restore(_), Some(error)) => return Err(error),
+            (Purpose::Scan(scan, number, run), None) => {
+                if step.database.finish_scan(number, run, scan) {
+                    self.review_findings(step.database);
+                    step.act(Action::WakeDatabase);
+                }
+            }
+            (Purpose::Restore(reader), None) => {
+                let difference =
+                    self.state.difference(&reader.finish().0).filter(|_| self.holds(Rule::ReadBack));
+                if let Some(difference) = difference {
+                    return Err(difference);
+                }
+                // With an obstacle that has appeared meanwhile, `keep_state_known` ends the session.
+                if self.obstacle().is_none() {
+                    self.finish_restore(step);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn finish_restore(&mut self, step: &mut Step<'_>) {
+        let Link::Restoring(login) = std::mem::replace(&mut self.link, Link::Detached) else { return };
+        self.link = Link::Attached(login.run);
+        for (name, value) in &login.parameters {
+            if self.set_parameter(name, value) && self.holds(Rule::ReportParameters) {
+                message::parameter_status(&mut step.output.to_client, name, value);
+            }
+        }
+        step.act(Action::Report(Occurrence::Carried));
+    }
+}

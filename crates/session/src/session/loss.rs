@@ -1,0 +1,263 @@
+//! What becomes of a session whose server connection has ended.
+//!
+//! Its fate is decided at once, but the client hears of it only when it is known whether the run has ended too.
+//! If the run goes on, somebody has ended this session on purpose, and it must not continue.
+
+use std::time::Duration;
+
+use super::answers::{is_fatal, is_last_warning};
+use super::{Block, Link, Session, Skip, Step};
+use crate::failure::{Failure, Obstacle};
+use crate::io::{Action, Occurrence, Phase, Primary, RunId};
+use crate::message::{self, HEADER, Severity, Status};
+use crate::request::Attempt;
+use crate::rules::Rule;
+
+/// A postmaster that is ending may still answer a query right after one of its processes has ended.
+const CONFIRM_AFTER: Duration = Duration::from_millis(200);
+/// How long a session that ends anyway waits to learn the reason. It may believe that it still holds a lock.
+const END_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Fate {
+    /// Nothing is in flight any more. What was has gone back to the inbox.
+    Continue,
+    /// The request in flight gets 40001, and the session continues.
+    Abort,
+    End(Failure),
+}
+
+#[derive(Debug)]
+pub(super) struct Loss {
+    run: RunId,
+    since: Duration,
+    fate: Fate,
+    /// The server's FATAL error, and the warnings that belong to it.
+    last_words: Vec<u8>,
+    has_fatal: bool,
+    /// When to ask whether the run is open. `None` while a question is unanswered.
+    ask_at: Option<Duration>,
+}
+
+impl Loss {
+    pub(super) fn deadline(&self, primary: Primary) -> Option<Duration> {
+        let ask_at = self.ask_at.filter(|_| primary.phase == Phase::Open);
+        ask_at.into_iter().chain(self.end_at()).min()
+    }
+
+    fn end_at(&self) -> Option<Duration> {
+        matches!(self.fate, Fate::End(_)).then(|| self.since + END_AFTER)
+    }
+}
+
+impl Session {
+    /// Drops a connection to a run that is over, and settles a loss as soon as that is possible.
+    pub(super) fn follow_primary(&mut self, step: &mut Step<'_>) {
+        let primary = self.primary;
+        match &self.link {
+            Link::Attached(run) if *run != primary.run && self.holds(Rule::DropOldRun) => {
+                self.lose_server(step);
+            }
+            Link::Restoring(login) if login.run != primary.run => self.lose_server(step),
+            Link::Attaching(run) if *run != primary.run => {
+                step.act(Action::Detach);
+                self.link = Link::Detached;
+            }
+            _ => {}
+        }
+        let Link::Lost(loss) = &mut self.link else { return };
+        if loss.run != primary.run || loss.end_at().is_some_and(|at| step.now >= at) {
+            self.tell_fate(step);
+            if !self.is_closed() {
+                self.link = Link::Detached;
+            }
+        } else if primary.phase == Phase::Open && loss.ask_at.take_if(|at| step.now >= *at).is_some() {
+            step.act(Action::Confirm(loss.run));
+        }
+    }
+
+    pub(super) fn lose_server(&mut self, step: &mut Step<'_>) {
+        let run = match &self.link {
+            Link::Attached(run) => *run,
+            Link::Restoring(login) => login.run,
+            _ => return,
+        };
+        step.output.to_server.clear();
+        step.act(Action::Detach);
+        if self.is_inside_answer() {
+            return self.close(step);
+        }
+        let (mut last_words, mut has_fatal) = (Vec::new(), false);
+        let answers = std::mem::take(&mut self.answers);
+        let mut rest = &answers[..];
+        while let Some((tag, body)) = message::take_message(&mut rest).filter(|_| !has_fatal) {
+            has_fatal = is_fatal(tag, body);
+            if has_fatal || is_last_warning(tag, body) {
+                message::write(&mut last_words, tag, |out| out.extend_from_slice(body));
+            }
+        }
+        self.exchange = None;
+        self.server_tail.size = 0;
+        self.client_tail.is_passed_on = false;
+        self.prepared.leave_server();
+        let fate = match (self.decide_fate(step), self.obstacle()) {
+            (Fate::Continue | Fate::Abort, Some(obstacle)) => Fate::End(Failure::NotCarried(obstacle)),
+            (fate, _) => fate,
+        };
+        let is_waiting = fate == Fate::Abort;
+        let ask_at = Some(step.now + CONFIRM_AFTER);
+        self.link = Link::Lost(Box::new(Loss { run, since: step.now, fate, last_words, has_fatal, ask_at }));
+        if is_waiting {
+            self.hold(step);
+        }
+    }
+
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        let lacks_text = !self.prepared.has_all_texts() && self.holds(Rule::UnknownStateEnds);
+        self.state.obstacle(self.config.rules).or(lacks_text.then_some(Obstacle::UnknownState))
+    }
+
+    fn decide_fate(&mut self, step: &mut Step<'_>) -> Fate {
+        if self.request.effects.may_commit {
+            return Fate::End(Failure::OutcomeUnknown);
+        }
+        let is_work_lost = self.status != Status::Idle && self.block != Block::Begun;
+        if is_work_lost && self.block == Block::Ordinary {
+            self.block = Block::Lost { was_told: false };
+        }
+        self.must_reopen_block = self.status != Status::Idle;
+        if !self.request.is_open {
+            return Fate::Continue;
+        }
+        let request = &self.request;
+        let has_run_twice = request.attempt != Attempt::First && request.effects.statements > 0;
+        let can_repeat = self.inbox.can_rewind()
+            && !(request.is_answered && self.holds(Rule::NoAnswerTwice))
+            && !(has_run_twice && self.holds(Rule::RunAgainOnce));
+        if is_work_lost || !can_repeat {
+            self.apply_effects(false, step);
+        }
+        if can_repeat {
+            self.take_request_back(is_work_lost, step);
+            return Fate::Continue;
+        }
+        // After an error, it is not known whether the server reached a `BEGIN`.
+        let request = &self.request;
+        let is_in_block = request.effects.in_block && !(request.has_failed && self.status == Status::Idle);
+        if !is_in_block || request.effects.rolls_back {
+            return Fate::End(Failure::Interrupted);
+        }
+        if !matches!(self.block, Block::Lost { .. }) {
+            self.block = Block::Lost { was_told: false };
+        }
+        (self.status, self.must_reopen_block) = (Status::Failed, true);
+        if request.unanswered.is_empty() {
+            // The client waits for no answer, so its next statement gets the error.
+            self.request.reset();
+            self.inbox.unmark();
+            return Fate::Continue;
+        }
+        Fate::Abort
+    }
+
+    fn take_request_back(&mut self, is_work_lost: bool, step: &mut Step<'_>) {
+        let request = &self.request;
+        let effects = &request.effects;
+        let may_have_committed = effects.reads_outside_block && request.is_complete() && !effects.in_block;
+        let attempt = if may_have_committed && self.holds(Rule::ReadOnlyAgain) {
+            Attempt::AgainReadOnly
+        } else if effects.statements > 0 && (!is_work_lost || effects.rolls_back) {
+            Attempt::Again
+        } else {
+            request.attempt
+        };
+        if attempt != request.attempt {
+            step.act(Action::Report(Occurrence::RanAgain));
+        }
+        self.request.reset();
+        self.request.attempt = attempt;
+        self.inbox.rewind();
+        self.client_tail.size = 0;
+        self.skip = Skip::Nothing;
+    }
+
+    fn tell_fate(&mut self, step: &mut Step<'_>) {
+        let Link::Lost(loss) = &mut self.link else { return };
+        match std::mem::replace(&mut loss.fate, Fate::Continue) {
+            Fate::Continue => {}
+            Fate::End(failure) => self.end(&failure, step),
+            Fate::Abort => {
+                if !self.request.has_failed {
+                    Failure::RolledBack.send(Severity::Error, step.output);
+                    self.block = Block::Lost { was_told: true };
+                }
+                if self.request.is_complete() {
+                    message::ready_for_query(&mut step.output.to_client, self.status);
+                } else {
+                    self.skip = Skip::UntilSync;
+                }
+                self.held_since = None;
+                self.request.reset();
+                self.inbox.unmark();
+            }
+        }
+    }
+
+    pub(super) fn receive_confirmation(&mut self, run: RunId, open: bool, step: &mut Step<'_>) {
+        let Link::Lost(loss) = &mut self.link else { return };
+        if loss.run != run {
+            return;
+        }
+        if !open {
+            loss.ask_at = Some(step.now + CONFIRM_AFTER);
+        } else if !self.config.rules.hold(Rule::SameRunEnds) {
+            self.tell_fate(step);
+            if !self.is_closed() {
+                self.link = Link::Detached;
+            }
+        } else {
+            let is_unknown = loss.fate == Fate::End(Failure::OutcomeUnknown);
+            if is_unknown && loss.has_fatal {
+                Failure::OutcomeUnknown.send(Severity::Error, step.output);
+            }
+            step.output.to_client.append(&mut loss.last_words);
+            if loss.has_fatal {
+                self.close(step);
+            } else {
+                self.end(if is_unknown { &Failure::OutcomeUnknown } else { &Failure::Interrupted }, step);
+            }
+        }
+    }
+
+    pub(super) fn cancel(&mut self, step: &mut Step<'_>) {
+        match &self.link {
+            Link::Attached(_) if !self.request.unanswered.is_empty() => {
+                return step.act(Action::CancelOnServer);
+            }
+            Link::Lost(loss) if loss.fate != Fate::Continue && self.request.is_open => {
+                return self.tell_fate(step);
+            }
+            Link::Lost(loss) if loss.fate != Fate::Continue => return,
+            _ => {}
+        }
+        let is_waiting = match &self.exchange {
+            Some(exchange) => !exchange.opens_block() && self.inbox.unsent().len() >= HEADER,
+            None => self.held_since.is_some(),
+        };
+        if !is_waiting || self.skip != Skip::Nothing || self.is_inside_answer() {
+            return;
+        }
+        Failure::Cancelled.send(Severity::Error, step.output);
+        (self.skip, self.held_since) = (Skip::FromNext, None);
+        if self.status != Status::Idle {
+            // The block is not on a server yet, and fails when it is reopened.
+            let was_told = self.block != Block::Lost { was_told: false };
+            (self.status, self.block) = (Status::Failed, Block::Lost { was_told });
+        }
+        if self.request.is_open {
+            (self.request.has_failed, self.request.is_answered) = (true, true);
+        } else {
+            self.request.reset();
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! Sends the client's messages to the server, and notes what each can do.
+
+use std::rc::Rc;
+
+use super::{Block, Link, Session, Skip, Step, Tail};
+use crate::failure::Failure;
+use crate::io::Phase;
+use crate::message::{self, Fields, HEADER, Header, NO_TYPES, Status, Target};
+use crate::parameters::{ENCODING, STANDARD_STRINGS};
+use crate::prepared::Parsed;
+use crate::request::{Attempt, Flow, Unanswered};
+use crate::rules::Rule;
+use crate::sql::{self, Change, Dialect, Kind, Statement};
+use crate::{internal, limits};
+
+/// PostgreSQL's own limits, for messages without and with a user's data.
+const SMALL_MESSAGE: usize = 10_000 + 1;
+const LARGE_MESSAGE: usize = 0x3fff_fffe + 1;
+/// The OID of `set_config`.
+const SET_CONFIG: u32 = 2078;
+
+/// How many bytes of the message at the start of `unsent` must be there before it can be sent.
+pub(super) fn bytes_needed(unsent: &[u8]) -> usize {
+    match Header::read(unsent) {
+        Some(Header { tag: b'Q' | b'P', size }) => size.min(limits::STATEMENT),
+        Some(Header { size, .. }) => size.min(limits::BUFFER),
+        None => HEADER,
+    }
+}
+
+fn validate(header: Header) -> Result<(), Failure> {
+    let limit = match header.tag {
+        b'Q' | b'P' | b'B' | b'F' | b'd' => LARGE_MESSAGE,
+        b'E' | b'D' | b'C' | b'H' | b'S' | b'X' | b'c' | b'f' => SMALL_MESSAGE,
+        other => return Err(Failure::UnknownMessage(other)),
+    };
+    if (HEADER..=limit).contains(&header.size) { Ok(()) } else { Err(Failure::InvalidLength) }
+}
+
+/// What becomes of the client's next message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Send,
+    Drop,
+    Wait,
+}
+
+impl Session {
+    pub(super) fn send_requests(&mut self, step: &mut Step<'_>) {
+        while !self.is_closed() {
+            let unsent = self.inbox.unsent();
+            if self.client_tail.size > 0 && !unsent.is_empty() {
+                let count = unsent.len().min(self.client_tail.size);
+                if self.client_tail.is_passed_on {
+                    step.output.to_server.extend_from_slice(&unsent[..count]);
+                }
+                self.client_tail.size -= count;
+                self.inbox.consume(count);
+                continue;
+            }
+            match self.send_next(step) {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(failure) => self.end(&failure, step),
+            }
+        }
+        // As on a direct connection, what a client sent before it left still runs. But it waits for no primary.
+        let unsent = self.inbox.unsent();
+        if self.is_client_closed && (unsent.len() < bytes_needed(unsent) || self.held_since.is_some()) {
+            self.close(step);
+        }
+    }
+
+    /// Returns whether a message was consumed.
+    fn send_next(&mut self, step: &mut Step<'_>) -> Result<bool, Failure> {
+        let unsent = self.inbox.unsent();
+        let Some(header) = Header::read(unsent) else { return Ok(false) };
+        if self.is_waiting_for_answers() {
+            return Ok(false);
+        }
+        validate(header)?;
+        let count = bytes_needed(unsent);
+        if unsent.len() < count {
+            return Ok(false);
+        }
+        let route = if let Some(route) = self.route(header.tag, step) {
+            route
+        } else {
+            let inbox = std::mem::take(&mut self.inbox);
+            let body = &inbox.unsent()[HEADER..count];
+            let route = self.note_message(header.tag, body, count == header.size, step);
+            self.inbox = inbox;
+            route.ok_or(Failure::InvalidFormat)?
+        };
+        match route {
+            Route::Wait => return Ok(false),
+            Route::Send => step.output.to_server.extend_from_slice(&self.inbox.unsent()[..count]),
+            Route::Drop => {}
+        }
+        self.inbox.consume(count);
+        self.client_tail = Tail { size: header.size - count, is_passed_on: route == Route::Send };
+        Ok(true)
+    }
+
+    fn is_waiting_for_answers(&self) -> bool {
+        match self.request.flow {
+            Flow::CopyIn => matches!(self.link, Link::Lost(_)),
+            Flow::Paused => true,
+            Flow::Free => self.request.is_complete() || self.request.is_open && !self.is_attached(),
+        }
+    }
+
+    fn is_attached(&self) -> bool {
+        matches!(self.link, Link::Attached(_))
+    }
+
+    /// Decides by the message's type and the session's condition. `None` means that the body decides.
+    fn route(&mut self, tag: u8, step: &mut Step<'_>) -> Option<Route> {
+        if tag == b'X' {
+            if self.is_attached() {
+                message::write(&mut step.output.to_server, b'X', |_| {});
+            }
+            self.close(step);
+            return Some(Route::Wait);
+        }
+        if self.request.flow == Flow::CopyIn {
+            if matches!(tag, b'c' | b'f') {
+                self.request.flow = Flow::Free;
+            }
+            // The server would ignore a Sync here, but not if the `COPY` has just failed.
+            return Some(if matches!(tag, b'S' | b'H') { Route::Drop } else { Route::Send });
+        }
+        if matches!(tag, b'd' | b'c' | b'f') {
+            return Some(Route::Drop);
+        }
+        if self.skip != Skip::Nothing {
+            self.skip_message(tag, step);
+            return Some(Route::Drop);
+        }
+        if tag == b'H' {
+            self.request.is_flushed = !self.request.unanswered.is_empty();
+            return Some(if self.request.is_flushed { Route::Send } else { Route::Drop });
+        }
+        let is_open = self.primary.phase == Phase::Open || !self.holds(Rule::HoldUntilOpen);
+        if !self.is_attached() || !is_open && self.is_between_transactions() {
+            self.hold(step);
+            return Some(Route::Wait);
+        }
+        if self.must_reopen_block {
+            self.reopen_block(step);
+        }
+        if self.exchange.is_some() {
+            return Some(Route::Wait);
+        }
+        self.held_since = None;
+        if !self.request.is_open {
+            self.request.open(self.status);
+            self.inbox.mark();
+        }
+        if self.request.unanswered.len() >= limits::UNANSWERED && tag != b'S' {
+            return Some(self.pause(step));
+        }
+        None
+    }
+
+    fn skip_message(&mut self, tag: u8, step: &mut Step<'_>) {
+        let ends_request = tag == b'S' || self.skip == Skip::FromNext && matches!(tag, b'Q' | b'F');
+        self.skip = if ends_request { Skip::Nothing } else { Skip::UntilSync };
+        if ends_request && self.request.is_open {
+            message::sync(&mut step.output.to_server);
+            self.request.unanswered.push_back(Unanswered::Sync);
+        } else if ends_request {
+            message::ready_for_query(&mut step.output.to_client, self.status);
+        }
+    }
+
+    /// Lets the client's next message wait until all earlier ones are answered.
+    fn pause(&mut self, step: &mut Step<'_>) -> Route {
+        message::flush(&mut step.output.to_server);
+        self.request.is_flushed = true;
+        self.request.flow = Flow::Paused;
+        Route::Wait
+    }
+
+    /// Answers the client's next message with an error. The server's transaction must fail with it, or the
+    /// next Sync would commit what came before.
+    pub(super) fn refuse(&mut self, failure: Failure, step: &mut Step<'_>) {
+        internal::fail(&mut step.output.to_server);
+        self.request.unanswered.push_back(Unanswered::Fail(failure));
+        self.pause(step);
+    }
+
+    fn run_own(&mut self, text: &str, step: &mut Step<'_>) {
+        internal::run(&mut step.output.to_server, text.as_bytes(), &[]);
+        self.request.unanswered.extend((0..internal::MESSAGES).map(|_| Unanswered::Own));
+    }
+
+    /// `body` is only the start of a message that is not `whole`. Returns `None` if it is malformed.
+    fn note_message(&mut self, tag: u8, body: &[u8], whole: bool, step: &mut Step<'_>) -> Option<Route> {
+        let mut fields = Fields(body);
+        let message = match tag {
+            b'Q' => self.note_query(if whole { Some(fields.string()?) } else { None }, step),
+            b'P' => {
+                let name = fields.name()?;
+                let text = if whole { Some(fields.string()?) } else { None };
+                self.note_parse(name, text, if whole { fields.0 } else { NO_TYPES }, step)
+            }
+            b'B' => self.note_bind(fields.name()?, fields.name()?, step),
+            b'E' => self.note_execute(fields.name()?, step),
+            b'D' => self.note_describe(fields.u8()?, fields.name()?, step),
+            b'C' => Some(self.note_close(fields.u8()?, fields.name()?)),
+            b'F' => {
+                let hides_setting = fields.u32()? == SET_CONFIG;
+                let call = Statement { dirties: true, hides_setting, ..Statement::plain(Kind::Opaque) };
+                self.note_execution(&call, step).then_some(Unanswered::FunctionCall)
+            }
+            _ => Some(Unanswered::Sync),
+        };
+        let Some(message) = message else { return Some(Route::Wait) };
+        self.request.does_work |= !matches!(
+            message,
+            Unanswered::Parse(_)
+                | Unanswered::DescribeStatement(_)
+                | Unanswered::CloseStatement(_)
+                | Unanswered::Sync
+        );
+        self.request.unanswered.push_back(message);
+        if self.request.flow == Flow::Paused {
+            // The Flush of a pause must follow the message that it waits for.
+            message::write(&mut step.output.to_server, tag, |out| out.extend_from_slice(body));
+            self.pause(step);
+            return Some(Route::Drop);
+        }
+        Some(Route::Send)
+    }
+
+    // Each `note_` function returns `None` if the message must wait.
+
+    fn note_query(&mut self, text: Option<&[u8]>, step: &mut Step<'_>) -> Option<Unanswered> {
+        let statement = self.classify(text);
+        if !self.note_execution(&statement, step) {
+            return None;
+        }
+        self.guard_read(&statement, step);
+        if self.is_first_begin(&statement) {
+            self.begin.clear();
+            self.begin.extend(text.into_iter().flatten());
+        }
+        Some(Unanswered::Query)
+    }
+
+    fn note_parse(
+        &mut self,
+        name: &[u8],
+        text: Option<&[u8]>,
+        types: &[u8],
+        step: &mut Step<'_>,
+    ) -> Option<Unanswered> {
+        let statement = self.classify(text);
+        // The server must know the name to refuse it as a duplicate.
+        let is_ready =
+            (name.is_empty() || self.ensure_parsed(name, step)) && self.ensure_used(&statement, step);
+        is_ready.then(|| Unanswered::Parse(Parsed::new(name, text, types, statement)))
+    }
+
+    fn note_bind(&mut self, portal: &[u8], name: &[u8], step: &mut Step<'_>) -> Option<Unanswered> {
+        // A statement without a Parse comes from `PREPARE`, so this is like `EXECUTE`.
+        let parsed = self.find_parsed(name).unwrap_or_else(|| {
+            Parsed::new(name, None, NO_TYPES, Statement { dirties: true, ..Statement::plain(Kind::Write) })
+        });
+        if !self.ensure_used(&parsed.statement, step) || !self.ensure_parsed(name, step) {
+            return None;
+        }
+        self.guard_read(&parsed.statement, step);
+        self.prepared.set_portal(portal, Some(parsed));
+        Some(Unanswered::Bind)
+    }
+
+    fn note_execute(&mut self, portal: &[u8], step: &mut Step<'_>) -> Option<Unanswered> {
+        let parsed = self.prepared.portal(portal).cloned();
+        // The portal is a cursor, or it has outlived an error.
+        let unknown = Statement {
+            dirties: true,
+            may_end_block: true,
+            may_copy_in: true,
+            ..Statement::plain(Kind::Opaque)
+        };
+        let statement = parsed.as_ref().map_or(&unknown, |parsed| &parsed.statement);
+        if !self.note_execution(statement, step) {
+            return None;
+        }
+        if let Some(parsed) = parsed.as_ref().filter(|_| self.is_first_begin(statement)) {
+            self.begin.clear();
+            parsed.copy_text(&mut self.begin);
+        }
+        // Whether the server answers the next Sync depends on whether it asks for data first.
+        if statement.may_copy_in {
+            self.request.flow = Flow::Paused;
+        }
+        Some(Unanswered::Execute)
+    }
+
+    fn note_describe(&mut self, target: u8, name: &[u8], step: &mut Step<'_>) -> Option<Unanswered> {
+        if target != Target::Statement as u8 {
+            return Some(Unanswered::DescribePortal(self.prepared.portal(name).cloned()));
+        }
+        self.ensure_parsed(name, step).then(|| Unanswered::DescribeStatement(self.find_parsed(name)))
+    }
+
+    fn note_close(&mut self, target: u8, name: &[u8]) -> Unanswered {
+        if target == Target::Statement as u8 {
+            return Unanswered::CloseStatement(name.to_vec());
+        }
+        self.prepared.set_portal(name, None);
+        Unanswered::ClosePortal
+    }
+
+    /// Returns false if the statement must wait, or is refused.
+    fn note_execution(&mut self, statement: &Statement, step: &mut Step<'_>) -> bool {
+        let is_rollback = statement.starts_with_rollback || self.request.effects.rolls_back;
+        if self.block == (Block::Lost { was_told: false })
+            && !is_rollback
+            && self.holds(Rule::ReportLostBlock)
+        {
+            if statement.kind == Kind::Commit {
+                self.run_own(internal::ROLLBACK, step);
+            }
+            self.refuse(Failure::RolledBack, step);
+            return false;
+        }
+        if !self.ensure_used(statement, step) {
+            return false;
+        }
+        for name in &statement.deallocates {
+            // `DEALLOCATE` needs only the name, and the statement's table may be gone.
+            if self.find_parsed(name).is_some_and(|parsed| !parsed.is_on_server.get()) {
+                message::close(&mut step.output.to_server, Target::Statement, name);
+                message::parse(&mut step.output.to_server, name, b"", NO_TYPES);
+                self.request.unanswered.extend([Unanswered::Own, Unanswered::Own]);
+            }
+        }
+        self.add_statement(statement, step);
+        // `EXECUTE` can name a Parse, which can hold any statement.
+        for name in &statement.uses_prepared {
+            if let Some(parsed) = self.find_parsed(name) {
+                let is_query = matches!(parsed.statement.kind, Kind::Read | Kind::Write);
+                let unreadable = Statement::unreadable();
+                self.add_statement(if is_query { &parsed.statement } else { &unreadable }, step);
+            }
+        }
+        true
+    }
+
+    fn add_statement(&mut self, statement: &Statement, step: &Step<'_>) {
+        self.request.add(statement, self.status, &step.database.findings, self.config.rules);
+        for name in &statement.custom_settings {
+            self.state.add_custom_setting(name);
+        }
+    }
+
+    fn is_first_begin(&self, statement: &Statement) -> bool {
+        statement.kind == Kind::Begin && self.status == Status::Idle && self.request.effects.statements == 1
+    }
+
+    fn guard_read(&mut self, statement: &Statement, step: &mut Step<'_>) {
+        let is_outside_block = !self.request.effects.in_block;
+        if self.request.attempt == Attempt::AgainReadOnly && statement.kind == Kind::Read && is_outside_block
+        {
+            self.run_own(internal::READ_ONLY, step);
+        }
+    }
+
+    fn classify(&self, text: Option<&[u8]>) -> Statement {
+        // The server reports a changed setting only at the end of the request.
+        let is_unchanged = |name: &[u8]| {
+            !self.request.changes.iter().any(|change| match change {
+                Change::Set { setting, .. } => setting == name,
+                other => matches!(other, Change::ResetAll | Change::DiscardAll),
+            })
+        };
+        let dialect = Dialect {
+            standard_strings: self.dialect.standard_strings.filter(|_| is_unchanged(STANDARD_STRINGS)),
+            ascii_safe: self.dialect.ascii_safe.filter(|_| is_unchanged(ENCODING)),
+        };
+        text.map_or_else(Statement::unreadable, |text| sql::classify(text, dialect))
+    }
+
+    fn find_parsed(&self, name: &[u8]) -> Option<Rc<Parsed>> {
+        self.request.unanswered_parse(name).or_else(|| self.prepared.statement(name)).cloned()
+    }
+
+    fn ensure_used(&mut self, statement: &Statement, step: &mut Step<'_>) -> bool {
+        statement.uses_prepared.iter().all(|name| self.ensure_parsed(name, step))
+    }
+
+    /// Returns true if the server knows as much of this statement as the client. Otherwise the client's message
+    /// waits while the Parse is sent again.
+    fn ensure_parsed(&mut self, name: &[u8], step: &mut Step<'_>) -> bool {
+        let is_missing = |parsed: &&Rc<Parsed>| !parsed.is_on_server.get() && self.holds(Rule::ParseAgain);
+        let Some(parsed) = self.prepared.statement(name).filter(is_missing).cloned() else { return true };
+        if self.request.unanswered_parse(name).is_some() {
+            return true;
+        }
+        if !self.request.unanswered.is_empty() {
+            // An earlier message may remove the statement.
+            self.pause(step);
+        } else if parsed.write_again(&mut step.output.to_server) {
+            self.request.unanswered.extend([Unanswered::Own, Unanswered::Own, Unanswered::Recheck(parsed)]);
+            self.pause(step);
+        } else {
+            self.refuse(Failure::ColumnsChanged, step);
+        }
+        false
+    }
+}

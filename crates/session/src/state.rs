@@ -1,0 +1,209 @@
+//! What the proxy knows of a session's state: the last census, and the control statements since.
+
+use std::collections::BTreeSet;
+
+use crate::census::{Census, Holding};
+use crate::failure::Obstacle;
+use crate::functions::Findings;
+use crate::parameters::ENCODING;
+use crate::rules::{Rule, Rules};
+use crate::sql::{Change, Name};
+use crate::{internal, limits};
+
+/// How well the proxy knows a session's state, from best to worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Knowledge {
+    #[default]
+    Whole,
+    /// A setting was set whose name is unknown. `RESET ALL` ends that.
+    HiddenSetting,
+    /// For the rest of the session, as after `LOAD`.
+    Lost,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    census: Census,
+    /// Each `SET` and `RESET` since the census, as the setting's name and the statement.
+    changes: Vec<(Name, Vec<u8>)>,
+    custom_settings: BTreeSet<Name>,
+    knowledge: Knowledge,
+    dirty: bool,
+    census_due: bool,
+}
+
+impl State {
+    pub(crate) fn make_dirty(&mut self) {
+        self.dirty = true;
+        self.census_due = true;
+    }
+
+    pub(crate) fn lower_knowledge(&mut self, knowledge: Knowledge) {
+        self.knowledge = self.knowledge.max(knowledge);
+    }
+
+    pub(crate) fn add_custom_setting(&mut self, name: &Name) {
+        if self.custom_settings.contains(name) {
+            return;
+        }
+        if self.custom_settings.len() < limits::CUSTOM_SETTINGS {
+            self.custom_settings.insert(name.clone());
+        } else {
+            self.lower_knowledge(Knowledge::Lost);
+        }
+    }
+
+    /// Follows a control statement whose transaction has committed.
+    pub(crate) fn apply(&mut self, change: Change) {
+        self.census_due |= self.dirty;
+        match change {
+            Change::Set { setting, text } => {
+                self.changes.push((setting, text));
+                let size: usize = self.changes.iter().map(|(_, text)| text.len()).sum();
+                self.census_due |= self.changes.len() >= limits::CHANGES || size > limits::BUFFER;
+            }
+            Change::ResetAll => {
+                // What stays, such as the role's name, is written in the encoding that is being reset.
+                if self.census.settings.contains_key(ENCODING)
+                    || self.changes.iter().any(|(setting, _)| setting == ENCODING)
+                {
+                    self.make_dirty_unless_ascii();
+                }
+                self.census.settings.clear();
+                self.changes
+                    .retain(|(setting, _)| matches!(&setting[..], b"role" | b"session_authorization"));
+                self.reset_hidden_settings();
+            }
+            Change::DiscardAll => {
+                self.census = Census::default();
+                self.changes.clear();
+                (self.dirty, self.census_due) = (false, false);
+                self.reset_hidden_settings();
+            }
+            Change::DiscardTemp => drop(self.census.holdings.remove(&Holding::TemporaryObjects)),
+            Change::CloseAll => drop(self.census.holdings.remove(&Holding::Cursors)),
+            Change::UnlistenAll => drop(self.census.holdings.remove(&Holding::Channels)),
+            Change::UnlockAll => drop(self.census.holdings.remove(&Holding::AdvisoryLocks)),
+            Change::ReleaseOne => self.doubt(&change),
+        }
+    }
+
+    /// Follows a control statement whose transaction may or may not commit.
+    pub(crate) fn doubt(&mut self, change: &Change) {
+        match change {
+            Change::Set { .. } | Change::ResetAll | Change::DiscardAll => self.make_dirty(),
+            _ => self.census_due |= !self.census.holdings.is_empty(),
+        }
+    }
+
+    fn make_dirty_unless_ascii(&mut self) {
+        let roles = self.census.roles.iter().flat_map(|roles| [&roles.session_user, &roles.role]);
+        let changes = self.changes.iter().map(|(_, text)| text);
+        if !roles.chain(changes).chain(self.census.prepared.values().flatten()).all(|text| text.is_ascii()) {
+            self.make_dirty();
+        }
+    }
+
+    fn reset_hidden_settings(&mut self) {
+        if self.knowledge == Knowledge::HiddenSetting {
+            self.knowledge = Knowledge::Whole;
+        }
+    }
+
+    pub(crate) fn deallocate(&mut self, name: &[u8]) {
+        self.census.prepared.remove(name);
+    }
+
+    pub(crate) fn deallocate_all(&mut self) {
+        self.census.prepared.clear();
+    }
+
+    pub(crate) fn is_census_due(&self) -> bool {
+        self.census_due
+    }
+
+    pub(crate) fn write_census(&self, findings: &Findings, out: &mut Vec<u8>) {
+        // An extension's setting is only a custom one until a server process has loaded the extension.
+        let known = self.census.settings.keys().filter(|name| name.contains(&b'.'));
+        let names: BTreeSet<&[u8]> = self
+            .custom_settings
+            .iter()
+            .chain(findings.custom_settings())
+            .chain(known)
+            .map(|name| &name[..])
+            .collect();
+        let names = names.into_iter().collect::<Vec<_>>().join(&b',');
+        internal::run(out, internal::CENSUS.as_bytes(), &[&names]);
+    }
+
+    /// `None` if the census has failed. The next one is then taken after the next change, not at once.
+    pub(crate) fn finish_census(&mut self, census: Option<Census>) {
+        self.dirty = census.is_none();
+        self.census = census.unwrap_or_default();
+        self.changes.clear();
+        self.census_due = false;
+    }
+
+    /// Why the session cannot be carried.
+    pub(crate) fn obstacle(&self, rules: Rules) -> Option<Obstacle> {
+        let unknown =
+            self.knowledge != Knowledge::Whole || self.census.prepared.values().any(Option::is_none);
+        if let Some(holding) = self.census.holdings.first().filter(|_| rules.hold(Rule::HoldingEnds)) {
+            Some(match holding {
+                Holding::TemporaryObjects => Obstacle::TemporaryObjects,
+                Holding::AdvisoryLocks => Obstacle::AdvisoryLocks,
+                Holding::Cursors => Obstacle::Cursors,
+                Holding::Channels => Obstacle::Channels,
+            })
+        } else if unknown && rules.hold(Rule::UnknownStateEnds) {
+            Some(Obstacle::UnknownState)
+        } else {
+            (self.dirty && rules.hold(Rule::DirtyEnds)).then_some(Obstacle::Dirty)
+        }
+    }
+
+    pub(crate) fn is_as_at_login(&self) -> bool {
+        self.census.roles.is_none() && self.changes.is_empty()
+    }
+
+    /// Writes the statements that give a new connection this state. A census among them reads it back.
+    pub(crate) fn write_restore(&self, findings: &Findings, rules: Rules, out: &mut Vec<u8>) {
+        let mut set =
+            |name: &[u8], value: &[u8]| internal::run(out, internal::SET.as_bytes(), &[name, value]);
+        if rules.hold(Rule::RestoreSettings) {
+            // The other values are written in this encoding.
+            let encoding = self.census.settings.get_key_value(ENCODING);
+            let others = self.census.settings.iter().filter(|(name, _)| *name != ENCODING);
+            for (name, value) in encoding.into_iter().chain(others) {
+                set(name, value);
+            }
+        }
+        // The role follows the settings, because only the login role may be allowed to set them.
+        if let Some(roles) = self.census.roles.as_ref().filter(|_| rules.hold(Rule::RestoreRole)) {
+            set(b"session_authorization", &roles.session_user);
+            set(b"role", &roles.role);
+        }
+        for text in self.census.prepared.values().flatten().filter(|_| rules.hold(Rule::RestorePrepare)) {
+            internal::run(out, text, &[]);
+        }
+        if self.census.roles.is_some() {
+            self.write_census(findings, out);
+        }
+        for (_, text) in self.changes.iter().filter(|_| rules.hold(Rule::RepeatChanges)) {
+            internal::run(out, text, &[]);
+        }
+    }
+
+    /// Describes the first part of the state that the census of [`Self::write_restore`] did not find.
+    pub(crate) fn difference(&self, found: &Census) -> Option<String> {
+        let mut settings = self.census.settings.iter();
+        if let Some((name, _)) = settings.find(|&(name, value)| found.settings.get(name) != Some(value)) {
+            Some(format!("{} has another value", name.escape_ascii()))
+        } else if self.census.roles != found.roles {
+            Some("it has another role".to_owned())
+        } else {
+            let is_same = self.census.prepared.keys().eq(found.prepared.keys());
+            (!is_same).then(|| "a prepared statement is missing".to_owned())
+        }
+    }
+}
