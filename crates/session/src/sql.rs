@@ -1,4 +1,24 @@
 //! Classifies the text of a Query or Parse message with a lexer. There is no parser: in doubt a text is opaque.
+//!
+//! The work is linear in the text, and an ordinary read or write allocates nothing.
+
+mod body;
+mod calls;
+mod control;
+mod cursor;
+mod lexer;
+mod literal;
+mod query;
+mod split;
+mod utility;
+mod vocabulary;
+
+pub(crate) use body::{Language, scan_body};
+use lexer::{Flaw, Lexer, Syntax};
+use split::Splitter;
+
+/// A list of `Statement::calls` or `Statement::custom_settings` ends here, and the state becomes unknown.
+const MAX_NAMES: usize = 1024;
 
 /// An identifier as PostgreSQL stores it: folded unless it is quoted, and cut to 63 bytes.
 pub type Name = Vec<u8>;
@@ -55,7 +75,7 @@ pub struct Statement {
     pub kind: Kind,
     /// In order, and only for [`Kind::Control`].
     pub changes: Vec<Change>,
-    /// The name of each `DEALLOCATE` that has one, in order.
+    /// The name of each `DEALLOCATE` that has one, in order. `DEALLOCATE ALL` is reported nowhere.
     pub deallocates: Vec<Name>,
     /// The names in `EXECUTE` (also behind `EXPLAIN` or `CREATE TABLE AS`) and in `PREPARE`.
     pub uses_prepared: Vec<Name>,
@@ -111,14 +131,143 @@ impl Statement {
             ..Self::plain(Kind::Opaque)
         }
     }
+
+    /// A text with a syntax error. The server parses a whole text before it runs any of it.
+    fn rejected() -> Self {
+        Self { dirties: true, ..Self::plain(Kind::Opaque) }
+    }
+
+    fn make_opaque(&mut self) {
+        self.kind = Kind::Opaque;
+        self.dirties = true;
+        self.changes.clear();
+    }
+
+    fn make_state_unknown(&mut self) {
+        self.dirties = true;
+        self.hides_setting = true;
+    }
+
+    fn add_call(&mut self, name: &[u8]) {
+        if !insert_sorted(&mut self.calls, name) {
+            self.make_state_unknown();
+        }
+    }
+
+    /// Notes that the setting `name`, in lower case, is set beyond the transaction.
+    fn add_setting(&mut self, name: &[u8]) {
+        const MAX_LENGTH: usize = 255;
+        // Other characters are a placeholder of `format`, or depend on the client's encoding.
+        let is_plain = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_$.".contains(byte));
+        if !is_plain
+            || name.len() > MAX_LENGTH
+            || (name.contains(&b'.') && !insert_sorted(&mut self.custom_settings, name))
+        {
+            self.make_state_unknown();
+        }
+    }
+
+    /// Covers two readings of one text.
+    fn union(mut self, other: Self) -> Self {
+        if self == other {
+            return self;
+        }
+        if self.deallocates != other.deallocates {
+            return Self::unreadable();
+        }
+        self.make_opaque();
+        self.uses_prepared.extend(other.uses_prepared);
+        other.calls.iter().for_each(|name| self.add_call(name));
+        other.custom_settings.iter().for_each(|name| self.add_setting(name));
+        self.hides_setting |= other.hides_setting;
+        self.loads |= other.loads;
+        self.may_end_block |= other.may_end_block;
+        self.may_copy_in |= other.may_copy_in;
+        self.may_define |= other.may_define;
+        self
+    }
 }
 
-pub fn classify(_text: &[u8], _dialect: Dialect) -> Statement {
-    Statement::unreadable()
+/// Returns `false` if `name` is missing and the list is full.
+fn insert_sorted(names: &mut Vec<Name>, name: &[u8]) -> bool {
+    match names.binary_search_by(|known| known.as_slice().cmp(name)) {
+        Ok(_) => true,
+        Err(_) if names.len() >= MAX_NAMES => false,
+        Err(place) => {
+            names.insert(place, name.to_vec());
+            true
+        }
+    }
+}
+
+impl Dialect {
+    /// The way to read `text`, and a second one if an unknown setting makes a difference.
+    fn readings(self, text: &[u8]) -> (Syntax, Option<Syntax>) {
+        let syntax = Syntax {
+            standard_strings: self.standard_strings.unwrap_or(true),
+            ascii_safe: self.ascii_safe.unwrap_or(false),
+            comments: true,
+        };
+        let differs = self.standard_strings.is_none() && memchr::memchr(b'\\', text).is_some();
+        (syntax, differs.then_some(Syntax { standard_strings: false, ..syntax }))
+    }
+}
+
+/// Classifies `text`, which lacks the message's terminating zero byte.
+pub fn classify(text: &[u8], dialect: Dialect) -> Statement {
+    let (first, second) = dialect.readings(text);
+    match (classify_as(text, first), second.map(|syntax| classify_as(text, syntax))) {
+        (Err(Flaw::Ambiguous), _) | (_, Some(Err(Flaw::Ambiguous))) => Statement::unreadable(),
+        (Ok(one), Some(Ok(other))) => one.union(other),
+        (Ok(found), _) | (_, Some(Ok(found))) => found,
+        (Err(Flaw::Unterminated), _) => Statement::rejected(),
+    }
+}
+
+fn classify_as(text: &[u8], syntax: Syntax) -> Result<Statement, Flaw> {
+    let mut found = Statement::plain(Kind::Control);
+    let mut statements = Splitter::new(text, syntax);
+    for (index, statement) in statements.by_ref().enumerate() {
+        let tokens = Lexer::new(statement, syntax);
+        let kind = query::classify(tokens, &mut found)
+            .or_else(|| control::classify(tokens, &mut found))
+            .unwrap_or_else(|| {
+                utility::scan(tokens, &mut found);
+                Kind::Opaque
+            });
+        if index == 0 {
+            found.kind = kind;
+            found.starts_with_rollback = kind == Kind::Rollback;
+        } else if (found.kind, kind) != (Kind::Control, Kind::Control) {
+            found.may_end_block |=
+                [found.kind, kind].iter().any(|kind| matches!(kind, Kind::Commit | Kind::Rollback));
+            found.kind = Kind::Opaque;
+        }
+    }
+    if found.kind == Kind::Opaque || (found.kind == Kind::Control && found.hides_setting) {
+        found.make_opaque();
+    }
+    statements.flaw().map_or(Ok(found), Err)
 }
 
 /// Finds the one statement `PREPARE name` in `text`. `pg_prepared_statements` shows the whole string that it
 /// was part of, and the other statements must not run again. `None` if there is not exactly one.
-pub fn find_prepare<'a>(_text: &'a [u8], _name: &[u8], _dialect: Dialect) -> Option<&'a [u8]> {
-    None
+pub fn find_prepare<'a>(text: &'a [u8], name: &[u8], dialect: Dialect) -> Option<&'a [u8]> {
+    let find = |syntax| {
+        let mut statements = Splitter::new(text, syntax);
+        let mut matching = statements.by_ref().filter(|statement| {
+            utility::prepared_name(Lexer::new(statement, syntax)).is_some_and(|found| *found == *name)
+        });
+        let only = matching.next().filter(|_| matching.count() == 0);
+        statements.flaw().map_or(Ok(only), Err)
+    };
+    let (first, second) = dialect.readings(text);
+    let found = find(first).ok()?;
+    // With two readings, the statement itself could mean something else than when it was prepared.
+    found.filter(|statement| {
+        second.is_none_or(|syntax| !statement.contains(&b'\\') && find(syntax) == Ok(found))
+    })
 }
+
+#[cfg(test)]
+mod tests;

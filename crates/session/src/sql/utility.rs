@@ -1,0 +1,60 @@
+//! Finds what an opaque statement may do.
+
+use super::body::{self, Language};
+use super::calls::{self, Effect};
+use super::control::{self, Target};
+use super::cursor::Cursor;
+use super::lexer::{Lexer, Token};
+use super::literal::Identifier;
+use super::{Statement, split};
+
+/// `CREATE` and `ALTER` with one of these keywords can change which code a write runs.
+const CODE: [&str; 6] = ["function", "procedure", "routine", "aggregate", "trigger", "extension"];
+
+pub(super) fn scan(tokens: Lexer<'_>, found: &mut Statement) {
+    let mut cursor = Cursor::new(tokens);
+    cursor.advance();
+    let verb = cursor.token;
+    found.loads |= verb.is("load");
+    found.may_define |= verb.is_any(&["do", "call"]);
+    if let Some(name) = prepared_name(tokens) {
+        found.uses_prepared.push(name.to_vec());
+    } else {
+        found.may_end_block |= verb.is("prepare") && cursor.ahead.peek().is("transaction");
+    }
+    if verb.is("set")
+        && let Some(Target::Session(setting)) = control::read_target(&mut cursor.ahead.clone(), false)
+    {
+        found.add_setting(&setting);
+    }
+
+    let has_body = verb.is("do") || (verb.is("create") && split::creates_routine(cursor.ahead));
+    let mut runs_text = has_body;
+    let mut language = Language::Sql;
+    while cursor.advance() {
+        let (previous, token) = (cursor.previous, cursor.token);
+        if calls::is_call(&cursor) {
+            runs_text |= calls::record(&cursor, found) == Effect::RunsText;
+        } else if token.is("execute") && (verb.is("explain") || previous.is("as")) {
+            found.uses_prepared.extend(cursor.ahead.peek().identifier().map(|name| name.to_vec()));
+        } else if has_body && previous.is("language") {
+            match token {
+                Token::String(name) => language = Language::named(&name.decode()),
+                _ => language = token.identifier().map_or(language, |name| Language::named(&name)),
+            }
+        }
+        // The server takes `FROM STDOUT` for `FROM STDIN`.
+        found.may_copy_in |= verb.is("copy") && previous.is("from") && token.is_any(&["stdin", "stdout"]);
+        found.may_define |= verb.is_any(&["create", "alter"]) && token.is_any(&CODE);
+    }
+    if runs_text {
+        body::scan_strings(tokens, language, found);
+    }
+}
+
+/// The name that the statement prepares, if it is a `PREPARE` of a statement.
+pub(super) fn prepared_name(mut tokens: Lexer<'_>) -> Option<Identifier> {
+    let name = tokens.read().is("prepare").then(|| tokens.read())?;
+    let next = tokens.read();
+    name.identifier().filter(|_| next.is("as") || next == Token::Symbol(b'('))
+}
