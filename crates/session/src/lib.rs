@@ -20,6 +20,7 @@ pub mod rules;
 pub mod scram;
 mod session;
 pub mod sql;
+pub mod startup;
 mod state;
 
 pub use database::Database;
