@@ -32,6 +32,9 @@ pub struct Flags {
     /// The address at which clients and other proxies reach this pod.
     #[arg(long, env = "MATRIARCH_POD_IP")]
     pub pod_ip: IpAddr,
+    /// The pod's addresses of both IP families, if it has two.
+    #[arg(long, env = "MATRIARCH_POD_IPS", value_delimiter = ',')]
+    pub pod_ips: Vec<IpAddr>,
     /// The port for clients.
     #[arg(long, env = "MATRIARCH_LISTEN_PORT", default_value_t = 5432)]
     pub listen_port: u16,

@@ -1,0 +1,171 @@
+//! The proxy's TLS configurations, which follow the mounted files.
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use pki::Bundle;
+use ring::digest;
+use rustls::client::Resumption;
+use rustls::server::NoServerSessionStorage;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::extensions::GeneralName;
+use x509_parser::parse_x509_certificate;
+use x509_parser::signature_algorithm::SignatureAlgorithm;
+use zeroize::Zeroizing;
+
+use crate::Flags;
+use crate::metrics::Metrics;
+
+pub(crate) const ALPN: &[u8] = b"postgresql";
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The paths or the contents of the files, in the order in which `Tls::new` takes them.
+type Files<T> = [T; 6];
+
+pub(crate) struct Certificates {
+    paths: Files<PathBuf>,
+    loaded: RefCell<(Files<Zeroizing<String>>, Rc<Tls>)>,
+}
+
+pub(crate) struct Tls {
+    pub(crate) for_clients: TlsAcceptor,
+    /// The channel binding of the certificate that `for_clients` shows.
+    pub(crate) end_point: Option<digest::Digest>,
+    /// A name in that certificate. The other proxies show the same one.
+    pub(crate) own_name: Option<ServerName<'static>>,
+    pub(crate) to_agents: TlsConnector,
+    /// Also verifies the other proxies, whose certificate has the same issuer as PostgreSQL's.
+    pub(crate) to_postgres: TlsConnector,
+}
+
+impl Certificates {
+    pub(crate) fn load(flags: &Flags) -> anyhow::Result<Self> {
+        let paths = [
+            flags.agent_tls.join("tls.crt"),
+            flags.agent_tls.join("tls.key"),
+            flags.agent_tls.join("ca.crt"),
+            flags.server_tls.join("tls.crt"),
+            flags.server_tls.join("tls.key"),
+            flags.postgres_ca.clone(),
+        ];
+        let contents = read(&paths)?;
+        let tls = Rc::new(Tls::new(&contents)?);
+        Ok(Self { paths, loaded: RefCell::new((contents, tls)) })
+    }
+
+    pub(crate) fn current(&self) -> Rc<Tls> {
+        Rc::clone(&self.loaded.borrow().1)
+    }
+
+    /// Files that cannot be used leave the previous configurations in force. Open connections never change.
+    pub(crate) async fn keep_reloading(self: Rc<Self>, metrics: Metrics) {
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let outcome = self.reload().await;
+            let was_stale = metrics.certificates_stale.set(outcome.is_err().into()) > 0;
+            if let (Err(error), false) = (outcome, was_stale) {
+                let error = telemetry::report(error.as_ref());
+                tracing::warn!(error, "cannot load the certificates; the previous ones stay in use");
+            }
+        }
+    }
+
+    async fn reload(&self) -> anyhow::Result<()> {
+        let paths = self.paths.clone();
+        let contents = tokio::task::spawn_blocking(move || read(&paths)).await??;
+        if contents != self.loaded.borrow().0 {
+            let tls = Rc::new(Tls::new(&contents)?);
+            self.loaded.replace((contents, tls));
+            tracing::info!("loaded new certificates");
+        }
+        Ok(())
+    }
+}
+
+fn read(paths: &Files<PathBuf>) -> anyhow::Result<Files<Zeroizing<String>>> {
+    let mut contents = Files::<Zeroizing<String>>::default();
+    for (content, path) in contents.iter_mut().zip(paths) {
+        **content = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+    }
+    Ok(contents)
+}
+
+impl Tls {
+    fn new(files: &Files<Zeroizing<String>>) -> anyhow::Result<Self> {
+        let [own_certificate, own_key, cluster_ca, server_certificate, server_key, postgres_ca] = files;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+
+        let cluster_ca = Bundle::from_pem(cluster_ca).context("use ca.crt of --agent-tls")?;
+        let mut to_agents =
+            pki::proxy_client_config(&cluster_ca, own_certificate, own_key).context("use --agent-tls")?;
+        to_agents.resumption = Resumption::disabled();
+
+        let chain: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(server_certificate.as_bytes()).collect();
+        let chain = chain.context("use tls.crt of --server-tls")?;
+        let shown = chain.first().context("tls.crt of --server-tls has no certificate")?;
+        let (end_point, own_name) = (end_point(shown), first_name(shown));
+        let key =
+            PrivateKeyDer::from_pem_slice(server_key.as_bytes()).context("use tls.key of --server-tls")?;
+        let mut for_clients = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, key)
+            .context("use --server-tls")?;
+        for_clients.alpn_protocols = vec![ALPN.to_vec()];
+        // A resumed connection could have seen another certificate than the one that `end_point` describes.
+        for_clients.session_storage = Arc::new(NoServerSessionStorage {});
+        for_clients.send_tls13_tickets = 0;
+
+        let mut roots = RootCertStore::empty();
+        for authority in Bundle::from_pem(postgres_ca).context("use --postgres-ca")?.certificates() {
+            roots.add(authority.clone()).context("use --postgres-ca")?;
+        }
+        let mut to_postgres = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        to_postgres.resumption = Resumption::disabled();
+
+        Ok(Self {
+            for_clients: Arc::new(for_clients).into(),
+            end_point,
+            own_name,
+            to_agents: Arc::new(to_agents).into(),
+            to_postgres: Arc::new(to_postgres).into(),
+        })
+    }
+}
+
+/// The channel binding `tls-server-end-point` of RFC 5929: the certificate's digest, with the hash function of
+/// its signature. Some signatures, such as Ed25519, define none.
+pub(crate) fn end_point(certificate: &CertificateDer<'_>) -> Option<digest::Digest> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let identifier = match SignatureAlgorithm::try_from(&parsed.signature_algorithm) {
+        Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
+        _ => parsed.signature_algorithm.algorithm.to_id_string(),
+    };
+    // Each line has the identifiers for RSA, for ECDSA, and of the hash function itself.
+    let algorithm = match identifier.as_str() {
+        "1.2.840.113549.1.1.11" | "1.2.840.10045.4.3.2" | "2.16.840.1.101.3.4.2.1" => &digest::SHA256,
+        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" | "2.16.840.1.101.3.4.2.2" => &digest::SHA384,
+        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" | "2.16.840.1.101.3.4.2.3" => &digest::SHA512,
+        _ => return None,
+    };
+    Some(digest::digest(algorithm, certificate))
+}
+
+fn first_name(certificate: &CertificateDer<'_>) -> Option<ServerName<'static>> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    parsed.subject_alternative_name().ok()??.value.general_names.iter().find_map(|name| match name {
+        GeneralName::DNSName(name) => name.replacen('*', "proxy", 1).try_into().ok(),
+        _ => None,
+    })
+}

@@ -1,0 +1,199 @@
+//! Takes a client from its first byte to its session, or to a refusal.
+
+mod authentication;
+mod connection;
+mod refusal;
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use listener::ConnectionSlot;
+use session::message::{self, Status};
+use session::startup::{Packet, Startup};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::agents::Target;
+use crate::limits::SessionSlot;
+use crate::process::Proxy;
+use crate::relay::Relay;
+use crate::server::{Credentials, LoggedIn, LoginError};
+use crate::{cancel, stream};
+use connection::Connection;
+use refusal::Refusal;
+
+/// The time for one attempt at an open leader, even if the hold timeout is shorter.
+const MIN_ATTEMPT: Duration = Duration::from_secs(2);
+/// An evicted connection does not count toward any limit, so it has to go soon.
+const EVICTED_LINGER: Duration = Duration::from_millis(50);
+/// Tells another proxy that its cancel request has found the session.
+const CANCEL_DELIVERED: &[u8] = b"C";
+
+pub(crate) async fn serve(proxy: Rc<Proxy>, socket: TcpStream, address: IpAddr) {
+    // The box frees the login's memory when the session begins.
+    if let Some((relay, _slot)) = Box::pin(receive(&proxy, socket, address)).await {
+        relay.run().await;
+    }
+}
+
+/// What became of a connection that was not refused.
+enum Outcome {
+    Session(Box<Admission>),
+    /// With the last bytes to send.
+    Cancelled(&'static [u8]),
+}
+
+struct Admission {
+    slot: SessionSlot,
+    credentials: Credentials,
+    server: LoggedIn,
+}
+
+async fn receive(proxy: &Rc<Proxy>, socket: TcpStream, address: IpAddr) -> Option<(Box<Relay>, SessionSlot)> {
+    let slot = proxy.limits.begin_login();
+    let mut connection = Connection::new(address, proxy.flags.login_timeout);
+    let outcome = tokio::select! {
+        biased;
+        outcome = open(proxy, socket, &mut connection, &slot) => outcome,
+        () = slot.evicted() => Err(Refusal::Evicted),
+    };
+    let refusal = match outcome {
+        Ok(Outcome::Session(admission)) => match begin_session(proxy, &mut connection, *admission) {
+            Ok(session) => return Some(session),
+            Err(refusal) => refusal,
+        },
+        Ok(Outcome::Cancelled(last)) => {
+            close(connection, last, &slot).await;
+            return None;
+        }
+        Err(refusal) => refusal,
+    };
+    proxy.metrics.count_login(refusal.result());
+    if matches!(refusal, Refusal::ByAgent { .. } | Refusal::ByServer(_) | Refusal::NoPrimary(_)) {
+        tracing::info!(client = %address, result = refusal.result(), "refused a login");
+    } else {
+        tracing::debug!(client = %address, result = refusal.result(), "refused a login");
+    }
+    if matches!(refusal, Refusal::Evicted) {
+        let _ =
+            timeout(EVICTED_LINGER, stream::close(connection.take_stream().ok()?, &refusal.message())).await;
+    } else {
+        close(connection, &refusal.message(), &slot).await;
+    }
+    None
+}
+
+async fn close(mut connection: Connection, last: &[u8], slot: &ConnectionSlot) {
+    let Ok(stream) = connection.take_stream() else { return };
+    tokio::select! {
+        biased;
+        () = stream::close(stream, last) => {}
+        () = slot.evicted() => {}
+    }
+}
+
+async fn open(
+    proxy: &Proxy,
+    socket: TcpStream,
+    connection: &mut Connection,
+    slot: &ConnectionSlot,
+) -> Result<Outcome, Refusal> {
+    match connection.negotiate(socket, &proxy.certificates).await? {
+        Packet::Startup(startup) => log_in(proxy, connection, startup, slot).await.map(Outcome::Session),
+        Packet::Cancel(key) => {
+            cancel::deliver_or_forward(proxy, &key, connection.has_tls()).await;
+            Ok(Outcome::Cancelled(b""))
+        }
+        Packet::ForwardedCancel(key) => {
+            Ok(Outcome::Cancelled(if cancel::deliver(proxy, &key).await { CANCEL_DELIVERED } else { b"" }))
+        }
+        Packet::SslRequest | Packet::GssEncryptionRequest => {
+            Err(Refusal::protocol("the client asks for encryption again"))
+        }
+    }
+}
+
+async fn log_in(
+    proxy: &Proxy,
+    connection: &mut Connection,
+    startup: Startup,
+    slot: &ConnectionSlot,
+) -> Result<Box<Admission>, Refusal> {
+    let full = Refusal::TooManyClients(proxy.limits.max_sessions);
+    if !proxy.admits_clients.get() {
+        return Err(Refusal::Terminating);
+    }
+    if proxy.limits.is_full() {
+        return Err(full);
+    }
+    let mut hold = Hold { proxy, deadline: Instant::now() + proxy.flags.hold_timeout, obstacle: None };
+    let (keys, accepted) = authentication::authenticate(&mut hold, connection, &startup).await?;
+    let slot = proxy.limits.admit(slot).ok_or(full)?;
+    connection.send(&accepted).await?;
+    let credentials = Credentials { startup, keys };
+    loop {
+        let target = hold.open_target().await?;
+        match hold.attempt(&target, proxy.servers.log_in(&target, &credentials)).await {
+            Some(Ok(server)) => return Ok(Box::new(Admission { slot, credentials, server })),
+            Some(Err(error)) if error.may_pass(&target) => hold.obstacle = Some(telemetry::report(&error)),
+            Some(Err(LoginError::Refused(error))) => return Err(Refusal::ByServer(error)),
+            Some(Err(error)) => return Err(Refusal::Unsupported("28000", error.to_string())),
+            None => hold.obstacle = Some("PostgreSQL did not answer".to_owned()),
+        }
+        hold.pause().await?;
+    }
+}
+
+fn begin_session(
+    proxy: &Rc<Proxy>,
+    connection: &mut Connection,
+    Admission { slot, credentials, mut server }: Admission,
+) -> Result<(Box<Relay>, SessionSlot), Refusal> {
+    let (startup, primary) = (&credentials.startup, proxy.agents.primary().ok_or(Refusal::NoPrimary(None))?);
+    let stream = connection.take_stream()?;
+    let mailbox =
+        proxy.sessions.add(&startup.database, &server.connection.key, startup.cancel_secret_length());
+    let mailbox = mailbox.ok_or(Refusal::Abandoned)?;
+    let mut greeting = std::mem::take(&mut server.notices);
+    for (name, value) in &server.login.parameters {
+        message::parameter_status(&mut greeting, name, value);
+    }
+    message::write(&mut greeting, b'K', |out| out.extend_from_slice(mailbox.key.bytes()));
+    message::ready_for_query(&mut greeting, Status::Idle);
+    proxy.metrics.count_login("admitted");
+    let relay = Relay::new(Rc::clone(proxy), mailbox, credentials, (stream, greeting), server, primary);
+    Ok((Box::new(relay), slot))
+}
+
+/// A login's wait for a leader, which the hold timeout ends.
+struct Hold<'a> {
+    proxy: &'a Proxy,
+    deadline: Instant,
+    /// Why the last attempt failed.
+    obstacle: Option<String>,
+}
+
+impl Hold<'_> {
+    async fn open_target(&mut self) -> Result<Target, Refusal> {
+        let target = timeout_at(self.deadline, self.proxy.agents.wait_for_target(Target::is_open)).await;
+        target.map_err(|_| Refusal::NoPrimary(None))
+    }
+
+    /// `None` if `work` takes too long, or `target` is replaced meanwhile.
+    async fn attempt<T>(&self, target: &Target, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = timeout_at(self.deadline.max(Instant::now() + MIN_ATTEMPT), work) => done.ok(),
+            () = self.proxy.agents.wait_for_loss(target) => None,
+        }
+    }
+
+    async fn pause(&mut self) -> Result<(), Refusal> {
+        if Instant::now() >= self.deadline {
+            return Err(Refusal::NoPrimary(self.obstacle.take()));
+        }
+        tokio::time::sleep(crate::server::RETRY_PAUSE).await;
+        Ok(())
+    }
+}

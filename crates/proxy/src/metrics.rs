@@ -1,0 +1,90 @@
+//! The proxy's metrics. No label has text from a client.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Metric, Registry};
+use session::Occurrence;
+use telemetry::metrics::MetricsRegistry;
+
+type Counters = Family<[(&'static str, &'static str); 1], Counter>;
+
+#[derive(Clone)]
+pub(crate) struct Metrics {
+    pub(crate) sessions: Gauge,
+    pub(crate) max_sessions: Gauge,
+    pub(crate) members_heard: Gauge,
+    pub(crate) primary_open: Gauge,
+    pub(crate) terminating: Gauge,
+    pub(crate) certificates_stale: Gauge,
+    pub(crate) primary_changes: Counter,
+    pub(crate) server_login_failures: Counter,
+    held: Counter,
+    carried: Counter,
+    run_again: Counter,
+    state_reads: Counter,
+    logins: Counters,
+    errors: Counters,
+    cancels: Counters,
+}
+
+impl Metrics {
+    pub(crate) fn new() -> (Self, MetricsRegistry) {
+        let mut all = MetricsRegistry::new("proxy", env!("CARGO_PKG_VERSION"));
+        let to = all.registry_mut().sub_registry_with_prefix("proxy");
+        let metrics = Self {
+            sessions: add(to, "sessions", "clients that have logged in and are connected"),
+            max_sessions: add(to, "max_sessions", "the number of sessions at which logins are refused"),
+            members_heard: add(to, "members_heard", "members whose role events arrive"),
+            primary_open: add(
+                to,
+                "primary_open",
+                "1 if the leader last said that its primary serves clients",
+            ),
+            terminating: add(to, "terminating", "1 if the proxy is ending its sessions in order to exit"),
+            certificates_stale: add(to, "certificates_stale", "1 if the mounted certificates cannot be used"),
+            primary_changes: add(
+                to,
+                "primary_changes",
+                "times that another or a restarted primary took over",
+            ),
+            server_login_failures: add(
+                to,
+                "server_login_failures",
+                "failed attempts to log in to PostgreSQL",
+            ),
+            held: add(to, "requests_held", "requests that had to wait for a primary"),
+            carried: add(to, "sessions_carried", "sessions that were restored on another primary"),
+            run_again: add(to, "requests_run_again", "requests in flight that were sent to another primary"),
+            state_reads: add(to, "state_reads", "times that a session's state was read from PostgreSQL"),
+            logins: add(to, "logins", "logins of clients, by result"),
+            errors: add(to, "errors", "errors that the proxy itself sent to sessions, by SQLSTATE"),
+            cancels: add(to, "cancel_requests", "cancel requests, by result"),
+        };
+        (metrics, all)
+    }
+
+    pub(crate) fn count_login(&self, result: &'static str) {
+        self.logins.get_or_create(&[("result", result)]).inc();
+    }
+
+    pub(crate) fn count_cancel(&self, result: &'static str) {
+        self.cancels.get_or_create(&[("result", result)]).inc();
+    }
+
+    pub(crate) fn count(&self, occurrence: Occurrence) {
+        match occurrence {
+            Occurrence::Carried => self.carried.inc(),
+            Occurrence::RanAgain => self.run_again.inc(),
+            Occurrence::Held => self.held.inc(),
+            Occurrence::Census => self.state_reads.inc(),
+            Occurrence::Error(sqlstate) => self.errors.get_or_create(&[("sqlstate", sqlstate)]).inc(),
+        };
+    }
+}
+
+fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+    let metric = M::default();
+    registry.register(name, help, metric.clone());
+    metric
+}

@@ -1,0 +1,130 @@
+//! Starts the proxy's tasks, accepts clients, and terminates.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, timeout};
+use wire::proxy::ProxyState;
+
+use crate::agents::Agents;
+use crate::buffers::Buffers;
+use crate::certificates::Certificates;
+use crate::limits::Limits;
+use crate::metrics::Metrics;
+use crate::server::Servers;
+use crate::sessions::Sessions;
+use crate::{Flags, client, http};
+
+/// How long a terminating proxy still admits clients, because the nodes' routes change a little later than
+/// the Service.
+const ROUTE_DELAY: Duration = Duration::from_secs(2);
+/// The longest pause between two sessions that a terminating proxy ends. It spreads their new logins.
+const DRAIN_PAUSE: Duration = Duration::from_millis(20);
+
+/// What all tasks share.
+pub(crate) struct Proxy {
+    pub(crate) flags: Flags,
+    pub(crate) metrics: Metrics,
+    pub(crate) limits: Limits,
+    pub(crate) certificates: Rc<Certificates>,
+    pub(crate) agents: Rc<Agents>,
+    pub(crate) servers: Servers,
+    pub(crate) sessions: Sessions,
+    pub(crate) buffers: Buffers,
+    pub(crate) admits_clients: Cell<bool>,
+    /// The sessions count their time from here.
+    pub(crate) started: Instant,
+}
+
+pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
+    let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("handle SIGINT")?;
+    let bind = |port| {
+        let address = SocketAddr::new(flags.bind, port);
+        listener::bind(address).with_context(|| format!("listen on {address}"))
+    };
+    let (clients, probes) = (bind(flags.listen_port)?, bind(flags.http_port)?);
+    let (metrics, registry) = Metrics::new();
+    let certificates = Rc::new(Certificates::load(&flags)?);
+    let state = ProxyState {
+        pod: flags.pod.clone(),
+        pod_uid: flags.pod_uid.clone(),
+        node: flags.node.clone(),
+        address: SocketAddr::new(flags.pod_ip, flags.listen_port),
+        pod_ips: flags.pod_ips.clone(),
+        serving: true,
+        quiet_for: None,
+    };
+    let agents = Agents::start(&flags, state, Rc::clone(&certificates), metrics.clone());
+    let proxy = Rc::new(Proxy {
+        limits: Limits::new(&flags, &metrics),
+        servers: Servers::new(Rc::clone(&agents), Rc::clone(&certificates), metrics.clone()),
+        sessions: Sessions::default(),
+        buffers: Buffers::default(),
+        admits_clients: Cell::new(true),
+        started: Instant::now(),
+        flags,
+        metrics,
+        certificates,
+        agents,
+    });
+    spawn_local(http::serve(probes, registry, proxy.metrics.clone()));
+    spawn_local(Rc::clone(&proxy.certificates).keep_reloading(proxy.metrics.clone()));
+    spawn_local(announce_primaries(Rc::clone(&proxy)));
+    // The listener stays open until the end, because the remaining sessions need their cancel requests.
+    spawn_local(accept_clients(Rc::clone(&proxy), clients));
+    tracing::info!(port = proxy.flags.listen_port, "listening for clients");
+
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    tracing::info!(sessions = proxy.limits.sessions(), "terminating");
+    if timeout(proxy.flags.drain_timeout, drain(&proxy)).await.is_err() {
+        tracing::warn!(
+            sessions = proxy.limits.sessions(),
+            "the drain timeout has passed; ending all sessions"
+        );
+    }
+    Ok(())
+}
+
+async fn accept_clients(proxy: Rc<Proxy>, listener: TcpListener) {
+    loop {
+        let (socket, from) = listener::accept(&listener).await;
+        spawn_local(client::serve(Rc::clone(&proxy), socket, from.ip().to_canonical()));
+    }
+}
+
+async fn announce_primaries(proxy: Rc<Proxy>) {
+    let mut target = proxy.agents.watch_target();
+    while target.changed().await.is_ok() {
+        proxy.sessions.wake_all();
+    }
+}
+
+/// Leaves the Service, and returns when the last session has ended.
+async fn drain(proxy: &Proxy) {
+    proxy.metrics.terminating.set(1);
+    proxy.agents.stop_serving();
+    sleep(ROUTE_DELAY).await;
+    proxy.admits_clients.set(false);
+    // A login that was admitted can become a session at any time, so this looks again and again.
+    while proxy.limits.sessions() > 0 {
+        let sessions = proxy.sessions.all();
+        let count = u32::try_from(sessions.len()).unwrap_or(u32::MAX).max(1);
+        let pause = DRAIN_PAUSE.min(proxy.flags.drain_timeout / 4 / count);
+        for session in sessions {
+            if session.upgrade().is_some_and(|session| session.drain()) {
+                sleep(pause).await;
+            }
+        }
+        sleep(DRAIN_PAUSE).await;
+    }
+}

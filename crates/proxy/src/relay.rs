@@ -1,0 +1,303 @@
+//! Moves one session's bytes, and carries out what its [`Session`] decides.
+//!
+//! A round trip costs two reads and two writes. Tokio takes a short read as a drained socket, so asking again
+//! costs no system call. The timer is set only for a deadline that is earlier than its own.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use session::{Action, Config, Input, Output, Primary, Rules, RunId, Session};
+use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::sync::oneshot;
+use tokio::task::{spawn_local, yield_now};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use crate::cancel;
+use crate::process::Proxy;
+use crate::server::{self, Credentials, LoggedIn};
+use crate::sessions::{Mailbox, Notice};
+use crate::stream::{self, Stream};
+
+/// The proxy reads nothing that could add to this many unsent bytes.
+const MAX_UNSENT: usize = 64 * 1024;
+/// How often a session reads both sides before the others have their turn.
+const ROUNDS_PER_TURN: usize = 8;
+
+enum Server {
+    None,
+    Attaching(Pin<Box<dyn Future<Output = Result<LoggedIn, String>>>>),
+    Attached(server::Connection),
+}
+
+/// Why a session gives up its turn although it has work.
+enum Pause {
+    OthersFirst,
+    Closed,
+}
+
+pub(crate) struct Relay {
+    proxy: Rc<Proxy>,
+    mailbox: Rc<Mailbox>,
+    credentials: Rc<Credentials>,
+    session: Session,
+    output: Output,
+    client: Stream,
+    server: Server,
+    /// The last one that the session was told.
+    primary: Primary,
+    now: Instant,
+    timer: Option<Pin<Box<Sleep>>>,
+    /// Holds the connection of the cancel request that the session is looking at.
+    canceller: Option<oneshot::Sender<()>>,
+    is_client_open: bool,
+    is_busy: bool,
+    is_closed: bool,
+}
+
+impl Relay {
+    /// The client gets `greeting` first.
+    pub(crate) fn new(
+        proxy: Rc<Proxy>,
+        mailbox: Rc<Mailbox>,
+        credentials: Credentials,
+        (client, greeting): (Stream, Vec<u8>),
+        server: LoggedIn,
+        primary: Primary,
+    ) -> Self {
+        let config = Config { hold_timeout: proxy.flags.hold_timeout, rules: Rules::default() };
+        mailbox.post(Notice::Wake);
+        Self {
+            proxy,
+            mailbox,
+            credentials: Rc::new(credentials),
+            session: Session::new(config, server.login, primary),
+            output: Output { to_client: greeting, ..Output::default() },
+            client,
+            server: Server::Attached(server.connection),
+            primary,
+            now: Instant::now(),
+            timer: None,
+            canceller: None,
+            is_client_open: true,
+            is_busy: false,
+            is_closed: false,
+        }
+    }
+
+    pub(crate) async fn run(mut self: Box<Self>) {
+        while let Pause::OthersFirst = poll_fn(|context| self.poll_turn(context)).await {
+            yield_now().await;
+        }
+        self.set_busy(false);
+        self.proxy.sessions.remove(&self.mailbox);
+        let Self { client, server, output, .. } = *self;
+        let close_server = async {
+            if let Server::Attached(server) = server {
+                stream::close(server.stream, &output.to_server).await;
+            }
+        };
+        // The box keeps the task small while the session runs.
+        Box::pin(async { tokio::join!(stream::close(client, &output.to_client), close_server) }).await;
+    }
+
+    fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<Pause> {
+        self.mailbox.set_waker(context.waker());
+        self.now = Instant::now();
+        self.proxy.buffers.lend(&mut self.output.to_client);
+        self.proxy.buffers.lend(&mut self.output.to_server);
+        // This comes before the client's bytes, so that no transaction begins after the proxy said it is quiet.
+        if let Some(primary) = self.proxy.agents.primary().filter(|primary| *primary != self.primary) {
+            self.primary = primary;
+            self.step(Input::Primary(primary));
+        }
+        let is_waiting = (0..ROUNDS_PER_TURN).any(|_| self.is_closed || !self.poll_round(context));
+        self.set_busy(!self.session.is_quiet());
+        self.proxy.buffers.reclaim(&mut self.output.to_server);
+        self.proxy.buffers.reclaim(&mut self.output.to_client);
+        match (self.is_closed, is_waiting) {
+            (true, _) => Poll::Ready(Pause::Closed),
+            (false, true) => Poll::Pending,
+            (false, false) => Poll::Ready(Pause::OthersFirst),
+        }
+    }
+
+    /// Returns whether anything happened.
+    fn poll_round(&mut self, context: &mut Context<'_>) -> bool {
+        let mut has_progress = self.poll_server(context);
+        has_progress |= self.poll_client(context);
+        has_progress |= self.poll_timer(context);
+        while let Some(notice) = self.mailbox.take() {
+            self.receive_notice(notice);
+            has_progress = true;
+        }
+        has_progress | self.poll_writes(context)
+    }
+
+    fn receive_notice(&mut self, notice: Notice) {
+        let input = match notice {
+            Notice::Cancel(canceller) => {
+                self.canceller = Some(canceller);
+                Input::Cancel
+            }
+            Notice::Confirmed { run, open } => Input::Confirmed { run, open },
+            Notice::Drain => Input::Drain,
+            Notice::Wake => Input::Wake,
+        };
+        self.step(input);
+        self.canceller = None;
+    }
+
+    fn poll_server(&mut self, context: &mut Context<'_>) -> bool {
+        match &mut self.server {
+            Server::Attaching(attempt) => match attempt.as_mut().poll(context) {
+                Poll::Pending => return false,
+                Poll::Ready(Ok(LoggedIn { connection, login, .. })) => {
+                    self.server = Server::Attached(connection);
+                    self.step(Input::Attached(login));
+                }
+                Poll::Ready(Err(reason)) => {
+                    self.server = Server::None;
+                    self.step(Input::AttachRefused(&reason));
+                }
+            },
+            Server::Attached(server) if self.output.to_client.len() < MAX_UNSENT => {
+                let proxy = Rc::clone(&self.proxy);
+                let mut buffer = proxy.buffers.read.borrow_mut();
+                match poll_read(&mut server.stream, context, &mut buffer) {
+                    Poll::Pending => return false,
+                    Poll::Ready([]) => {
+                        self.drop_server();
+                        self.step(Input::ServerClosed);
+                    }
+                    Poll::Ready(bytes) => self.step(Input::Server(bytes)),
+                }
+            }
+            Server::Attached(_) | Server::None => return false,
+        }
+        true
+    }
+
+    fn poll_client(&mut self, context: &mut Context<'_>) -> bool {
+        let has_room = self.output.to_client.len() < MAX_UNSENT && self.output.to_server.len() < MAX_UNSENT;
+        if !(self.is_client_open && has_room && self.session.wants_client_bytes()) {
+            return false;
+        }
+        let proxy = Rc::clone(&self.proxy);
+        let mut buffer = proxy.buffers.read.borrow_mut();
+        match poll_read(&mut self.client, context, &mut buffer) {
+            Poll::Pending => return false,
+            Poll::Ready([]) => {
+                self.is_client_open = false;
+                self.step(Input::ClientClosed);
+            }
+            Poll::Ready(bytes) => self.step(Input::Client(bytes)),
+        }
+        true
+    }
+
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> bool {
+        if let Some(deadline) = self.session.deadline().map(|deadline| self.proxy.started + deadline)
+            && self.timer.as_ref().is_none_or(|timer| deadline < timer.deadline())
+        {
+            self.timer = Some(Box::pin(sleep_until(deadline)));
+        }
+        if self.timer.as_mut().is_none_or(|timer| timer.as_mut().poll(context).is_pending()) {
+            return false;
+        }
+        (self.timer, self.now) = (None, Instant::now());
+        self.step(Input::Wake);
+        true
+    }
+
+    fn poll_writes(&mut self, context: &mut Context<'_>) -> bool {
+        let unsent = self.output.to_server.len() + self.output.to_client.len();
+        if let Server::Attached(server) = &mut self.server
+            && let Poll::Ready(Err(_)) = poll_write(&mut server.stream, context, &mut self.output.to_server)
+        {
+            // Reading goes on, and finds the server's last error and then the end of the connection.
+            self.output.to_server.clear();
+        }
+        if let Poll::Ready(Err(_)) = poll_write(&mut self.client, context, &mut self.output.to_client) {
+            self.output.to_client.clear();
+            self.is_closed = true;
+        }
+        self.output.to_server.len() + self.output.to_client.len() < unsent
+    }
+
+    fn step(&mut self, input: Input<'_>) {
+        let now = self.now.duration_since(self.proxy.started);
+        self.session.step(input, now, &mut self.mailbox.database.borrow_mut(), &mut self.output);
+        let mut actions = std::mem::take(&mut self.output.actions);
+        for action in actions.drain(..) {
+            match action {
+                Action::Attach(run) => self.attach(run),
+                Action::Detach => self.server = Server::None,
+                Action::Confirm(run) => self.proxy.agents.confirm(run, Rc::clone(&self.mailbox)),
+                Action::CancelOnServer => self.cancel_on_server(),
+                Action::WakeDatabase => self.proxy.sessions.wake_others_of_database(&self.mailbox),
+                Action::Close => self.is_closed = true,
+                Action::Report(occurrence) => self.proxy.metrics.count(occurrence),
+            }
+        }
+        self.output.actions = actions;
+    }
+
+    fn attach(&mut self, run: RunId) {
+        let (proxy, credentials) = (Rc::clone(&self.proxy), Rc::clone(&self.credentials));
+        self.server =
+            Server::Attaching(Box::pin(async move { proxy.servers.attach(run, &credentials).await }));
+    }
+
+    fn drop_server(&mut self) {
+        self.server = Server::None;
+        self.output.to_server.clear();
+    }
+
+    fn cancel_on_server(&mut self) {
+        let Server::Attached(server) = &self.server else { return };
+        let tls = (server.name.clone(), self.proxy.certificates.current().to_postgres.clone());
+        let (request, canceller) =
+            (cancel::send(server.address, Some(tls), server.key.request()), self.canceller.take());
+        spawn_local(async move {
+            request.await;
+            drop(canceller);
+        });
+    }
+
+    fn set_busy(&mut self, is_busy: bool) {
+        if std::mem::replace(&mut self.is_busy, is_busy) != is_busy {
+            self.proxy.agents.count_busy(is_busy);
+        }
+    }
+}
+
+/// Reads what has arrived, which TLS hands out record by record. No bytes mean that the connection has ended.
+fn poll_read<'a>(stream: &mut Stream, context: &mut Context<'_>, buffer: &'a mut [u8]) -> Poll<&'a [u8]> {
+    let mut read = ReadBuf::new(buffer);
+    while read.remaining() > 0 {
+        let before = read.filled().len();
+        match Pin::new(&mut *stream).poll_read(context, &mut read) {
+            Poll::Pending if before == 0 => return Poll::Pending,
+            Poll::Ready(Ok(())) if read.filled().len() > before => {}
+            // The next read finds an end again.
+            _ => break,
+        }
+    }
+    let length = read.filled().len();
+    Poll::Ready(&buffer[..length])
+}
+
+/// Removes from `unsent` what the connection takes.
+fn poll_write(stream: &mut Stream, context: &mut Context<'_>, unsent: &mut Vec<u8>) -> Poll<io::Result<()>> {
+    while !unsent.is_empty() {
+        match ready!(Pin::new(&mut *stream).poll_write(context, unsent))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            written => drop(unsent.drain(..written)),
+        }
+    }
+    // TLS may hold bytes that the socket did not take.
+    Pin::new(stream).poll_flush(context)
+}

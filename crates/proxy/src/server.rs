@@ -1,0 +1,145 @@
+//! The proxy's logins to PostgreSQL on behalf of its clients.
+
+mod login;
+pub(crate) mod scram;
+
+use std::cell::RefCell;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use rustls_pki_types::ServerName;
+use session::message::error_field;
+use session::startup::{CancelKey, Startup};
+use session::{Login, RunId};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::agents::{Agents, Target};
+use crate::certificates::Certificates;
+use crate::metrics::Metrics;
+use crate::stream::Stream;
+
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const MAX_RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How many sessions log in to a new primary at once.
+const ATTACHING_AT_ONCE: usize = 16;
+/// After this time, a login that hangs gives its turn to another session.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The agent announces an open run when it has signalled PostgreSQL, which then needs a moment to reload.
+const RELOAD_TIME: Duration = Duration::from_secs(1);
+
+pub(crate) struct Credentials {
+    pub(crate) startup: Startup,
+    pub(crate) keys: scram::Keys,
+}
+
+pub(crate) struct Connection {
+    pub(crate) stream: Stream,
+    pub(crate) key: CancelKey,
+    pub(crate) address: SocketAddr,
+    pub(crate) name: ServerName<'static>,
+}
+
+pub(crate) struct LoggedIn {
+    pub(crate) connection: Connection,
+    pub(crate) login: Login,
+    /// The server's whole `NoticeResponse` messages.
+    pub(crate) notices: Vec<u8>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoginError {
+    #[error("the connection to PostgreSQL failed")]
+    Io(#[from] io::Error),
+    /// With the body of the `ErrorResponse`.
+    #[error("{}", String::from_utf8_lossy(error_field(.0, b'M').unwrap_or_default()))]
+    Refused(Vec<u8>),
+    #[error(
+        "pg_hba.conf demands another method than scram-sha-256 or trust for the proxy's address; \
+         change it, or connect to the Service pgwrite"
+    )]
+    Method,
+    #[error("the server did not prove that it knows the role's password")]
+    Unproved,
+    #[error("the server sent an unexpected message")]
+    Protocol,
+    #[error("the server is not the primary that the leader announced")]
+    OtherRun,
+}
+
+impl LoginError {
+    fn sqlstate(&self) -> Option<&[u8]> {
+        if let Self::Refused(body) = self { error_field(body, b'C') } else { None }
+    }
+
+    /// Whether another attempt can succeed without anybody's correction.
+    pub(crate) fn may_pass(&self, target: &Target) -> bool {
+        match self {
+            Self::Io(_) | Self::OtherRun | Self::Protocol => true,
+            Self::Method | Self::Unproved => false,
+            Self::Refused(_) => match self.sqlstate() {
+                // The server is starting, stopping or has crashed, and an event will follow.
+                Some(b"57P01" | b"57P02" | b"57P03") => true,
+                Some(b"28000") => target.since.elapsed() < RELOAD_TIME,
+                _ => false,
+            },
+        }
+    }
+}
+
+pub(crate) struct Servers {
+    agents: Rc<Agents>,
+    certificates: Rc<Certificates>,
+    metrics: Metrics,
+    attaching: Semaphore,
+    last_logged: RefCell<(Option<RunId>, String)>,
+}
+
+impl Servers {
+    pub(crate) fn new(agents: Rc<Agents>, certificates: Rc<Certificates>, metrics: Metrics) -> Self {
+        let attaching = Semaphore::new(ATTACHING_AT_ONCE);
+        Self { agents, certificates, metrics, attaching, last_logged: RefCell::default() }
+    }
+
+    /// Makes one attempt. The caller has to apply a timeout.
+    pub(crate) async fn log_in(
+        &self,
+        target: &Target,
+        credentials: &Credentials,
+    ) -> Result<LoggedIn, LoginError> {
+        let outcome = login::log_in(target, credentials, &self.certificates.current().to_postgres).await;
+        if let Err(error) = &outcome {
+            self.metrics.server_login_failures.inc();
+            // The server's text can quote the client's parameters, and is in the server's own log.
+            let error = error
+                .sqlstate()
+                .map_or_else(|| telemetry::report(error), |code| code.escape_ascii().to_string());
+            let failure = (Some(target.id), error);
+            if self.last_logged.replace(failure.clone()) != failure {
+                tracing::warn!(server = %target.server, error = failure.1, "cannot log in to PostgreSQL");
+            }
+        }
+        outcome
+    }
+
+    /// Logs a session in to `run`, and tries again while that can help. The error is the reason for the client.
+    pub(crate) async fn attach(&self, run: RunId, credentials: &Credentials) -> Result<LoggedIn, String> {
+        let mut pause = RETRY_PAUSE;
+        loop {
+            let target = self.agents.wait_for_target(|target| target.id == run && target.is_open()).await;
+            let turn = self.attaching.acquire().await;
+            match timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials)).await {
+                Ok(Ok(server)) => return Ok(server),
+                // A connection slot can become free while the request is held.
+                Ok(Err(error)) if !error.may_pass(&target) && error.sqlstate() != Some(b"53300") => {
+                    return Err(error.to_string());
+                }
+                _ => drop(turn),
+            }
+            sleep(pause).await;
+            pause = MAX_RETRY_PAUSE.min(pause * 2);
+        }
+    }
+}

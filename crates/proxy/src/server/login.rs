@@ -1,0 +1,135 @@
+//! One attempt to log in to PostgreSQL.
+
+use std::io;
+
+use rustls_pki_types::ServerName;
+use session::Login;
+use session::message::{self, Fields, error_field};
+use session::startup::CancelKey;
+use tokio_rustls::TlsConnector;
+
+use super::scram::{Exchange, Keys, OK, SASL, SASL_CONTINUE, SASL_FINAL};
+use super::{Connection, Credentials, LoggedIn, LoginError};
+use crate::agents::Target;
+use crate::certificates::end_point;
+use crate::stream::{self, Stream};
+
+/// Limits each message of a login, and all its notices together.
+const MAX_BYTES: usize = 64 * 1024;
+/// The OID of `pg_postmaster_start_time()`. Built-in functions keep theirs in all versions.
+const START_TIME_FUNCTION: u32 = 2560;
+/// PostgreSQL counts microseconds from the year 2000.
+const MICROSECONDS_1970_TO_2000: i64 = 946_684_800_000_000;
+/// A tiny `statement_timeout` of the client's can cancel the call.
+const START_TIME_ATTEMPTS: usize = 10;
+
+pub(super) async fn log_in(
+    target: &Target,
+    credentials: &Credentials,
+    connector: &TlsConnector,
+) -> Result<LoggedIn, LoginError> {
+    let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
+    let stream = stream::connect_with_tls(target.server, name.clone(), connector).await?;
+    let end_point = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(end_point);
+    let mut server = Server { stream: Box::new(stream), parameters: Vec::new(), notices: Vec::new() };
+    stream::send(&mut server.stream, &credentials.startup.for_server()).await?;
+    server.authenticate(&credentials.keys, end_point.as_ref().map(AsRef::as_ref)).await?;
+    let key = CancelKey::new(&server.expect(b'K').await?).ok_or(LoginError::Protocol)?;
+    server.expect(b'Z').await?;
+    let is_primary =
+        server.parameters.iter().any(|(name, value)| name == b"in_hot_standby" && value == b"off");
+    if !is_primary || server.start_time().await? != target.run.started {
+        return Err(LoginError::OtherRun);
+    }
+    let Server { stream, parameters, notices } = server;
+    let connection = Connection { stream, key, address: target.server, name };
+    Ok(LoggedIn { connection, login: Login { run: target.id, parameters }, notices })
+}
+
+struct Server {
+    stream: Stream,
+    parameters: session::Parameters,
+    notices: Vec<u8>,
+}
+
+impl Server {
+    async fn authenticate(&mut self, keys: &Keys, end_point: Option<&[u8]>) -> Result<(), LoginError> {
+        let mechanisms = match self.read_authentication().await? {
+            (OK, _) => return Ok(()),
+            (SASL, mechanisms) => mechanisms,
+            _ => return Err(LoginError::Method),
+        };
+        let exchange = Exchange::begin(&mechanisms, end_point)?;
+        self.send(b'p', &exchange.initial_response()).await?;
+        let (SASL_CONTINUE, first) = self.read_authentication().await? else {
+            return Err(LoginError::Unproved);
+        };
+        let (response, signature) = exchange.answer(&first, keys)?;
+        self.send(b'p', response.as_bytes()).await?;
+        let (SASL_FINAL, last) = self.read_authentication().await? else { return Err(LoginError::Unproved) };
+        signature.verify(&last, keys)?;
+        let (OK, _) = self.read_authentication().await? else { return Err(LoginError::Protocol) };
+        Ok(())
+    }
+
+    /// A `FunctionCall` leaves no statement behind, and depends on no setting.
+    async fn start_time(&mut self) -> Result<i64, LoginError> {
+        // No argument formats, no arguments, a binary result.
+        let call = [&START_TIME_FUNCTION.to_be_bytes()[..], &[0, 0, 0, 0, 0, 1]].concat();
+        for _ in 0..START_TIME_ATTEMPTS {
+            self.send(b'F', &call).await?;
+            let mut started = None;
+            loop {
+                match self.read().await {
+                    Ok((b'V', result)) => started = result.get(4..).and_then(|time| time.try_into().ok()),
+                    Ok((b'Z', _)) => break,
+                    Ok(_) => return Err(LoginError::Protocol),
+                    Err(LoginError::Refused(error)) if error_field(&error, b'C') == Some(b"57014") => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            if let Some(started) = started {
+                return Ok(i64::from_be_bytes(started).saturating_add(MICROSECONDS_1970_TO_2000));
+            }
+        }
+        Err(io::Error::from(io::ErrorKind::TimedOut).into())
+    }
+
+    async fn send(&mut self, tag: u8, body: &[u8]) -> io::Result<()> {
+        let mut out = Vec::new();
+        message::write(&mut out, tag, |out| out.extend_from_slice(body));
+        stream::send(&mut self.stream, &out).await
+    }
+
+    async fn read_authentication(&mut self) -> Result<(u32, Vec<u8>), LoginError> {
+        let body = self.expect(b'R').await?;
+        let (code, data) = body.split_first_chunk().ok_or(LoginError::Protocol)?;
+        Ok((u32::from_be_bytes(*code), data.to_vec()))
+    }
+
+    async fn expect(&mut self, tag: u8) -> Result<Vec<u8>, LoginError> {
+        let (found, body) = self.read().await?;
+        if found == tag { Ok(body) } else { Err(LoginError::Protocol) }
+    }
+
+    /// Keeps the messages that a server may send at any time, and returns the next other one.
+    async fn read(&mut self) -> Result<(u8, Vec<u8>), LoginError> {
+        loop {
+            match stream::read_message(&mut self.stream, MAX_BYTES).await? {
+                (b'E', body) => return Err(LoginError::Refused(body)),
+                (tag @ (b'N' | b'A'), body) => {
+                    if tag == b'N' && self.notices.len() < MAX_BYTES {
+                        message::write(&mut self.notices, tag, |out| out.extend(body));
+                    }
+                }
+                (b'S', body) => {
+                    let mut fields = Fields(&body);
+                    let (name, value) = fields.string().zip(fields.string()).ok_or(LoginError::Protocol)?;
+                    self.parameters.retain(|(known, _)| known != name);
+                    self.parameters.push((name.to_vec(), value.to_vec()));
+                }
+                message => return Ok(message),
+            }
+        }
+    }
+}
