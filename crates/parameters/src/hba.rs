@@ -7,6 +7,7 @@
 //! [`with_password`] keeps a permissive line from admitting the superuser without a password. [`references`]
 //! finds options whose value is in a Secret. Also tested by `crates/postgres/tests/servers/gate.rs`.
 
+pub mod client;
 mod secret;
 
 pub use secret::{Reference, clear_text, references, resolve};

@@ -6,6 +6,8 @@
 //! application's role and database while the gate is closed, and may open it only after a quorum has flushed
 //! the WAL of these statements (I13). Tested by `tests/servers/roles.rs`.
 
+pub mod proxied_login;
+
 use std::collections::BTreeSet;
 
 use ha::Incarnation;

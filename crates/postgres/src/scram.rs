@@ -3,6 +3,8 @@
 //!
 //! Tested against the crate `postgres_protocol`, and by a login to a server in `tests/servers/roles.rs`.
 
+pub mod exchange;
+
 use std::num::NonZeroU32;
 
 use base64::Engine;

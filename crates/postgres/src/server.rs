@@ -87,6 +87,13 @@ pub async fn checkpointer_pid(session: &Session) -> Result<i32, SqlError> {
     session.value("find the checkpointer", QUERY, &[]).await
 }
 
+/// The start time of the postmaster in Unix microseconds, or `None` if the server is in recovery.
+pub async fn primary_start_time(session: &Session) -> Result<Option<i64>, SqlError> {
+    const QUERY: &str = "SELECT CASE WHEN NOT pg_is_in_recovery()
+        THEN (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint END";
+    session.value("read the start time", QUERY, &[]).await
+}
+
 /// Sends a signal. A process that has already exited is not an error.
 pub(crate) fn signal(pid: i32, signal: Signal) -> std::io::Result<()> {
     let Some(pid) = Pid::from_raw(pid) else { return Ok(()) };

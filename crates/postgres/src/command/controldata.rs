@@ -101,9 +101,28 @@ pub async fn read(
     data: &Path,
     timeout: Duration,
 ) -> Result<ControlData, ControlDataError> {
+    parse(&print(binaries, data, timeout).await?)
+}
+
+/// Reads the secret from which PostgreSQL derives the salts that it shows for unknown roles. All clones of a
+/// data directory share it. It is no part of [`ControlData`], which may be logged.
+pub async fn read_mock_nonce(
+    binaries: &Binaries,
+    data: &Path,
+    timeout: Duration,
+) -> Result<Vec<u8>, ControlDataError> {
+    const FIELD: &str = "Mock authentication nonce";
+    const BYTES: usize = 32;
+    let text = print(binaries, data, timeout).await?;
+    let hex = text.lines().find_map(|line| line.strip_prefix(FIELD)?.strip_prefix(':')).map(str::trim);
+    let byte = |index: usize| u8::from_str_radix(hex?.get(2 * index..2 * index + 2)?, 16).ok();
+    (0..BYTES).map(byte).collect::<Option<_>>().ok_or(ControlDataError::Field { field: FIELD, value: None })
+}
+
+async fn print(binaries: &Binaries, data: &Path, timeout: Duration) -> Result<String, ControlDataError> {
     let program = PgProgram::new(binaries.program("pg_controldata")).option("-D", data);
     let finished = program.run(timeout, |_| {}).await?;
-    parse(&String::from_utf8_lossy(&finished.stdout))
+    Ok(String::from_utf8_lossy(&finished.stdout).into_owned())
 }
 
 /// Parses the output of `pg_controldata` in the C locale.

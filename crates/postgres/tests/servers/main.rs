@@ -18,6 +18,7 @@ mod paced_checkpoint;
 mod passwords;
 mod planned_stop;
 mod planted_files;
+mod proxied_login;
 mod rejecting_standby;
 mod restored;
 mod roles;
