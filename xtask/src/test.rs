@@ -29,7 +29,8 @@ pub(crate) struct Arguments {
     #[arg(value_enum)]
     layer: Option<Layer>,
     /// For `e2e`, `operator` and `postgres`: run only tests whose name contains one of these. For
-    /// `environments`: Kubernetes versions, such as 1.34.
+    /// `environments`: Kubernetes versions, such as 1.34. For `agent`: `full`, `proxy` or `backups`, then
+    /// parts of the names of its tests.
     names: Vec<String>,
     /// Run the long form: all scenarios of `e2e`; `postgres` and `agent` on every major version, with a crash
     /// after every step; `operator` with a crash after every write.
@@ -87,7 +88,7 @@ impl Layer {
             Self::Unit => layers::unit(),
             Self::Sim => layers::sim(arguments.repeat.map(|last| arguments.after..last)),
             Self::Postgres => layers::postgres(arguments.all, arguments.major, &arguments.names),
-            Self::Agent => layers::agent(arguments.all, arguments.major),
+            Self::Agent => layers::agent(arguments.all, arguments.major, &arguments.names),
             Self::Operator => layers::operator(arguments.all, &arguments.names),
             Self::Chart => layers::chart(),
             Self::E2e => layers::e2e(&arguments.names, arguments.all, arguments.keep, &arguments.from),

@@ -20,6 +20,7 @@ mod driver;
 mod fixtures;
 pub mod peers;
 mod protocol_state;
+mod proxies;
 pub mod reporting;
 mod routes;
 pub mod server;

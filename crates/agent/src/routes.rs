@@ -1,15 +1,16 @@
-//! Publishes who leads: in the EndpointSlices of the Services `pgwrite` and `pgread`, the pod labels, and the
-//! cluster's status (§4 step 8, K1–K4, K18, K19).
+//! Publishes who leads: in the EndpointSlices of the Services `pgwrite`, `pgproxy` and `pgread`, the pod
+//! labels, and the cluster's status (§4 step 8, K1–K4, K18, K19).
 //!
 //! The writes happen in that order, one at a time, in the background. A failed API call is retried, and
 //! values that are already correct are not written. A leader whose pod terminates without a successor removes
 //! that pod from `pgwrite`. An agent that does not lead only reports problems in the status. Every slice
 //! carries an epoch, so that a former leader cannot overwrite what its successor has written (S5).
 
+mod debounced_slice;
 pub(crate) mod desired;
 pub(crate) mod member_pods;
 pub(crate) mod own_pod;
-mod readers;
+mod proxy_slice;
 pub(crate) mod route_drain;
 mod slice_prefetch;
 mod slice_watches;
@@ -34,9 +35,10 @@ pub(crate) use crate::reporting::cluster_status::apply_status;
 use crate::reporting::last_failover::FailoverObserver;
 use crate::reporting::leaderless_status;
 use crate::reporting::leaderless_status::{LeaderlessStatus, ProblemsByMember};
+use debounced_slice::DebouncedSlice;
 use desired::{DesiredRoutes, ServingLeader};
 use own_pod::PodIdentity;
-use readers::ReadersSlice;
+use proxy_slice::ProxySlice;
 use slice_prefetch::SlicePrefetch;
 use slice_watches::SliceWatches;
 
@@ -57,7 +59,8 @@ pub(crate) struct RoutePublisher {
     running: Option<(&'static str, JoinHandle<anyhow::Result<CompletedCall>>)>,
     not_before: Instant,
     slice_prefetch: SlicePrefetch,
-    readers: ReadersSlice,
+    proxies: ProxySlice,
+    readers: DebouncedSlice,
     leaderless_status: LeaderlessStatus,
     written: WrittenInEpoch,
     failovers: FailoverObserver,
@@ -88,8 +91,15 @@ enum StoredFailover {
 enum CompletedCall {
     WriteSlice(Epoch),
     Retraction,
+    /// `None` if the write failed.
+    ProxySlice(Epoch, Option<Vec<EndpointTarget>>),
     ReadSlice(Epoch, Vec<EndpointTarget>),
-    Label { epoch: Epoch, pod: String, uid: String, role: RoleLabel },
+    Label {
+        epoch: Epoch,
+        pod: String,
+        uid: String,
+        role: RoleLabel,
+    },
     StoredFailover(Option<api::LastFailover>),
     Problems(ProblemsByMember),
     Status(Epoch, Box<api::PostgresClusterStatus>),
@@ -116,7 +126,8 @@ impl RoutePublisher {
             running: None,
             not_before: Instant::default(),
             slice_prefetch: SlicePrefetch::default(),
-            readers: ReadersSlice::default(),
+            proxies: ProxySlice::default(),
+            readers: DebouncedSlice::default(),
             leaderless_status: LeaderlessStatus::default(),
             written: WrittenInEpoch::default(),
             failovers: FailoverObserver::default(),
@@ -143,6 +154,15 @@ impl RoutePublisher {
     ) {
         others.insert(own.clone(), notes);
         self.notes = others;
+    }
+
+    /// `serving` are the proxies that belong in their Service. It is empty while they are unknown.
+    pub(crate) fn set_proxies(&mut self, wanted: &api::MemberSettings, serving: Vec<EndpointTarget>) {
+        if wanted.proxy.is_some() {
+            self.proxies.serving = serving;
+        } else {
+            self.proxies = ProxySlice::default();
+        }
     }
 
     /// Watches the slices of the Service `pgwrite`. The Service's name and IP families may change.
@@ -255,6 +275,9 @@ impl RoutePublisher {
         if now.since(self.written.since) < SECONDARY_WRITES_DELAY {
             return;
         }
+        if self.start_proxy_call(epoch, &routes, now) {
+            return;
+        }
         let readers = desired::readers(leading, view, wanted, pods, &self.own_pod.target(), now);
         let (namespace, service) = (&self.own_pod.namespace, &routes.read.service);
         self.readers.watches.watch(&self.watches, namespace, service, &routes.families);
@@ -311,6 +334,27 @@ impl RoutePublisher {
         }
     }
 
+    /// Returns whether a write of the proxy's slices was due.
+    fn start_proxy_call(&mut self, epoch: Epoch, routes: &DesiredRoutes, now: Instant) -> bool {
+        let Some(route) = routes.proxy.clone() else { return false };
+        let families = self.proxies.families(&routes.families);
+        self.proxies.watch(&self.watches, &route, &families);
+        let Some(targets) = self.proxies.due(epoch, now) else { return false };
+        let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
+        self.spawn_call("pgproxy", async move {
+            let written = publish(&slices, &route, &families, epoch, boot, &targets).await;
+            if let Err(error) = &written {
+                tracing::warn!(
+                    what = "pgproxy",
+                    error = format!("{error:#}"),
+                    "could not write to the API server"
+                );
+            }
+            Ok(CompletedCall::ProxySlice(epoch, written.ok().map(|()| targets)))
+        });
+        true
+    }
+
     fn spawn_call<F>(&mut self, what: &'static str, call: F)
     where
         F: Future<Output = anyhow::Result<CompletedCall>> + Send + 'static,
@@ -335,6 +379,7 @@ impl RoutePublisher {
     fn record_completed_call(&mut self, call: CompletedCall, now: Instant) {
         match call {
             CompletedCall::WriteSlice(epoch) => tracing::info!(%epoch, "pgwrite points here"),
+            CompletedCall::ProxySlice(epoch, written) => self.proxies.set_outcome(epoch, written, now),
             CompletedCall::ReadSlice(epoch, readers) => self.readers.set_written(epoch, readers, now),
             CompletedCall::Label { epoch, pod, uid, role } if self.written.epoch == epoch => {
                 self.written.labels.insert(pod, (uid, role, now));

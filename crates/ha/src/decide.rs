@@ -43,7 +43,7 @@ use context::{DecisionContext, Snapshot};
 
 pub use context::names_for;
 pub(crate) use switchover::is_request_due;
-pub use switchover::lags_for_switchover;
+pub use switchover::{PROXY_QUIET_TIMEOUT, lags_for_switchover};
 
 /// Decides what to do now. Most decisions contain no action, only the reason for doing nothing.
 pub fn decide(memory: &mut Memory, view: &View, now: Instant) -> Decision {

@@ -17,6 +17,7 @@ mod dirty_pages;
 mod full_volumes;
 mod hba_secret;
 mod passwords;
+mod proxy;
 mod slow;
 mod state;
 mod strangers;
@@ -31,6 +32,9 @@ fn main() -> std::process::ExitCode {
         Some("supervise" | "run" | "archive" | "fetch") => under_test::main(),
         Some("backups") => backups::main(),
         Some("dirty-pages") => dirty_pages::benchmark(),
+        Some("proxy") => proxy::main(),
+        Some(proxy::PROCESS) => ::proxy::main(std::env::args_os().skip(1)),
+        Some("with-proxy") => proxy::with_proxy::main(),
         Some("full") => full_volumes::main(),
         Some(full_volumes::INSIDE) => full_volumes::inside(),
         _ => suite::main(),

@@ -133,6 +133,16 @@ impl LocalMember {
         self.processes().into_iter().find(has_title)
     }
 
+    /// Kills only the agent. Its supervisor starts another one.
+    pub fn kill_agent(&self) {
+        let is_agent = |pid: &i32| {
+            let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            command.split(|&byte| byte == 0).nth(1) == Some(b"run")
+        };
+        let agent = self.processes().into_iter().find(is_agent).and_then(Pid::from_raw);
+        kill_process(agent.expect("the agent runs"), Signal::KILL).unwrap();
+    }
+
     fn processes(&self) -> Vec<i32> {
         let all = fs::read_dir("/proc").unwrap().flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());

@@ -76,7 +76,7 @@ fn put_pod(api: &FakeApiServer, name: &str, address: Ipv4Addr) {
 }
 
 /// Issues the server, client and peer certificates from a new authority.
-pub fn put_certificates(api: &FakeApiServer) {
+pub fn put_certificates(api: &FakeApiServer) -> Authority {
     let now = Timestamp::now();
     let authority = Authority::create(CLUSTER, now).unwrap();
     let (write, read) = (names::write_service(CLUSTER), names::read_service(CLUSTER));
@@ -96,6 +96,7 @@ pub fn put_certificates(api: &FakeApiServer) {
         ];
         put_secret(api, &name, &files);
     }
+    authority
 }
 
 pub fn put_app_secret(api: &FakeApiServer, password: &str) {

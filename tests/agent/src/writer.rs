@@ -42,7 +42,7 @@ pub(crate) struct RowWriter {
 
 impl Drop for RowWriter {
     fn drop(&mut self) {
-        self.task.abort();
+        self.stop();
     }
 }
 
@@ -73,6 +73,10 @@ impl RowWriter {
             }
         });
         Self { log, task }
+    }
+
+    pub(crate) fn stop(&self) {
+        self.task.abort();
     }
 
     pub(crate) fn acknowledged(&self) -> usize {
@@ -120,7 +124,7 @@ fn primary_address(api: &FakeApiServer) -> Option<Ipv4Addr> {
 async fn open(to: Ipv4Addr) -> Option<Client> {
     let mut config = Config::new();
     config.host(to.to_string()).port(ports::POSTGRES).user("app").dbname("app").connect_timeout(TIMEOUT);
-    let (client, connection) = config.connect(NoTls).await.ok()?;
+    let (client, connection) = config.password("secret").connect(NoTls).await.ok()?;
     tokio::spawn(async move { drop(connection.await) });
     client.batch_execute("CREATE TABLE IF NOT EXISTS public.t (i int8 NOT NULL)").await.ok()?;
     Some(client)

@@ -168,21 +168,29 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
 const AGENT_MAJOR: u8 = 17;
 
 /// Runs real supervisors, agents and PostgreSQL servers against a fake API server. The test program runs
-/// twice. The first run kills the agent between its steps, and the second run (`full`) fills up the volumes.
-pub(super) fn agent(all: bool, only: Option<u8>) -> Result<Counts> {
+/// several times. The first run kills the agent between its steps, `full` fills up the volumes, and `proxy` and
+/// `backups` test those. `names` choose one of the named runs, followed by the tests in it.
+pub(super) fn agent(all: bool, only: Option<u8>, names: &[String]) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen = |major| only.map_or(all || major == AGENT_MAJOR, |only| only == major);
+    let is_run = |name: &String| ["full", "proxy", "backups"].contains(&name.as_str());
+    anyhow::ensure!(names.first().is_none_or(is_run), "the first name must be full, proxy or backups");
     let program = workspace::program("matriarch-agent-tests", "dev")?;
     for servers in servers::ensure(chosen)? {
         println!("== PostgreSQL {}", servers.major);
-        for argument in [all.then_some("--all"), Some("full")] {
+        for run in [None, Some("full"), Some("proxy"), Some("backups")] {
+            if names.first().is_some_and(|name| run != Some(name)) {
+                continue;
+            }
             let mut tests = servers.runner()?;
-            tests.arg(program.get_program()).args(argument);
+            tests.arg(program.get_program()).args(run).args(names.iter().skip(1));
+            match run {
+                None | Some("proxy") if all => _ = tests.arg("--all"),
+                Some("backups") => tests = super::backup::with_tools(tests)?,
+                _ => {}
+            }
             counts += counts::run_tests(tests)?;
         }
-        let mut tests = servers.runner()?;
-        tests.arg(program.get_program()).arg("backups");
-        counts += counts::run_tests(super::backup::with_tools(tests)?)?;
     }
     Ok(counts)
 }

@@ -28,6 +28,7 @@ use crate::peers::Channel;
 use crate::protocol_state::promise::PromiseStore;
 use crate::protocol_state::reader::ProtocolReader;
 use crate::protocol_state::record::RecordClient;
+use crate::proxies::Proxies;
 use crate::reporting::findings::SharedFindings;
 use crate::routes::route_drain::RouteDrain;
 use crate::server::local_server::LocalServer;
@@ -42,6 +43,7 @@ pub(crate) struct Context {
     pub(crate) record: RecordClient,
     pub(crate) protocol: ProtocolReader,
     pub(crate) channel: Channel,
+    pub(crate) proxies: Proxies,
     pub(crate) calls: Calls,
     pub(crate) backups: Arc<BackupContext>,
     pub(crate) databases: ManagedDatabases,

@@ -77,7 +77,10 @@ pub(crate) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::
 
 async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     let began = clock::now();
-    let awaited = match prepare_stop(context).await {
+    let session = prepare_stop(context).await;
+    // Proxies hold their clients from here on, so this comes after everything slow.
+    let _holding = context.proxies.hold_transactions().await;
+    let awaited = match async { find_awaited_processes(&session?).await }.await {
         Ok(awaited) => awaited,
         Err(error) => {
             tracing::info!(
@@ -110,9 +113,8 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes checkpoints and pauses archiving. Returns `None` on a standby. On a primary, looks up the
-/// walsenders and the checkpointer now, because a stopping server accepts no queries.
-async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcesses>> {
+/// Writes checkpoints and pauses archiving.
+async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
     super::checkpoint_before_stop::write_until_short(context).await?;
     let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
     let facts = context.server.facts.get();
@@ -121,27 +123,33 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
     {
         tracing::info!(error = telemetry::report(&error), "archiving could not be paused before the stop");
     }
-    if in_recovery(&session).await? {
+    Ok(session)
+}
+
+/// Returns `None` on a standby. On a primary, looks up the walsenders and the checkpointer now, because a
+/// stopping server accepts no queries.
+async fn find_awaited_processes(session: &Session) -> anyhow::Result<Option<AwaitedProcesses>> {
+    if in_recovery(session).await? {
         return Ok(None);
     }
-    let written = flush_position(&session).await?;
+    let written = flush_position(session).await?;
     let since = clock::now();
     // A streaming walsender may have no `sent` position. It is then neither stuck nor keeping up (P14).
     let is_stuck =
         |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at < written);
     let keeps_up =
         |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at >= written);
-    let mut senders = walsenders(&session).await?;
+    let mut senders = walsenders(session).await?;
     while senders.iter().any(is_stuck) && clock::now().since(since) < STUCK_AFTER {
         tokio::time::sleep(POLL_INTERVAL).await;
-        senders = walsenders(&session).await?;
+        senders = walsenders(session).await?;
     }
     let stream = |sender: &WalsenderRow| {
         let (stuck, can_take_over) = (is_stuck(sender), keeps_up(sender) && sender.member().is_some());
         Some(WalsenderProcess { process: ProcessHandle::open(sender.pid)?, stuck, can_take_over })
     };
     let streams = senders.iter().filter_map(stream).collect();
-    let checkpointer = ProcessHandle::open(checkpointer_pid(&session).await?);
+    let checkpointer = ProcessHandle::open(checkpointer_pid(session).await?);
     Ok(Some(AwaitedProcesses { checkpointer, streams }))
 }
 

@@ -1,4 +1,4 @@
-//! The loop's third step: makes the view and the decision known to the peers, the backup tasks and people.
+//! The loop's third step: makes the view and the decision known to peers, proxies, backup tasks and people.
 //!
 //! This step calls no API. [`crate::routes`] writes what the members publish to the cluster's status.
 
@@ -21,6 +21,9 @@ impl Driver {
         now: Instant,
     ) -> Announcement {
         let announcement = self.announce(wanted, view, decision, now);
+        let foreign_name = self.context.cluster_config.get().foreign_server_name;
+        let host = foreign_name.unwrap_or_else(|| self.context.config.host_of(&view.member.name));
+        self.context.proxies.publish(wanted, view, host, self.member_pods.addresses().into_values());
         let findings = self.context.findings.get();
         self.reporter.show_decision(view, decision);
         self.reporter.show_member(
@@ -75,6 +78,8 @@ impl Driver {
         let context = &self.context;
         let obstacle = context.act_progress.lasting_obstacle(now);
         let obstacle = obstacle.as_deref().zip(self.act_slot.running_act());
+        // A failure hides the reasons for which a member is not ready, and those matter more.
+        let proxy_port = findings.proxy_port.as_deref().filter(|_| self.reporter.is_ready());
         let activity = Activity {
             is_initialising: self.act_slot.busy_with() == Some(ServerActionKind::Initialise),
             progress: context.act_progress.text(),
@@ -82,7 +87,8 @@ impl Driver {
                 .map(|(why, act)| (act, why))
                 .or(self.act_slot.repeated_failure(now))
                 .map(|(act, why)| (Failing::Act(act), why))
-                .or(self.crash_loop.failure(now).map(|why| (Failing::Postgres, why))),
+                .or(self.crash_loop.failure(now).map(|why| (Failing::Postgres, why)))
+                .or(proxy_port.map(|why| (Failing::ProxyPort, why))),
         };
         let mut notes = self.reporter.describe_member(view, decision, findings, activity, now);
         notes.parameters_refused_code = context.parameters.refusal_code(&wanted.postgres);

@@ -35,6 +35,7 @@ use crate::peers::Channel;
 use crate::protocol_state::promise::PromiseStore;
 use crate::protocol_state::reader::ProtocolReader;
 use crate::protocol_state::record::RecordClient;
+use crate::proxies::Proxies;
 use crate::reporting::event_sender::EventSender;
 use crate::reporting::findings::SharedFindings;
 use crate::reporting::http::StatusHandle;
@@ -76,6 +77,7 @@ impl Driver {
         tokio::spawn(context.record.clone().read_periodically());
         let probe = PostgresProbe::start(Arc::clone(server));
         volume_monitor::start(Arc::clone(server), context.findings.clone());
+        context.proxies.listen_while_wanted(config, &context.cluster_config, &context.findings);
         backups::start(&context.backups);
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
         Ok(Self {
@@ -129,6 +131,7 @@ async fn open_context(
     });
     Ok(Context {
         parameters: Parameters::load(config.places.state().join("kept").join("parameters.json")),
+        proxies: Proxies::new(Arc::clone(&server)),
         server,
         config,
         cluster_config,

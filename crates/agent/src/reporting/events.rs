@@ -49,6 +49,10 @@ impl ReportedEvents {
         if let Some(volume) = found.volume.as_ref().filter(|_| found.volume != self.findings.volume) {
             event_sender.send_warning(cluster_uid, "VolumeNearlyFull", volume);
         }
+        if let Some(why) = found.proxy_port.as_ref().filter(|_| found.proxy_port != self.findings.proxy_port)
+        {
+            event_sender.send_warning(cluster_uid, "ProxyPortUnavailable", why);
+        }
         self.findings = found;
     }
 

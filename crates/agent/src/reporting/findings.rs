@@ -27,6 +27,7 @@ impl SharedFindings {
                     passwords_differ = findings.passwords_differ,
                     diverged_wal = ?findings.diverged_wal,
                     volume = findings.volume,
+                    proxy_port = findings.proxy_port,
                     many_savepoints = ?findings.many_savepoints,
                     "the warnings about this member have changed"
                 );

@@ -37,6 +37,7 @@ pub(crate) struct Problem {
 pub(crate) enum Failing {
     Act(SlotAct),
     Postgres,
+    ProxyPort,
 }
 
 /// The state of this member in one iteration of the main loop.
@@ -111,6 +112,7 @@ fn describe(seen: Symptoms<'_>) -> Option<Problem> {
         let (kind, what) = match failing {
             Failing::Act(act) => (ProblemCode::OperationFails, act.activity()),
             Failing::Postgres => (ProblemCode::PostgresExits, "PostgreSQL"),
+            Failing::ProxyPort => (ProblemCode::OperationFails, "serving the session proxy"),
         };
         code = Some(kind);
         parts.push(format!("{what} fails: {error}"));

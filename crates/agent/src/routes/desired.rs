@@ -15,6 +15,7 @@ use crate::peers::peer_presence::is_present;
 pub(crate) struct DesiredRoutes {
     pub(crate) write: SliceRoute,
     pub(crate) read: SliceRoute,
+    pub(crate) proxy: Option<SliceRoute>,
     pub(crate) families: Vec<IpFamily>,
 }
 
@@ -41,7 +42,13 @@ pub(crate) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
         .iter()
         .map(|family| if family == IpFamily::V6.as_str() { IpFamily::V6 } else { IpFamily::V4 })
         .collect();
-    DesiredRoutes { write: route(&wanted.services.write), read: route(&wanted.services.read), families }
+    let proxy = wanted.proxy.as_ref().map(|proxy| route(&proxy.service));
+    DesiredRoutes {
+        write: route(&wanted.services.write),
+        read: route(&wanted.services.read),
+        proxy,
+        families,
+    }
 }
 
 /// This member as a leader that serves clients: its gate is open, and `pgwrite` points to it.

@@ -4,6 +4,7 @@
 //! pod that has ended. While the API server is unavailable, the agent keeps the last known addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use ha::MemberName;
 use k8s_openapi::api::core::v1::Pod;
@@ -66,14 +67,16 @@ impl MemberPods {
     }
 
     pub(crate) fn update_peer_addresses(&self) {
-        let peers = self
-            .facts
+        self.channel.set_peers(self.addresses());
+    }
+
+    pub(crate) fn addresses(&self) -> BTreeMap<MemberName, IpAddr> {
+        self.facts
             .borrow()
             .values()
             .filter(|pod| !pod.finished)
             .filter_map(|pod| Some((MemberName(pod.name.clone()), *pod.addresses.first()?)))
-            .collect();
-        self.channel.set_peers(peers);
+            .collect()
     }
 }
 

@@ -111,6 +111,10 @@ impl LocalServer {
         Ok(controldata::read(binaries, &self.layout.data(), CONTROL_FILE_TIMEOUT).await?)
     }
 
+    pub(crate) async fn read_mock_nonce(&self) -> anyhow::Result<Vec<u8>> {
+        Ok(controldata::read_mock_nonce(&self.binaries()?, &self.layout.data(), CONTROL_FILE_TIMEOUT).await?)
+    }
+
     pub(crate) async fn segment_size(&self) -> anyhow::Result<SegmentSize> {
         if let Some(segment) = self.known_segment_size.get() {
             return Ok(*segment);

@@ -157,6 +157,7 @@ async fn probe_running_server(
     wal: &mut OldestWal,
     rejecting: &mut RejectingStandby,
 ) -> Postgres {
+    let run = server.facts.get().run;
     let seen = prober.observe(PROBE_TIMEOUT).await;
     let receiver = match &seen {
         Observation::Standby(standby) if standby.streaming => standby.receiver,
@@ -184,6 +185,11 @@ async fn probe_running_server(
             Postgres::Standby(standby(server, &seen))
         }
         Observation::Primary(seen) => {
+            server.facts.update(|facts| {
+                if facts.run == run {
+                    facts.primary_started = Some(seen.started);
+                }
+            });
             if server.facts.get().first_record.is_none() && !server.acts.is_acting() {
                 // The last step of a promotion sets `first_record`, the position of the new primary's first
                 // WAL record. Here it is unset and no act is running, so the promotion was cancelled or the

@@ -35,6 +35,8 @@ pub(crate) struct ServerFacts {
     pub(crate) stopping: bool,
     /// The `synchronous_standby_names` that are verified to be in effect.
     pub(crate) names: Names,
+    /// The postmaster's start time in Unix microseconds, once the probe has seen the server as a primary.
+    pub(crate) primary_started: Option<i64>,
     /// See [`ha::Primary::first_record`].
     pub(crate) first_record: Option<Lsn>,
     /// See [`ha::Primary::fence_xid`].
@@ -69,6 +71,7 @@ impl ServerFacts {
             closed_by_this_agent: false,
             stopping: false,
             names: Names::Unknown,
+            primary_started: None,
             first_record: None,
             fence_xid: None,
             provisioned: false,

@@ -32,6 +32,9 @@ use super::context::DecisionContext;
 /// - If the leader has stopped but nobody takes over in time, the leader starts again in a new epoch.
 /// - If its pod is terminating, the leader instead stops after this time at the latest, and stays down.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a primary's clean stop waits for session proxies to finish their transactions. The standbys count
+/// this time towards `SWITCHOVER_TIMEOUT`, so it must stay well below that.
+pub const PROXY_QUIET_TIMEOUT: Duration = Duration::from_secs(2);
 const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
 /// How long the other standbys hold back if a user has named the successor. By then the leader has started
 /// again, unless it cannot write the record.

@@ -7,6 +7,7 @@ use ha::Gate;
 use postgres::settings::{GateState, ServerSettings};
 
 use crate::acts::context::Context;
+use crate::proxies::Transition;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between opening the gate and verifying the reload. The verification reloads again, and the
@@ -37,9 +38,10 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         context.promise.update(move |promise| promise.led = Some(led)).await?;
     }
     postgres::tablespaces::refuse(&context.server.layout).await?;
+    let mut opening = Some(context.proxies.begin_opening());
     // From here on clients may connect.
     context.server.facts.update(|facts| facts.gate = Gate::Open);
-    let opened = reload_with_open_gate(context, &settings).await;
+    let opened = reload_with_open_gate(context, &settings, &mut opening).await;
     if opened.is_err() {
         // The gate's state is unknown. Report it as closed, so that the main loop tries to open it again.
         context.server.facts.update(|facts| facts.gate = Gate::Closed);
@@ -89,9 +91,15 @@ impl Drop for ReconfigureOnDrop<'_> {
 }
 
 /// Reloads at once, because clients are waiting, and verifies the reload afterwards.
-async fn reload_with_open_gate(context: &Context, settings: &ServerSettings) -> anyhow::Result<()> {
+async fn reload_with_open_gate(
+    context: &Context,
+    settings: &ServerSettings,
+    opening: &mut Option<Transition<'_>>,
+) -> anyhow::Result<()> {
     settings.write_hba(&context.server.layout).await?;
     context.server.postmaster.reload()?;
+    // Tell the proxies now, because the main loop can be 200 ms late.
+    *opening = None;
     tokio::time::sleep(VERIFY_DELAY).await;
     let session = context.server.session().await?;
     Ok(postgres::gate::open(&context.server.layout, &session, settings, SQL_TIMEOUT).await?)

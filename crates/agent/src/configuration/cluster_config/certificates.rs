@@ -44,10 +44,10 @@ impl CertificateKind {
 }
 
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
-pub(super) struct TlsIdentity {
-    pub(super) certificate: String,
-    pub(super) key: String,
-    pub(super) authority: String,
+pub(crate) struct TlsIdentity {
+    pub(crate) certificate: String,
+    pub(crate) key: String,
+    pub(crate) authority: String,
     /// The host name and the root certificates with which to verify `certificate`. Set only for a server
     /// certificate that the user supplied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,10 +99,14 @@ impl ClusterConfigWatch {
     }
 
     /// The certificate and key with which this member authenticates to its peers.
-    pub(crate) async fn peer_identity(&self) -> anyhow::Result<backup::RemoteIdentity> {
+    pub(crate) async fn peer_certificate(&self) -> anyhow::Result<TlsIdentity> {
         let stored = tokio::fs::read(self.places.identity_path(CertificateKind::Peer)).await;
-        let TlsIdentity { certificate, key, authority, .. } =
-            serde_json::from_slice(&stored.context("reading the peer certificate")?)?;
+        Ok(serde_json::from_slice(&stored.context("reading the peer certificate")?)?)
+    }
+
+    /// [`Self::peer_certificate`] for pgBackRest.
+    pub(crate) async fn peer_identity(&self) -> anyhow::Result<backup::RemoteIdentity> {
+        let TlsIdentity { certificate, key, authority, .. } = self.peer_certificate().await?;
         Ok(backup::RemoteIdentity { certificate, key: backup::Secret::new(key), authority })
     }
 

@@ -25,6 +25,9 @@ pub struct Findings {
     pub diverged_wal: Vec<DivergedWal>,
     /// Set while the volume is nearly full: a message that says what uses the space and what to do.
     pub volume: Option<String>,
+    /// Why the agent cannot listen for session proxies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_port: Option<String>,
 }
 
 impl Findings {

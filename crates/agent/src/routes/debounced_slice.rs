@@ -1,7 +1,7 @@
-//! Decides when the EndpointSlice of `pgread` must be written (K1).
+//! Decides when the EndpointSlice of `pgread` or of the session proxy must be written (K1).
 //!
-//! The readers are the pods that the slice lists. The slice is written at the start of an epoch, and when a
-//! new set of readers has been stable for `DEBOUNCE`. It is also written if another API client has changed or
+//! The targets are the pods that the slice lists. The slice is written at the start of an epoch, and when a
+//! new set of targets has been stable for `DEBOUNCE`. It is also written if another API client has changed or
 //! deleted it.
 
 use std::time::Duration;
@@ -13,68 +13,68 @@ use kubernetes::watch::Lookup;
 
 use super::slice_watches::SliceWatches;
 
-/// How long a set of readers must be stable before it is written. This is also the pause after a write, which
+/// How long a set of targets must be stable before it is written. This is also the pause after a write, which
 /// gives the watch time to deliver the written slice.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct ReadersSlice {
+pub(super) struct DebouncedSlice {
     pub(super) watches: SliceWatches,
     wanted: (Vec<EndpointTarget>, Instant),
-    written: Option<WrittenReaders>,
+    written: Option<WrittenTargets>,
 }
 
-struct WrittenReaders {
+struct WrittenTargets {
     epoch: Epoch,
-    readers: Vec<EndpointTarget>,
+    targets: Vec<EndpointTarget>,
     at: Instant,
 }
 
-impl ReadersSlice {
-    /// Returns the readers to write now, if any.
+impl DebouncedSlice {
+    /// Returns the targets to write now, if any.
     pub(super) fn due(
         &mut self,
         epoch: Epoch,
-        readers: Vec<EndpointTarget>,
+        targets: Vec<EndpointTarget>,
         now: Instant,
     ) -> Option<Vec<EndpointTarget>> {
         let known =
-            self.watches.slices().filter_map(|(family, slice)| slice_has(&slice, epoch, &readers, family));
+            self.watches.slices().filter_map(|(family, slice)| slice_has(&slice, epoch, &targets, family));
         let matches = known.reduce(|one, other| one && other);
-        self.decide(epoch, readers, matches, now)
+        self.decide(epoch, targets, matches, now)
     }
 
-    pub(super) fn set_written(&mut self, epoch: Epoch, readers: Vec<EndpointTarget>, at: Instant) {
-        self.written = Some(WrittenReaders { epoch, readers, at });
+    pub(super) fn set_written(&mut self, epoch: Epoch, targets: Vec<EndpointTarget>, at: Instant) {
+        self.written = Some(WrittenTargets { epoch, targets, at });
     }
 
     fn decide(
         &mut self,
         epoch: Epoch,
-        readers: Vec<EndpointTarget>,
+        targets: Vec<EndpointTarget>,
         matches: Option<bool>,
         now: Instant,
     ) -> Option<Vec<EndpointTarget>> {
-        if self.wanted.0 != readers {
-            self.wanted = (readers.clone(), now);
+        if self.wanted.0 != targets {
+            self.wanted = (targets.clone(), now);
         }
         let due = match &self.written {
             Some(written) if written.epoch == epoch => {
                 let settled = now.since(self.wanted.1.max(written.at)) >= DEBOUNCE;
-                settled && (written.readers != readers || matches == Some(false))
+                settled && (written.targets != targets || matches == Some(false))
             }
             // The first write of an epoch is not delayed, because it replaces what the former leader wrote.
             _ => true,
         };
-        due.then_some(readers)
+        due.then_some(targets)
     }
 }
 
-/// Whether the slice has this epoch and these readers. `None` if the slice has not been read yet.
+/// Whether the slice has this epoch and these targets. `None` if the slice has not been read yet.
 fn slice_has(
     slice: &Lookup<EndpointSlice>,
     epoch: Epoch,
-    readers: &[EndpointTarget],
+    targets: &[EndpointTarget],
     family: IpFamily,
 ) -> Option<bool> {
     let slice = match slice {
@@ -82,9 +82,9 @@ fn slice_has(
         Lookup::Missing => return Some(false),
         Lookup::Known(slice) => SliceState::of(slice.as_ref().clone()),
     };
-    let mut wanted: Vec<(Option<&str>, String)> = readers
+    let mut wanted: Vec<(Option<&str>, String)> = targets
         .iter()
-        .flat_map(|reader| reader.addresses.iter().map(|address| (Some(reader.uid.as_str()), *address)))
+        .flat_map(|target| target.addresses.iter().map(|address| (Some(target.uid.as_str()), *address)))
         .filter(|(_, address)| IpFamily::of(address) == family)
         .map(|(uid, address)| (uid, address.to_string()))
         .collect();
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use crate::fixtures::millis;
 
-    fn reader(uid: &str, address: &str) -> EndpointTarget {
+    fn target(uid: &str, address: &str) -> EndpointTarget {
         EndpointTarget {
             pod: format!("pg-{uid}"),
             uid: uid.to_owned(),
@@ -117,36 +117,32 @@ mod tests {
 
     #[test]
     fn a_set_is_written_once_it_has_settled() {
-        let mut readers = ReadersSlice::default();
-        let (one, two) = (vec![reader("a", "10.0.0.1")], vec![reader("b", "10.0.0.2")]);
+        let mut slice = DebouncedSlice::default();
+        let (one, two) = (vec![target("a", "10.0.0.1")], vec![target("b", "10.0.0.2")]);
         assert_eq!(
-            readers.decide(Epoch(1), one.clone(), None, millis(0)),
+            slice.decide(Epoch(1), one.clone(), None, millis(0)),
             Some(one.clone()),
             "first of a term"
         );
-        readers.set_written(Epoch(1), one.clone(), millis(10));
-        assert_eq!(readers.decide(Epoch(1), one, Some(true), millis(5000)), None);
-        assert_eq!(readers.decide(Epoch(1), two.clone(), Some(false), millis(5000)), None, "just changed");
-        assert_eq!(readers.decide(Epoch(1), two.clone(), Some(false), millis(6000)), Some(two));
+        slice.set_written(Epoch(1), one.clone(), millis(10));
+        assert_eq!(slice.decide(Epoch(1), one, Some(true), millis(5000)), None);
+        assert_eq!(slice.decide(Epoch(1), two.clone(), Some(false), millis(5000)), None, "just changed");
+        assert_eq!(slice.decide(Epoch(1), two.clone(), Some(false), millis(6000)), Some(two));
     }
 
     #[test]
     fn k2_a_slice_that_somebody_else_changed_is_written_again() {
-        let mut readers = ReadersSlice::default();
-        let set = vec![reader("a", "10.0.0.1")];
-        readers.set_written(Epoch(1), set.clone(), millis(0));
-        assert_eq!(
-            readers.decide(Epoch(1), set.clone(), Some(false), millis(900)),
-            None,
-            "the watch may lag"
-        );
-        assert_eq!(readers.decide(Epoch(1), set.clone(), None, millis(9000)), None, "unknown is no change");
-        assert_eq!(readers.decide(Epoch(1), set.clone(), Some(false), millis(9000)), Some(set));
+        let mut slice = DebouncedSlice::default();
+        let set = vec![target("a", "10.0.0.1")];
+        slice.set_written(Epoch(1), set.clone(), millis(0));
+        assert_eq!(slice.decide(Epoch(1), set.clone(), Some(false), millis(900)), None, "the watch may lag");
+        assert_eq!(slice.decide(Epoch(1), set.clone(), None, millis(9000)), None, "unknown is no change");
+        assert_eq!(slice.decide(Epoch(1), set.clone(), Some(false), millis(9000)), Some(set));
     }
 
     #[test]
     fn a_slice_is_compared_by_epoch_uid_and_address() {
-        let set = [reader("a", "10.0.0.1")];
+        let set = [target("a", "10.0.0.1")];
         let slice = |epoch: &str, uid: &str, address: &str| -> Lookup<EndpointSlice> {
             Lookup::Known(Arc::new(
                 serde_json::from_value(serde_json::json!({

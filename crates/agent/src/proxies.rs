@@ -1,0 +1,133 @@
+//! The agent's side of the session proxy: role events, logins, and which proxies are alive.
+//!
+//! While the cluster has a proxy, a thread of its own serves the port for proxies, with its own database
+//! session. So no number of logins can delay the main loop or the probe. The two threads share only the two
+//! watch channels of [`Proxies`]. Proxies have no part in elections, and delay a clean stop by at most
+//! [`PROXY_QUIET_TIMEOUT`]. Tested by `tests/agent/src/proxy.rs`.
+
+mod connection;
+mod heard;
+mod pending_logins;
+mod port;
+mod queries;
+mod role;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::MemberSettings;
+use api::names::ports;
+use ha::{Instant, PROXY_QUIET_TIMEOUT, View};
+use kubernetes::endpoint_slices::EndpointTarget;
+use tokio::sync::watch;
+use wire::proxy::Phase;
+
+use crate::clock;
+use crate::configuration::agent_config::AgentConfig;
+use crate::configuration::cluster_config::ClusterConfigWatch;
+use crate::reporting::findings::SharedFindings;
+use crate::server::local_server::LocalServer;
+use heard::HeardProxies;
+use role::{Role, ServerState, Term};
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Proxies {
+    server: Arc<LocalServer>,
+    role: watch::Sender<Role>,
+    heard: watch::Sender<HeardProxies>,
+}
+
+/// Until this guard is dropped, proxies are told a fixed phase instead of the state of the gate.
+pub(crate) struct Transition<'a>(&'a Proxies);
+
+impl Drop for Transition<'_> {
+    fn drop(&mut self) {
+        self.0.update_role(|role| role.transition = None);
+    }
+}
+
+impl Proxies {
+    pub(crate) fn new(server: Arc<LocalServer>) -> Self {
+        Self { server, role: watch::Sender::default(), heard: watch::Sender::default() }
+    }
+
+    /// Opens and closes the port whenever the settings turn the proxy on and off.
+    pub(crate) fn listen_while_wanted(
+        &self,
+        config: &AgentConfig,
+        cluster_config: &ClusterConfigWatch,
+        findings: &SharedFindings,
+    ) {
+        let port = port::ProxyPort {
+            address: SocketAddr::new(config.peer_listen.ip(), ports::PROXY_EVENTS),
+            proxies: self.clone(),
+            cluster_config: cluster_config.clone(),
+            findings: findings.clone(),
+        };
+        tokio::spawn(port.follow_settings());
+    }
+
+    /// Updates the role events. `host` is the name in PostgreSQL's certificate.
+    pub(crate) fn publish(
+        &self,
+        wanted: &MemberSettings,
+        view: &View,
+        host: String,
+        members: impl Iterator<Item = IpAddr>,
+    ) {
+        self.update_role(|role| {
+            role.cluster_uid = Some(wanted.cluster.uid.clone());
+            role.member.clone_from(&view.member.name.0);
+            role.members = members.map(|address| SocketAddr::new(address, ports::PROXY_EVENTS)).collect();
+            role.term = Term::of(view);
+            role.host = host;
+        });
+        let detection = Duration::from_millis(wanted.failover.detection_ms);
+        self.heard.send_modify(|heard| heard.forget_after(detection, clock::now()));
+    }
+
+    /// The proxies that belong in their Service. Empty until this agent has had time to hear them all.
+    pub(crate) fn serving(&self, now: Instant) -> Vec<EndpointTarget> {
+        self.heard.borrow().serving(now)
+    }
+
+    /// Keeps proxies waiting while the gate is being opened. The gate counts as open before PostgreSQL has
+    /// been told, and would still reject their logins.
+    pub(crate) fn begin_opening(&self) -> Transition<'_> {
+        self.begin_transition(Phase::Closed)
+    }
+
+    /// Makes proxies hold new transactions until the guard is dropped, and waits for their open ones to end.
+    /// Does nothing unless this member serves as the leader.
+    pub(crate) async fn hold_transactions(&self) -> Option<Transition<'_>> {
+        self.update_role(|_| {});
+        self.role.borrow().open_run()?;
+        // The clock gives a number that no earlier process of this agent has used.
+        let began = clock::now();
+        let transition = self.begin_transition(Phase::Stopping(began.0));
+        let mut heard = self.heard.subscribe();
+        let quiet = heard.wait_for(|heard| heard.are_quiet_for(began.0));
+        if tokio::time::timeout(PROXY_QUIET_TIMEOUT, quiet).await.is_err() {
+            tracing::info!("a proxy still has open transactions, which the stop ends");
+        }
+        Some(transition)
+    }
+
+    fn begin_transition(&self, phase: Phase) -> Transition<'_> {
+        self.update_role(|role| role.transition = Some(phase));
+        Transition(self)
+    }
+
+    /// Also takes over the current state of the server. Wakes the connections only if something has changed.
+    fn update_role(&self, change: impl FnOnce(&mut Role)) {
+        let server = ServerState::of(&self.server);
+        self.role.send_if_modified(|role| {
+            let before = role.clone();
+            role.server = server;
+            change(role);
+            *role != before
+        });
+    }
+}

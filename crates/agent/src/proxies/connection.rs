@@ -1,0 +1,97 @@
+//! Serves one authenticated proxy: sends role events, receives its state, and answers its requests.
+//!
+//! A request that needs the database runs as a task, so that it delays no event.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::StreamExt as _;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, timeout};
+use wire::proxy::{FromAgent, FromProxy, Reply, Request, STATE_INTERVAL};
+
+use super::Proxies;
+use super::pending_logins::PendingLogins;
+use super::queries::{Answer, Queries};
+use crate::clock;
+
+/// A proxy sends five messages per second, so this much silence means that the connection is dead.
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many requests of one proxy may wait for the database. The proxy repeats further ones later.
+const MAX_WAITING: usize = 256;
+
+pub(super) async fn serve(
+    number: u64,
+    stream: impl AsyncRead + AsyncWrite,
+    proxies: &Proxies,
+    queries: &Arc<Queries>,
+) -> anyhow::Result<Infallible> {
+    let (reader, mut writer) = tokio::io::split(stream);
+    // The stream keeps a half-read frame while another branch of `select!` runs.
+    let mut messages =
+        pin!(futures::stream::unfold((reader, Vec::new()), |(mut reader, mut buffer)| async {
+            let message = read_message(&mut reader, &mut buffer).await;
+            Some((message, (reader, buffer)))
+        }));
+    let (mut role, mut ticks) = (proxies.role.subscribe(), tokio::time::interval(STATE_INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut waiting, mut logins) = (JoinSet::new(), PendingLogins::default());
+    let event = || {
+        let addresses = proxies.heard.borrow().addresses();
+        proxies.role.borrow().event(addresses).map(FromAgent::Event)
+    };
+    loop {
+        let outgoing = tokio::select! {
+            biased;
+            _ = role.changed() => event(),
+            _ = ticks.tick() => event(),
+            Some(answered) = waiting.join_next() => {
+                let (id, answer) = answered?;
+                let reply = match answer {
+                    Answer::Reply(reply) => reply,
+                    Answer::Login(login) => logins.challenge(id, *login, clock::now()),
+                };
+                Some(FromAgent::Reply { id, reply })
+            }
+            message = messages.next() => match message.context("no more messages")?? {
+                None => None,
+                Some(FromProxy::State(state)) => {
+                    proxies.heard.send_modify(|heard| heard.receive(number, state, clock::now()));
+                    None
+                }
+                Some(FromProxy::Request { id, request: Request::FinishLogin { login, client_final } }) => {
+                    Some(FromAgent::Reply { id, reply: logins.finish(login, &client_final, clock::now()) })
+                }
+                Some(FromProxy::Request { id, .. }) if waiting.len() >= MAX_WAITING => {
+                    Some(FromAgent::Reply { id, reply: Reply::Unavailable })
+                }
+                Some(FromProxy::Request { id, request }) => {
+                    let queries = Arc::clone(queries);
+                    waiting.spawn(async move { (id, queries.answer(request).await) });
+                    None
+                }
+            },
+        };
+        if let Some(message) = outgoing {
+            let frame = wire::frame::encode(&message)?;
+            let write = async {
+                writer.write_all(&frame).await?;
+                writer.flush().await
+            };
+            timeout(IO_TIMEOUT, write).await??;
+        }
+    }
+}
+
+/// `None` for a message that only a newer agent understands.
+async fn read_message(
+    from: &mut (impl AsyncRead + Unpin),
+    buffer: &mut Vec<u8>,
+) -> anyhow::Result<Option<FromProxy>> {
+    let frame = timeout(IO_TIMEOUT, wire::frame::read(from, buffer)).await??;
+    Ok(serde_json::from_slice(frame).ok())
+}

@@ -1,0 +1,127 @@
+//! The proxies that this agent has heard within `failover.detection`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ha::Instant;
+use kubernetes::endpoint_slices::EndpointTarget;
+use wire::proxy::ProxyState;
+
+/// How long proxies may take to notice that the port is open.
+const TIME_TO_CONNECT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct HeardProxies {
+    pub(super) listening_since: Option<Instant>,
+    /// By the number of the connection. A proxy that has reconnected has two entries for a while.
+    by_connection: BTreeMap<u64, HeardProxy>,
+}
+
+#[derive(Debug)]
+struct HeardProxy {
+    state: ProxyState,
+    at: Instant,
+    connected: bool,
+}
+
+impl HeardProxies {
+    pub(super) fn receive(&mut self, connection: u64, state: ProxyState, now: Instant) {
+        self.by_connection.insert(connection, HeardProxy { state, at: now, connected: true });
+    }
+
+    /// The proxy stays in its Service for now, because it may be reconnecting.
+    pub(super) fn disconnect(&mut self, connection: u64) {
+        if let Some(proxy) = self.by_connection.get_mut(&connection) {
+            proxy.connected = false;
+        }
+    }
+
+    pub(super) fn forget_after(&mut self, silence: Duration, now: Instant) {
+        self.by_connection.retain(|_, proxy| now.since(proxy.at) <= silence);
+    }
+
+    /// Terminating proxies are included, because their sessions can still be cancelled.
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.newest().map(|proxy| proxy.state.address).collect()
+    }
+
+    pub(super) fn are_quiet_for(&self, stop: u64) -> bool {
+        self.newest().all(|proxy| !proxy.connected || proxy.state.quiet_for == Some(stop))
+    }
+
+    pub(super) fn serving(&self, now: Instant) -> Vec<EndpointTarget> {
+        if self.listening_since.is_none_or(|since| now.since(since) < TIME_TO_CONNECT) {
+            return Vec::new();
+        }
+        let target = |state: &ProxyState| EndpointTarget {
+            pod: state.pod.clone(),
+            uid: state.pod_uid.clone(),
+            addresses: if state.pod_ips.is_empty() {
+                vec![state.address.ip()]
+            } else {
+                state.pod_ips.clone()
+            },
+            node: state.node.clone(),
+            zone: None,
+        };
+        self.newest().map(|proxy| &proxy.state).filter(|state| state.serving).map(target).collect()
+    }
+
+    /// The last message of each proxy, ordered by UID.
+    fn newest(&self) -> impl Iterator<Item = &HeardProxy> {
+        let mut all: Vec<&HeardProxy> = self.by_connection.values().collect();
+        all.sort_by_key(|proxy| (proxy.connected, proxy.at));
+        all.into_iter().map(|proxy| (&proxy.state.pod_uid, proxy)).collect::<BTreeMap<_, _>>().into_values()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::millis;
+
+    fn state(pod: &str) -> ProxyState {
+        ProxyState {
+            pod: pod.to_owned(),
+            pod_uid: format!("uid-{pod}"),
+            node: "node".to_owned(),
+            address: "10.0.0.1:5432".parse().unwrap(),
+            pod_ips: Vec::new(),
+            serving: true,
+            quiet_for: None,
+        }
+    }
+
+    fn serving(heard: &mut HeardProxies, now: u64) -> Vec<String> {
+        heard.forget_after(Duration::from_secs(2), millis(now));
+        heard.serving(millis(now)).into_iter().map(|target| target.pod).collect()
+    }
+
+    #[test]
+    fn the_service_gets_the_serving_proxies_once_all_had_time_to_connect() {
+        let mut heard = HeardProxies { listening_since: Some(millis(0)), ..HeardProxies::default() };
+        heard.receive(1, state("b"), millis(100));
+        assert!(serving(&mut heard, 1900).is_empty());
+        heard.receive(2, state("a"), millis(1900));
+        heard.disconnect(1);
+        assert_eq!(serving(&mut heard, 2000), ["a", "b"]);
+        assert_eq!(serving(&mut heard, 2200), ["a"]);
+        heard.receive(3, ProxyState { serving: false, ..state("a") }, millis(2300));
+        assert!(serving(&mut heard, 2300).is_empty());
+        assert_eq!(heard.addresses().len(), 1);
+    }
+
+    #[test]
+    fn a_stop_waits_only_for_connected_proxies_and_ignores_reports_for_an_earlier_stop() {
+        let mut heard = HeardProxies::default();
+        assert!(heard.are_quiet_for(7));
+        heard.receive(1, ProxyState { quiet_for: Some(6), ..state("a") }, millis(0));
+        assert!(!heard.are_quiet_for(7));
+        heard.receive(1, ProxyState { quiet_for: Some(7), ..state("a") }, millis(1));
+        heard.receive(2, state("b"), millis(1));
+        assert!(!heard.are_quiet_for(7));
+        heard.disconnect(2);
+        assert!(heard.are_quiet_for(7));
+    }
+}

@@ -1,0 +1,73 @@
+//! The logins of one proxy that wait for their client's proof. A proxy does not report a client that has left,
+//! so their number and age are limited.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ha::Instant;
+use postgres::roles::proxied_login::{PendingLogin, Refusal};
+use session::scram::ClientFinal;
+use wire::proxy::{Key, Reply};
+
+const MAX_LOGINS: usize = 1024;
+/// The default of PostgreSQL's `authentication_timeout`.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+pub(super) struct BegunLogin {
+    pub(super) login: PendingLogin,
+    pub(super) client: IpAddr,
+}
+
+/// Each login with the id of its first request and the time of its challenge. The oldest comes first.
+#[derive(Default)]
+pub(super) struct PendingLogins(VecDeque<(u64, Instant, BegunLogin)>);
+
+impl PendingLogins {
+    pub(super) fn challenge(&mut self, id: u64, begun: BegunLogin, now: Instant) -> Reply {
+        self.0.retain(|(known, at, _)| *known != id && now.since(*at) < MAX_AGE);
+        if self.0.len() >= MAX_LOGINS {
+            self.0.pop_front();
+        }
+        let server_first = begun.login.server_first().to_owned();
+        self.0.push_back((id, now, begun));
+        Reply::Challenge { server_first }
+    }
+
+    pub(super) fn finish(&mut self, id: u64, client_final: &str, now: Instant) -> Reply {
+        let found = self.0.iter().rposition(|(known, at, _)| *known == id && now.since(*at) < MAX_AGE);
+        let Some((_, _, BegunLogin { login, client })) = found.and_then(|index| self.0.remove(index)) else {
+            let message = format!(
+                "the login took more than {} seconds, or {MAX_LOGINS} later ones are under way",
+                MAX_AGE.as_secs()
+            );
+            return Reply::Refused {
+                sqlstate: "53300".to_owned(),
+                message,
+                hint: Some("Connect again.".to_owned()),
+            };
+        };
+        let admitted = ClientFinal::parse(client_final.as_bytes())
+            .map_err(malformed)
+            .and_then(|message| login.finish(message.without_proof, message.nonce, message.proof));
+        match admitted {
+            Ok(admission) => Reply::Admitted {
+                server_final: admission.server_final,
+                client_key: Key(admission.client_key),
+                server_key: Key(admission.server_key),
+            },
+            Err(refusal) => refuse(client, refusal, None),
+        }
+    }
+}
+
+pub(super) fn malformed(error: session::scram::Error) -> Refusal {
+    Refusal::new(error.sqlstate(), error.to_string())
+}
+
+/// Also logs the refusal, because PostgreSQL never sees this login.
+pub(super) fn refuse(client: IpAddr, refusal: Refusal, hint: Option<String>) -> Reply {
+    let Refusal { sqlstate, message, .. } = refusal;
+    tracing::info!(%client, sqlstate, why = message, "refused a login through the proxy");
+    Reply::Refused { sqlstate: sqlstate.to_owned(), message, hint }
+}

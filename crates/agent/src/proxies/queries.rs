@@ -1,0 +1,118 @@
+//! Answers the requests of all proxies that need the database, one at a time and over one session.
+//!
+//! An answer is given only if the same run was open before and after its query.
+
+use std::time::Duration;
+
+use postgres::Session;
+use postgres::roles::proxied_login::{Attempt, LoginError, Logins, Refusal};
+use postgres::server::primary_start_time;
+use tokio::sync::Mutex;
+use wire::proxy::{Reply, Request, Run};
+
+use super::Proxies;
+use super::pending_logins::{BegunLogin, malformed, refuse};
+use crate::configuration::cluster_config::ClusterConfigWatch;
+
+const SQL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request waits for its turn, before the proxy is told to ask again.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest name of a role or database, in bytes.
+const MAX_NAME: usize = 63;
+
+pub(super) enum Answer {
+    Reply(Reply),
+    Login(Box<BegunLogin>),
+}
+
+pub(super) struct Queries {
+    proxies: Proxies,
+    cluster_config: ClusterConfigWatch,
+    state: Mutex<QueryState>,
+}
+
+#[derive(Default)]
+struct QueryState {
+    /// The run that `session` and `logins` belong to.
+    run: Option<Run>,
+    session: Option<Session>,
+    logins: Option<Logins>,
+    is_failing: bool,
+}
+
+impl Queries {
+    pub(super) fn new(proxies: Proxies, cluster_config: ClusterConfigWatch) -> Self {
+        Self { proxies, cluster_config, state: Mutex::default() }
+    }
+
+    pub(super) async fn answer(&self, request: Request) -> Answer {
+        self.try_answer(request).await.unwrap_or(Answer::Reply(Reply::Unavailable))
+    }
+
+    async fn try_answer(&self, request: Request) -> Option<Answer> {
+        let mut state = tokio::time::timeout(QUEUE_TIMEOUT, self.state.lock()).await.ok()?;
+        let run = self.open_run()?;
+        if state.run != Some(run) {
+            *state = QueryState { run: Some(run), ..QueryState::default() };
+        }
+        let answer = self.query(&mut state, run, request).await;
+        // Log only the first failure in a row, because proxies keep asking.
+        if let (Err(error), false) = (&answer, std::mem::replace(&mut state.is_failing, answer.is_err())) {
+            tracing::warn!(error = format!("{error:#}"), "cannot answer a proxy");
+        }
+        answer.ok().flatten().filter(|_| self.open_run() == Some(run))
+    }
+
+    fn open_run(&self) -> Option<Run> {
+        self.proxies.server.postmaster.current_state().pid()?;
+        self.proxies.role.borrow().open_run()
+    }
+
+    async fn query(
+        &self,
+        state: &mut QueryState,
+        run: Run,
+        request: Request,
+    ) -> anyhow::Result<Option<Answer>> {
+        let server = &self.proxies.server;
+        let session = match state.session.take().filter(Session::is_reusable) {
+            Some(session) => session,
+            None => Session::open(&server.layout, SQL_TIMEOUT).await?,
+        };
+        let session = &*state.session.insert(session);
+        match request {
+            Request::ConfirmRun(asked) => {
+                let confirmed = asked == run && primary_start_time(session).await? == Some(run.started);
+                Ok(confirmed.then_some(Answer::Reply(Reply::Confirmed)))
+            }
+            Request::BeginLogin { user, database, client, tls, client_first_bare } => {
+                let logins = match &mut state.logins {
+                    Some(logins) => logins,
+                    none => none.insert(Logins::new(server.read_mock_nonce().await?)),
+                };
+                let begin = async {
+                    if user.len().max(database.len()) > MAX_NAME {
+                        let why = format!("the name of the user or database is longer than {MAX_NAME} bytes");
+                        return Err(Refusal::new("08P01", why).into());
+                    }
+                    let client_nonce = session::scram::client_nonce(&client_first_bare).map_err(malformed)?;
+                    let (user, database, client_first_bare) = (&*user, &*database, &*client_first_bare);
+                    let attempt =
+                        Attempt { user, database, address: client, tls, client_first_bare, client_nonce };
+                    logins.begin(session, attempt).await
+                };
+                match begin.await {
+                    Ok(login) => Ok(Some(Answer::Login(Box::new(BegunLogin { login, client })))),
+                    Err(LoginError::Refused(refusal)) => {
+                        let service = self.cluster_config.settings()?.services.write.clone();
+                        let hint = (refusal.needs_direct_connection)
+                            .then(|| format!("Connect to the Service {service}, which bypasses the proxy."));
+                        Ok(Some(Answer::Reply(refuse(client, refusal, hint))))
+                    }
+                    Err(error) => Err(error.into()),
+                }
+            }
+            Request::FinishLogin { .. } => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! What this member tells proxies about its role.
+
+use std::net::SocketAddr;
+
+use api::names::ports;
+use ha::{Epoch, Gate, RecordView, Timeline, View};
+use wire::proxy::{Leader, Phase, RoleEvent, Run};
+
+use crate::server::local_server::LocalServer;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Role {
+    /// `None` until the main loop has run once.
+    pub(super) cluster_uid: Option<String>,
+    pub(super) member: String,
+    pub(super) members: Vec<SocketAddr>,
+    pub(super) host: String,
+    pub(super) term: Option<Term>,
+    pub(super) server: ServerState,
+    /// The phase that a running act has set.
+    pub(super) transition: Option<Phase>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Term {
+    epoch: Epoch,
+    timeline: Timeline,
+}
+
+impl Term {
+    /// `None` unless the newest known record names this life as the leader. An agent that restarts without the
+    /// API server knows only the record in its promise.
+    pub(super) fn of(view: &View) -> Option<Self> {
+        let record = match &view.record {
+            RecordView::Known { record, .. } => record.as_ref(),
+            _ => view.promise.last_record.as_ref()?,
+        };
+        let leader = record.leader.as_ref()?;
+        (leader.member() == view.member && leader.boot == view.boot)
+            .then_some(Self { epoch: record.epoch, timeline: record.timeline })
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) enum ServerState {
+    #[default]
+    NoPrimary,
+    /// The server admits clients, but was not seen as a primary yet. A restarted agent begins here.
+    Unknown,
+    Primary(Run, Gate),
+}
+
+impl ServerState {
+    pub(super) fn of(server: &LocalServer) -> Self {
+        let facts = server.facts.get();
+        match (server.postmaster.current_state().pid(), facts.primary_started, facts.gate) {
+            (None, ..) | (_, None, Gate::Closed) => Self::NoPrimary,
+            (_, None, Gate::Open) => Self::Unknown,
+            (_, Some(started), gate) => Self::Primary(Run { boot: server.postmaster.boot(), started }, gate),
+        }
+    }
+}
+
+impl Role {
+    pub(super) fn event(&self, proxies: Vec<SocketAddr>) -> Option<RoleEvent> {
+        let (member, members) = (self.member.clone(), self.members.clone());
+        Some(RoleEvent {
+            cluster_uid: self.cluster_uid.clone()?,
+            member,
+            members,
+            proxies,
+            leader: self.leader(),
+        })
+    }
+
+    pub(super) fn open_run(&self) -> Option<Run> {
+        self.leader().filter(|leader| leader.phase == Phase::Open)?.run
+    }
+
+    fn leader(&self) -> Option<Leader> {
+        let Term { epoch, timeline } = self.term?;
+        let (run, phase) = match self.server {
+            // Say nothing, because `Closed` would make the proxies hold requests that the server could answer.
+            ServerState::Unknown => return None,
+            ServerState::NoPrimary => (None, Phase::Closed),
+            ServerState::Primary(run, Gate::Closed) => (Some(run), Phase::Closed),
+            ServerState::Primary(run, Gate::Open) => (Some(run), self.transition.unwrap_or(Phase::Open)),
+        };
+        Some(Leader { epoch, run, timeline, phase, port: ports::POSTGRES, host: self.host.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ha::Boot;
+
+    use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn only_the_life_that_the_record_names_leads() {
+        let mut view = fixtures::view(fixtures::record(0, 4), fixtures::primary(Gate::Open));
+        let term = Some(Term { epoch: Epoch(4), timeline: Timeline(1) });
+        assert_eq!(Term::of(&view), term);
+        view.promise.last_record = Some(fixtures::record(0, 4));
+        view.record = fixtures::known(fixtures::record(1, 5));
+        assert_eq!(Term::of(&view), None);
+        view.record = RecordView::Missing;
+        assert_eq!(Term::of(&view), term);
+        view.boot = Boot(99);
+        assert_eq!(Term::of(&view), None);
+    }
+
+    #[test]
+    fn the_phase_follows_the_server_unless_an_act_has_set_one() {
+        let (run, stopping) = (Run { boot: Boot(1), started: 2 }, Some(Phase::Stopping(3)));
+        let term = Some(Term { epoch: Epoch(4), timeline: Timeline(1) });
+        for (server, transition, phase) in [
+            (ServerState::Unknown, None, None),
+            (ServerState::NoPrimary, stopping, Some(Phase::Closed)),
+            (ServerState::Primary(run, Gate::Closed), None, Some(Phase::Closed)),
+            (ServerState::Primary(run, Gate::Open), Some(Phase::Closed), Some(Phase::Closed)),
+            (ServerState::Primary(run, Gate::Open), stopping, stopping),
+            (ServerState::Primary(run, Gate::Open), None, Some(Phase::Open)),
+        ] {
+            let role = Role { term, server, transition, ..Role::default() };
+            assert_eq!(role.leader().map(|leader| leader.phase), phase, "{role:?}");
+            assert_eq!(role.open_run().is_some(), phase == Some(Phase::Open), "{role:?}");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Tests of the session proxy with real agents and PostgreSQL servers. Each test has a cluster of its own.
+//!
+//! Arguments after `proxy` choose the tests whose names contain them. `--all` adds the long ones.
+
+mod agent_port;
+mod clients;
+mod failover;
+mod fixture;
+mod logins;
+mod subscriber;
+mod switchover;
+pub(crate) mod with_proxy;
+
+use std::process::ExitCode;
+use std::time::Instant;
+
+use futures::StreamExt as _;
+use futures::future::LocalBoxFuture;
+
+use crate::test_cluster::postgres_binaries;
+use fixture::ProxiedCluster;
+
+/// With this first argument, the test program is `matriarch-proxy`.
+pub(crate) const PROCESS: &str = "proxy-process";
+
+type Test = for<'a> fn(&'a ProxiedCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
+
+const TESTS: &[(&str, Test)] = &[
+    ("role-events", |it| Box::pin(agent_port::events_follow_the_leader(it))),
+    ("failover", |it| Box::pin(failover::sessions_are_carried_or_ended(it))),
+    ("switchover", |it| Box::pin(switchover::short_transactions_see_no_error(it))),
+    ("port-and-slices", |it| Box::pin(agent_port::port_and_slices_follow_the_proxies(it))),
+    ("logins", |it| Box::pin(logins::the_clients_address_is_judged(it))),
+];
+/// These run only with `--all`, or when they are chosen by name.
+const LONG_TESTS: &[(&str, Test)] = &[("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it)))];
+/// The tests mostly wait, so several run at once.
+const AT_ONCE: usize = 3;
+/// The first test runs its cluster in the loopback network `127.1.<number>.0/24`, the others in the next ones.
+const FIRST_NETWORK: u8 = 100;
+
+pub(crate) fn main() -> ExitCode {
+    let binaries = &postgres_binaries();
+    let (all, words): (Vec<_>, Vec<_>) = std::env::args().skip(2).partition(|word| word == "--all");
+    let long = if all.is_empty() && words.is_empty() { &[] } else { LONG_TESTS };
+    let is_chosen = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word));
+    let tests = (FIRST_NETWORK..=u8::MAX).zip(TESTS.iter().chain(long));
+    let runs = futures::stream::iter(tests.filter(|(_, (name, _))| is_chosen(name))).map(
+        |(network, (name, test))| async move {
+            let (cluster, start) = (ProxiedCluster::new(network, binaries).await, Instant::now());
+            let outcome = tokio::time::timeout(fixture::TEST_TIMEOUT, test(&cluster)).await;
+            cluster.report(name, start, &outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("it hangs"))))
+        },
+    );
+    let results: Vec<bool> = runtime().block_on(runs.buffer_unordered(AT_ONCE).collect());
+    let failed = results.iter().filter(|passed| !**passed).count();
+    println!("{} passed, {failed} failed", results.len() - failed);
+    if failed == 0 && !results.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
+}

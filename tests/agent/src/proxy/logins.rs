@@ -1,0 +1,89 @@
+//! Tests logins through a real proxy and agent. `crates/postgres/tests/servers/proxied_login.rs` has the
+//! comparison with PostgreSQL for every kind of line and role.
+
+use std::net::Ipv4Addr;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
+use tokio_postgres::Config;
+use wire::proxy::{Phase, Reply, Request};
+
+use super::clients::{SqlClient, sqlstate};
+use super::fixture::{PASSWORD, ProxiedCluster};
+use super::subscriber::Subscriber;
+
+pub(super) async fn the_clients_address_is_judged(cluster: &ProxiedCluster) -> Result<()> {
+    let hba = [
+        "host all app 127.0.0.2/32 reject",
+        "hostssl all app 127.0.0.3/32 md5",
+        "host all all 127.0.0.0/31 md5",
+    ];
+    cluster.change_settings(&json!({"postgres": {"hba": hba}}));
+    cluster.start_leader().await?;
+    let proxy = cluster.start_proxy(0, &[]).await?;
+    for (host, user, password, database, expected) in [
+        (1, "app", PASSWORD, "app", "00000"),
+        (2, "app", PASSWORD, "app", "28000"),
+        (3, "app", PASSWORD, "app", "28000"),
+        (1, "app", "wrong", "app", "28P01"),
+        (1, "nobody", PASSWORD, "app", "28P01"),
+        (1, "app", PASSWORD, "missing", "3D000"),
+        (1, "app", PASSWORD, "template0", "55000"),
+    ] {
+        let from = Ipv4Addr::new(127, 0, 0, host);
+        let mut config = Config::new();
+        config.user(user).password(password).dbname(database);
+        for to in [cluster.direct()?, proxy.address] {
+            let got = sqlstate(SqlClient::connect_from(from, to, &config).await)?;
+            ensure!(got == expected, "{user} in {database} from {from} to {to}: {got} instead of {expected}");
+        }
+    }
+    // A login survives the loss of the session in which the agent looks roles up.
+    let end_sessions =
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'matriarch'";
+    cluster.admin().await?.batch_execute(end_sessions).await?;
+    ensure!(cluster.client().await?.text("SELECT current_user").await? == "app");
+    Ok(())
+}
+
+/// Clients that never finish their login cost the agent a bounded amount of memory, and delay no event.
+pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Result<()> {
+    const AT_ONCE: usize = 2000;
+    const MORE_THAN_THE_LIMIT: usize = 1025;
+    cluster.start_leader().await?;
+    let mut proxy = Subscriber::connect(cluster, "pg-0", 1).await?;
+    let run = proxy.leader(|leader| leader.phase == Phase::Open).await?.run.context("no run")?;
+    let begin = |user: &str| Request::BeginLogin {
+        user: user.to_owned(),
+        database: "app".to_owned(),
+        client: Ipv4Addr::LOCALHOST.into(),
+        tls: true,
+        client_first_bare: "n=,r=abc".to_owned(),
+    };
+    let (mut begun, mut deferred) = (Vec::new(), 0);
+    while begun.len() < MORE_THAN_THE_LIMIT {
+        (0..AT_ONCE).try_for_each(|_| proxy.send(begin("app")))?;
+        for _ in 0..AT_ONCE {
+            match proxy.next_reply().await? {
+                (id, Reply::Challenge { .. }) => begun.push(id),
+                (_, Reply::Unavailable) => deferred += 1,
+                other => anyhow::bail!("{other:?}"),
+            }
+        }
+    }
+    ensure!(deferred > 0, "the agent queued {AT_ONCE} requests");
+    let finish = |login| Request::FinishLogin { login, client_final: "c=biws,r=abc,p=AAAA".to_owned() };
+    let (oldest, newest) = (begun[0], begun[begun.len() - 1]);
+    for (request, expected) in [
+        (finish(oldest), "53300"),
+        (finish(newest), "28P01"),
+        (finish(newest), "53300"),
+        (begin("a\0b"), "28000"),
+        (begin(&"a".repeat(64)), "08P01"),
+    ] {
+        let reply = proxy.ask(request).await?;
+        ensure!(matches!(&reply, Reply::Refused { sqlstate, .. } if sqlstate == expected), "{reply:?}");
+    }
+    ensure!(proxy.ask(Request::ConfirmRun(run)).await? == Reply::Confirmed);
+    Ok(())
+}
