@@ -35,7 +35,9 @@ impl Exchange {
 impl Session {
     /// Begins the exchange that is due, if the connection is free for it.
     pub(super) fn keep_state_known(&mut self, step: &mut Step<'_>) {
-        if self.exchange.is_some() || self.request.is_open {
+        // A `COPY` can fail while one of its messages is half sent.
+        let is_inside_message = self.client_tail.size > 0 && self.client_tail.is_passed_on;
+        if self.exchange.is_some() || self.request.is_open || is_inside_message {
             return;
         }
         match self.link {

@@ -56,6 +56,7 @@ impl Session {
                 }
                 self.client_tail.size -= count;
                 self.inbox.consume(count);
+                self.keep_state_known(step);
                 continue;
             }
             match self.send_next(step) {
