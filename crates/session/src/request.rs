@@ -123,6 +123,11 @@ impl Request {
         self.unanswered.back().is_some_and(Unanswered::ends_request)
     }
 
+    /// Whether the next `ReadyForQuery` is not the last, because the proxy has added a Sync.
+    pub(crate) fn has_sync_behind_query(&self) -> bool {
+        self.unanswered.len() == 2 && matches!(self.unanswered.front(), Some(Unanswered::Query))
+    }
+
     /// The newest Parse of this name that is not answered yet.
     pub(crate) fn unanswered_parse(&self, name: &[u8]) -> Option<&Rc<Parsed>> {
         self.unanswered.iter().rev().find_map(|message| match message {

@@ -129,6 +129,11 @@ impl Session {
             }
             b'N' => !self.request.unanswered.front().is_some_and(Unanswered::is_own),
             b'E' => self.follow_error(body, step),
+            b'Z' if self.request.has_sync_behind_query() => {
+                self.request.unanswered.pop_front();
+                self.prepared.remove(b"");
+                false
+            }
             b'Z' => {
                 self.finish_request(Status::read(body), step);
                 true

@@ -225,14 +225,22 @@ impl Session {
                 | Unanswered::CloseStatement(_)
                 | Unanswered::Sync
         );
+        // Since PostgreSQL 18, a Query does not end a transaction that an Execute has begun, as that of
+        // `guard_read` has.
+        let needs_sync = tag == b'Q' && self.request.attempt == Attempt::AgainReadOnly;
         self.request.unanswered.push_back(message);
-        if self.request.flow == Flow::Paused {
-            // The Flush of a pause must follow the message that it waits for.
-            message::write(&mut step.output.to_server, tag, |out| out.extend_from_slice(body));
-            self.pause(step);
-            return Some(Route::Drop);
+        if !needs_sync && self.request.flow != Flow::Paused {
+            return Some(Route::Send);
         }
-        Some(Route::Send)
+        // The proxy's Sync or Flush must follow the client's message.
+        message::write(&mut step.output.to_server, tag, |out| out.extend_from_slice(body));
+        if needs_sync {
+            message::sync(&mut step.output.to_server);
+            self.request.unanswered.push_back(Unanswered::Sync);
+        } else {
+            self.pause(step);
+        }
+        Some(Route::Drop)
     }
 
     // Each `note_` function returns `None` if the message must wait.
