@@ -81,6 +81,7 @@ impl Prepared {
         self.statements.get(name)
     }
 
+    /// Beyond the limit, the text is dropped. The rest is a fraction of what the server keeps for a statement.
     pub(crate) fn insert(&mut self, parsed: Rc<Parsed>) {
         self.remove(&parsed.name);
         if self.size + parsed.size() > limits::STATE {

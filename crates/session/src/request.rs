@@ -78,6 +78,8 @@ pub(crate) struct Effects {
     pub writes: bool,
     pub may_define: bool,
     pub dirties: bool,
+    /// There were too many for [`Request::changes`].
+    pub has_unlisted_changes: bool,
     pub knowledge: Knowledge,
 }
 
@@ -88,6 +90,8 @@ pub(crate) struct Request {
     pub is_open: bool,
     pub attempt: Attempt,
     pub unanswered: VecDeque<Unanswered>,
+    /// The bytes of the Parse messages since `unanswered` was last empty.
+    pub parsed_bytes: usize,
     pub flow: Flow,
     /// Somebody waits for the answers so far, so they are not withheld.
     pub is_flushed: bool,
@@ -177,10 +181,10 @@ impl Request {
         } else if hides_setting {
             effects.knowledge = effects.knowledge.max(Knowledge::HiddenSetting);
         }
-        if self.changes.len() < crate::limits::CHANGES {
+        if self.changes.len() + statement.changes.len() <= crate::limits::CHANGES {
             self.changes.extend_from_slice(&statement.changes);
         } else {
-            effects.dirties |= !statement.changes.is_empty();
+            (effects.dirties, effects.has_unlisted_changes) = (true, true);
         }
         self.deallocates.extend(statement.deallocates.iter().cloned());
     }

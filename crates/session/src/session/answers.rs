@@ -197,7 +197,7 @@ impl Session {
             request.is_answered = true;
         }
         if request.unanswered.is_empty() {
-            (request.flow, request.is_flushed) = (Flow::Free, false);
+            (request.flow, request.is_flushed, request.parsed_bytes) = (Flow::Free, false, 0);
             if !request.does_work && self.client_tail.size == 0 {
                 self.inbox.mark();
             }

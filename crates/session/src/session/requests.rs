@@ -158,7 +158,9 @@ impl Session {
             self.request.open(self.status);
             self.inbox.mark();
         }
-        if self.request.unanswered.len() >= limits::UNANSWERED && tag != b'S' {
+        let request = &self.request;
+        let is_full = request.unanswered.len() >= limits::UNANSWERED || request.parsed_bytes > limits::ANSWER;
+        if is_full && tag != b'S' && !request.unanswered.is_empty() {
             return Some(self.pause(step));
         }
         None
@@ -269,7 +271,11 @@ impl Session {
         // The server must know the name to refuse it as a duplicate.
         let is_ready =
             (name.is_empty() || self.ensure_parsed(name, step)) && self.ensure_used(&statement, step);
-        is_ready.then(|| Unanswered::Parse(Parsed::new(name, text, types, statement)))
+        if !is_ready {
+            return None;
+        }
+        self.request.parsed_bytes += text.map_or(0, <[u8]>::len) + types.len();
+        Some(Unanswered::Parse(Parsed::new(name, text, types, statement)))
     }
 
     fn note_bind(&mut self, portal: &[u8], name: &[u8], step: &mut Step<'_>) -> Option<Unanswered> {
@@ -382,10 +388,11 @@ impl Session {
     fn classify(&self, text: Option<&[u8]>) -> Statement {
         // The server reports a changed setting only at the end of the request.
         let is_unchanged = |name: &[u8]| {
-            !self.request.changes.iter().any(|change| match change {
-                Change::Set { setting, .. } => setting == name,
-                other => matches!(other, Change::ResetAll | Change::DiscardAll),
-            })
+            !self.request.effects.has_unlisted_changes
+                && !self.request.changes.iter().any(|change| match change {
+                    Change::Set { setting, .. } => setting == name,
+                    other => matches!(other, Change::ResetAll | Change::DiscardAll),
+                })
         };
         let dialect = Dialect {
             standard_strings: self.dialect.standard_strings.filter(|_| is_unchanged(STANDARD_STRINGS)),
