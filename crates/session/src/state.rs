@@ -10,6 +10,8 @@ use crate::rules::{Rule, Rules};
 use crate::sql::{Change, Name};
 use crate::{internal, limits};
 
+const CENSUS_ATTEMPTS: usize = 4;
+
 /// How well the proxy knows a session's state, from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Knowledge {
@@ -30,6 +32,7 @@ pub(crate) struct State {
     knowledge: Knowledge,
     dirty: bool,
     census_due: bool,
+    failed_censuses: usize,
 }
 
 impl State {
@@ -136,8 +139,14 @@ impl State {
         internal::run(out, internal::CENSUS.as_bytes(), &[&names]);
     }
 
-    /// `None` if the census has failed. The next one is then taken after the next change, not at once.
+    /// A late cancel request can hit a census. But one that always fails must not follow every request.
+    pub(crate) fn retry_census(&mut self) {
+        self.census_due |= self.dirty && self.failed_censuses < CENSUS_ATTEMPTS;
+    }
+
+    /// `None` if the census has failed.
     pub(crate) fn finish_census(&mut self, census: Option<Census>) {
+        self.failed_censuses = if census.is_some() { 0 } else { self.failed_censuses + 1 };
         self.dirty = census.is_none();
         self.census = census.unwrap_or_default();
         self.changes.clear();

@@ -333,6 +333,7 @@ impl Session {
         }
         self.status = status;
         self.apply_effects(has_committed || !self.holds(Rule::ChangesNeedCommit), step);
+        self.state.retry_census();
         self.request.reset();
         self.inbox.unmark();
     }
