@@ -68,6 +68,7 @@ pub(crate) enum Attempt {
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Effects {
     pub statements: usize,
+    pub portals: usize,
     /// Whether a transaction block is open behind the last statement, if none fails.
     pub in_block: bool,
     pub begins: bool,

@@ -40,7 +40,8 @@ fn look_ahead(bytes: &[u8], withhold: bool) -> Ahead {
         }
         let start = end;
         end += size;
-        if end > limits::BUFFER {
+        // An error or a notice may be the server's last, so a small one is read first.
+        if end > limits::BUFFER && !(matches!(tag, b'E' | b'N') && size <= limits::BUFFER) {
             return Ahead::Release(end);
         }
         let Some(body) = bytes.get(start + HEADER..end) else { break };
@@ -321,7 +322,12 @@ impl Session {
         let has_only_begun = match self.block {
             _ if status != Status::InBlock => false,
             Block::Begun => !request.does_work,
-            _ => self.status == Status::Idle && effects.begins && effects.statements == 1,
+            _ => {
+                self.status == Status::Idle
+                    && effects.begins
+                    && effects.statements == 1
+                    && effects.portals <= 1
+            }
         };
         if has_only_begun && !self.begin.is_empty() {
             self.block = Block::Begun;

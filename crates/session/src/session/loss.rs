@@ -9,7 +9,7 @@ use super::answers::{is_fatal, is_last_warning};
 use super::{Block, Link, Session, Skip, Step};
 use crate::failure::{Failure, Obstacle};
 use crate::io::{Action, Occurrence, Phase, Primary, RunId};
-use crate::message::{self, HEADER, Severity, Status};
+use crate::message::{self, Header, Severity, Status};
 use crate::request::Attempt;
 use crate::rules::Rule;
 
@@ -241,7 +241,10 @@ impl Session {
             _ => {}
         }
         let is_waiting = match &self.exchange {
-            Some(exchange) => !exchange.opens_block() && self.inbox.unsent().len() >= HEADER,
+            Some(exchange) => {
+                let next = Header::read(self.inbox.unsent()).filter(|_| self.client_tail.size == 0);
+                !exchange.opens_block() && next.is_some_and(|next| !matches!(next.tag, b'd' | b'c' | b'f'))
+            }
             None => self.held_since.is_some(),
         };
         if !is_waiting || self.skip != Skip::Nothing || self.is_inside_answer() {

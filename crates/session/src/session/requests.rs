@@ -67,7 +67,8 @@ impl Session {
         }
         // As on a direct connection, what a client sent before it left still runs. But it waits for no primary.
         let unsent = self.inbox.unsent();
-        if self.is_client_closed && (unsent.len() < bytes_needed(unsent) || self.held_since.is_some()) {
+        let has_work = unsent.len() >= bytes_needed(unsent) && unsent.first() != Some(&b'X');
+        if self.is_client_closed && (!has_work || self.held_since.is_some()) {
             self.close(step);
         }
     }
@@ -288,6 +289,7 @@ impl Session {
         }
         self.guard_read(&parsed.statement, step);
         self.prepared.set_portal(portal, Some(parsed));
+        self.request.effects.portals += 1;
         Some(Unanswered::Bind)
     }
 
