@@ -41,7 +41,7 @@ fn look_ahead(bytes: &[u8], withhold: bool) -> Ahead {
         let start = end;
         end += size;
         // An error or a notice may be the server's last, so a small one is read first.
-        if end > limits::BUFFER && !(matches!(tag, b'E' | b'N') && size <= limits::BUFFER) {
+        if end > limits::BUFFER && !(matches!(tag, b'E' | b'N') && start.max(size) <= limits::BUFFER) {
             return Ahead::Release(end);
         }
         let Some(body) = bytes.get(start + HEADER..end) else { break };
