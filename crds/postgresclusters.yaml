@@ -829,9 +829,9 @@ spec:
                     default: true
                     description: |-
                       Whether to create the policy. It admits only members and the operator to the agents' port 8009. If
-                      standbys make backups, the same holds for pgBackRest's port 8010. The liveness port 8007 is closed to
-                      all pods, and all other ports stay open. The policy is not created while another NetworkPolicy selects
-                      the members.
+                      standbys make backups, the same holds for pgBackRest's port 8010. With `spec.proxy`, only proxies reach
+                      port 8011. The liveness port 8007 is closed to all pods, and all other ports stay open. The policy is not
+                      created while another NetworkPolicy selects the members.
                     type: boolean
                 type: object
               paused:
@@ -904,6 +904,664 @@ spec:
                     - network
                     type: string
                 type: object
+              proxy:
+                description: |-
+                  Adds the Service `<cluster>-pgproxy`, whose sessions continue through switchovers and failovers. Write
+                  `{}` for the defaults. Adding or removing this field leaves direct connections alone.
+                properties:
+                  default:
+                    default: false
+                    description: |-
+                      Whether the ordinary keys in the Secrets of logins, such as `host` and `uri`, name the proxy too. Before
+                      you remove the proxy, write false and restart the applications that have read these keys.
+                    type: boolean
+                  holdTimeout:
+                    default: 30s
+                    description: How long a login or a statement waits for a primary before it fails.
+                    maxLength: 32
+                    minLength: 2
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'proxy.holdTimeout: write a duration from 1s to 10m, such as 30s'
+                      rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('1s') && duration(self) <= duration('10m')
+                  replicas:
+                    default: 2
+                    description: Number of proxies. Each uses at most one core.
+                    format: int32
+                    maximum: 32.0
+                    minimum: 1.0
+                    type: integer
+                  resources:
+                    description: Resources of a proxy. When left out, it requests 100m of CPU and 64Mi of memory, and has no limits.
+                    properties:
+                      limits:
+                        additionalProperties:
+                          maxItems: 0
+                          maxLength: 24
+                          maxProperties: 0
+                          minItems: 1
+                          minProperties: 1
+                          pattern: ^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: Limits that the kernel enforces. Exceeding the memory limit kills the whole container.
+                        maxProperties: 16
+                        type: object
+                      requests:
+                        additionalProperties:
+                          maxItems: 0
+                          maxLength: 24
+                          maxProperties: 0
+                          minItems: 1
+                          minProperties: 1
+                          pattern: ^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: Resources that the scheduler reserves for the container.
+                        maxProperties: 16
+                        type: object
+                    type: object
+                  scheduling:
+                    description: |-
+                      Where proxies may run. By default, they are spread over nodes and zones, and prefer nodes without
+                      members. `spec.scheduling` does not apply to them.
+                    properties:
+                      affinity:
+                        description: Node affinity, pod affinity and pod anti-affinity of the pods.
+                        properties:
+                          nodeAffinity:
+                            properties:
+                              preferredDuringSchedulingIgnoredDuringExecution:
+                                items:
+                                  properties:
+                                    preference:
+                                      properties:
+                                        matchExpressions:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                        matchFields:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                      type: object
+                                    weight:
+                                      format: int32
+                                      type: integer
+                                  required:
+                                  - preference
+                                  - weight
+                                  type: object
+                                maxItems: 64
+                                type: array
+                              requiredDuringSchedulingIgnoredDuringExecution:
+                                properties:
+                                  nodeSelectorTerms:
+                                    items:
+                                      properties:
+                                        matchExpressions:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                        matchFields:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                      type: object
+                                    maxItems: 64
+                                    type: array
+                                required:
+                                - nodeSelectorTerms
+                                type: object
+                            type: object
+                          podAffinity:
+                            properties:
+                              preferredDuringSchedulingIgnoredDuringExecution:
+                                items:
+                                  properties:
+                                    podAffinityTerm:
+                                      properties:
+                                        labelSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  operator:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    maxItems: 64
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              maxItems: 64
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                maxLength: 1024
+                                                type: string
+                                              maxProperties: 64
+                                              type: object
+                                          type: object
+                                        matchLabelKeys:
+                                          items:
+                                            maxLength: 1024
+                                            type: string
+                                          maxItems: 64
+                                          type: array
+                                        mismatchLabelKeys:
+                                          items:
+                                            maxLength: 1024
+                                            type: string
+                                          maxItems: 64
+                                          type: array
+                                        namespaceSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  operator:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    maxItems: 64
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              maxItems: 64
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                maxLength: 1024
+                                                type: string
+                                              maxProperties: 64
+                                              type: object
+                                          type: object
+                                        namespaces:
+                                          items:
+                                            maxLength: 1024
+                                            type: string
+                                          maxItems: 64
+                                          type: array
+                                        topologyKey:
+                                          maxLength: 1024
+                                          type: string
+                                      required:
+                                      - topologyKey
+                                      type: object
+                                    weight:
+                                      format: int32
+                                      type: integer
+                                  required:
+                                  - podAffinityTerm
+                                  - weight
+                                  type: object
+                                maxItems: 64
+                                type: array
+                              requiredDuringSchedulingIgnoredDuringExecution:
+                                items:
+                                  properties:
+                                    labelSelector:
+                                      properties:
+                                        matchExpressions:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            maxLength: 1024
+                                            type: string
+                                          maxProperties: 64
+                                          type: object
+                                      type: object
+                                    matchLabelKeys:
+                                      items:
+                                        maxLength: 1024
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                    mismatchLabelKeys:
+                                      items:
+                                        maxLength: 1024
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                    namespaceSelector:
+                                      properties:
+                                        matchExpressions:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            maxLength: 1024
+                                            type: string
+                                          maxProperties: 64
+                                          type: object
+                                      type: object
+                                    namespaces:
+                                      items:
+                                        maxLength: 1024
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                    topologyKey:
+                                      maxLength: 1024
+                                      type: string
+                                  required:
+                                  - topologyKey
+                                  type: object
+                                maxItems: 64
+                                type: array
+                            type: object
+                          podAntiAffinity:
+                            properties:
+                              preferredDuringSchedulingIgnoredDuringExecution:
+                                items:
+                                  properties:
+                                    podAffinityTerm:
+                                      properties:
+                                        labelSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  operator:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    maxItems: 64
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              maxItems: 64
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                maxLength: 1024
+                                                type: string
+                                              maxProperties: 64
+                                              type: object
+                                          type: object
+                                        matchLabelKeys:
+                                          items:
+                                            maxLength: 1024
+                                            type: string
+                                          maxItems: 64
+                                          type: array
+                                        mismatchLabelKeys:
+                                          items:
+                                            maxLength: 1024
+                                            type: string
+                                          maxItems: 64
+                                          type: array
+                                        namespaceSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  operator:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    maxItems: 64
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              maxItems: 64
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                maxLength: 1024
+                                                type: string
+                                              maxProperties: 64
+                                              type: object
+                                          type: object
+                                        namespaces:
+                                          items:
+                                            maxLength: 1024
+                                            type: string
+                                          maxItems: 64
+                                          type: array
+                                        topologyKey:
+                                          maxLength: 1024
+                                          type: string
+                                      required:
+                                      - topologyKey
+                                      type: object
+                                    weight:
+                                      format: int32
+                                      type: integer
+                                  required:
+                                  - podAffinityTerm
+                                  - weight
+                                  type: object
+                                maxItems: 64
+                                type: array
+                              requiredDuringSchedulingIgnoredDuringExecution:
+                                items:
+                                  properties:
+                                    labelSelector:
+                                      properties:
+                                        matchExpressions:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            maxLength: 1024
+                                            type: string
+                                          maxProperties: 64
+                                          type: object
+                                      type: object
+                                    matchLabelKeys:
+                                      items:
+                                        maxLength: 1024
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                    mismatchLabelKeys:
+                                      items:
+                                        maxLength: 1024
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                    namespaceSelector:
+                                      properties:
+                                        matchExpressions:
+                                          items:
+                                            properties:
+                                              key:
+                                                maxLength: 1024
+                                                type: string
+                                              operator:
+                                                maxLength: 1024
+                                                type: string
+                                              values:
+                                                items:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxItems: 64
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          maxItems: 64
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            maxLength: 1024
+                                            type: string
+                                          maxProperties: 64
+                                          type: object
+                                      type: object
+                                    namespaces:
+                                      items:
+                                        maxLength: 1024
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                    topologyKey:
+                                      maxLength: 1024
+                                      type: string
+                                  required:
+                                  - topologyKey
+                                  type: object
+                                maxItems: 64
+                                type: array
+                            type: object
+                        type: object
+                      nodeSelector:
+                        additionalProperties:
+                          maxLength: 1024
+                          type: string
+                        description: Labels that a node must have.
+                        maxProperties: 64
+                        type: object
+                      priorityClassName:
+                        description: Priority class of the pods.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      tolerations:
+                        description: Taints that the pods tolerate.
+                        items:
+                          properties:
+                            effect:
+                              maxLength: 1024
+                              type: string
+                            key:
+                              maxLength: 1024
+                              type: string
+                            operator:
+                              maxLength: 1024
+                              type: string
+                            tolerationSeconds:
+                              format: int64
+                              type: integer
+                            value:
+                              maxLength: 1024
+                              type: string
+                          type: object
+                        maxItems: 64
+                        type: array
+                      topologySpreadConstraints:
+                        description: How the pods are spread. Replaces the default of spreading over nodes and zones.
+                        items:
+                          properties:
+                            labelSelector:
+                              properties:
+                                matchExpressions:
+                                  items:
+                                    properties:
+                                      key:
+                                        maxLength: 1024
+                                        type: string
+                                      operator:
+                                        maxLength: 1024
+                                        type: string
+                                      values:
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  maxItems: 64
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    maxLength: 1024
+                                    type: string
+                                  maxProperties: 64
+                                  type: object
+                              type: object
+                            matchLabelKeys:
+                              items:
+                                maxLength: 1024
+                                type: string
+                              maxItems: 64
+                              type: array
+                            maxSkew:
+                              format: int32
+                              type: integer
+                            minDomains:
+                              format: int32
+                              type: integer
+                            nodeAffinityPolicy:
+                              maxLength: 1024
+                              type: string
+                            nodeTaintsPolicy:
+                              maxLength: 1024
+                              type: string
+                            topologyKey:
+                              maxLength: 1024
+                              type: string
+                            whenUnsatisfiable:
+                              maxLength: 1024
+                              type: string
+                          required:
+                          - maxSkew
+                          - topologyKey
+                          - whenUnsatisfiable
+                          type: object
+                        maxItems: 64
+                        type: array
+                    type: object
+                type: object
               resources:
                 description: |-
                   Resources of the PostgreSQL container. When left out, the container has no limits. It then requests
@@ -918,7 +1576,7 @@ spec:
                       minProperties: 1
                       pattern: ^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
                       x-kubernetes-preserve-unknown-fields: true
-                    description: Limits that the kernel enforces. Exceeding the memory limit kills the whole member.
+                    description: Limits that the kernel enforces. Exceeding the memory limit kills the whole container.
                     maxProperties: 16
                     type: object
                   requests:
@@ -938,7 +1596,7 @@ spec:
                 description: Where members may run. By default, members are spread over the available nodes and zones.
                 properties:
                   affinity:
-                    description: Node affinity, pod affinity and pod anti-affinity of the members.
+                    description: Node affinity, pod affinity and pod anti-affinity of the pods.
                     properties:
                       nodeAffinity:
                         properties:
@@ -1447,7 +2105,7 @@ spec:
                     minLength: 1
                     type: string
                   tolerations:
-                    description: Taints that members tolerate.
+                    description: Taints that the pods tolerate.
                     items:
                       properties:
                         effect:
@@ -1469,7 +2127,7 @@ spec:
                     maxItems: 64
                     type: array
                   topologySpreadConstraints:
-                    description: How members are spread. Replaces the default of spreading over nodes and zones.
+                    description: How the pods are spread. Replaces the default of spreading over nodes and zones.
                     items:
                       properties:
                         labelSelector:

@@ -75,6 +75,8 @@ spec:
         || 'matriarch.dev/cluster' in variables.labels || 'matriarch.dev/databases' in variables.labels
         || (variables.kind == 'persistentvolumeclaims' && 'matriarch.dev/repository' in variables.labels
         && (request.operation == 'UPDATE' || (request.operation == 'DELETE' && oldObject.spec.?volumeName.orValue('') == '')))
+        || (variables.kind == 'pods' && 'matriarch.dev/proxy' in variables.labels
+        && (request.operation == 'DELETE' || (request.operation == 'UPDATE' && object.spec == oldObject.spec)))
         || variables.before.metadata.?ownerReferences.orValue([]).exists(owner, owner.apiVersion.startsWith('matriarch.dev/'))
         || (request.operation == 'DELETE' && variables.kind in ['endpoints', 'endpointslices'])
       message: the operator changes only what belongs to a PostgresCluster, by its label matriarch.dev/cluster or its owner
@@ -94,6 +96,12 @@ spec:
         variables.kind != 'statefulsets' || request.operation == 'DELETE'
         || object.spec.template.spec.?serviceAccountName.orValue('') == variables.member
       message: the operator runs no pods but members, with the ServiceAccount of their cluster
+    - expression: >-
+        variables.kind != 'deployments' || request.operation == 'DELETE'
+        || (object.metadata.name == variables.name + '-pgproxy'
+        && object.spec.template.spec.?serviceAccountName.orValue('') == object.metadata.name
+        && !object.spec.template.spec.?automountServiceAccountToken.orValue(true))
+      message: the operator makes no Deployment but a cluster's session proxy, with its own ServiceAccount and no token
     - expression: variables.kind != 'pods' || request.operation != 'CREATE' || request.dryRun
       message: the operator creates no pods itself, it only asks in a dry run whether they are admitted
     - expression: >-

@@ -125,6 +125,7 @@ capabilities! {
     ObjectNamespaces: 2, Awaited, "store which namespace a role or database belongs to", [];
     Assignments: 2, Reported, "assign a role or database to a namespace", ["databaseAssignments"];
     Switchover: 2, Awaited, "switch over on request", [];
+    Proxy: 2, Replaced, "serve session proxies", ["proxy"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

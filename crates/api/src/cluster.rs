@@ -16,6 +16,7 @@ mod codes;
 mod durability;
 mod network;
 mod postgres;
+mod proxy;
 mod restore;
 mod restore_drill;
 mod restore_status;
@@ -34,6 +35,7 @@ pub use codes::{FailoverCode, ProblemCode, RefusalCode};
 pub use durability::{Durability, DurabilityMode, Failover, WhenShort};
 pub use network::MemberNetworkPolicy;
 pub use postgres::{HbaSecret, Postgres, SuperuserLogin};
+pub use proxy::Proxy;
 pub use restore::{Restore, RestoreTarget};
 pub use restore_drill::{LastDrill, Obstacle, RestoreDrill, RestoreDrillStatus, RunningDrill};
 pub use restore_status::{RestoreEnd, Restored, WalSwitch};
@@ -162,6 +164,11 @@ pub struct PostgresClusterSpec {
     /// The Services that route to the primary and to the standbys.
     #[serde(default)]
     pub services: Services,
+
+    /// Adds the Service `<cluster>-pgproxy`, whose sessions continue through switchovers and failovers. Write
+    /// `{}` for the defaults. Adding or removing this field leaves direct connections alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<Proxy>,
 
     /// The certificate that PostgreSQL presents to clients. By default, it is issued by the cluster's own
     /// certificate authority.

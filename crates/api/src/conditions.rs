@@ -44,6 +44,8 @@ pub mod types {
     pub const RESTORED: &str = "Restored";
     /// True when the last restore drill has passed.
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
+    /// True when the Service `<cluster>-pgproxy` routes to as many session proxies as the spec asks for.
+    pub const PROXY_READY: &str = "ProxyReady";
     /// True unless a certificate is missing or expired, or the certificate from `spec.tls` cannot be used.
     pub const CERTIFICATES_VALID: &str = "CertificatesValid";
 }
@@ -183,6 +185,16 @@ pub mod reasons {
     pub const NO_RESTORE_DRILL: &str = "NoRestoreDrill";
     /// The certificate authority is being replaced; certificates stay valid meanwhile.
     pub const ROTATING: &str = "Rotating";
+    /// All session proxies get connections.
+    pub const SERVING: &str = "Serving";
+    /// Session proxies are being started.
+    pub const STARTING: &str = "Starting";
+    /// Something keeps a session proxy from starting, or from reaching the members.
+    pub const PROXIES_MISSING: &str = "ProxiesMissing";
+    /// `spec.proxy` was removed, and the proxies still end their sessions.
+    pub const DRAINING: &str = "Draining";
+    /// `spec.proxy` was removed while the ordinary keys of the Secrets named the proxy.
+    pub const DEFAULT_PROXY_REMOVED: &str = "DefaultProxyRemoved";
     /// Certificates are valid.
     pub const VALID: &str = "Valid";
 }

@@ -75,6 +75,17 @@ pub fn proxy(cluster: &str) -> String {
     format!("{cluster}-pgproxy")
 }
 
+/// The Secret with the certificate that proxies show to agents, and the authorities that proxies trust. Its
+/// name does not end in `-client-tls`, as that of a cluster named `<cluster>-pgproxy` would.
+pub fn proxy_client_secret(cluster: &str) -> String {
+    format!("{}-client-cert", proxy(cluster))
+}
+
+/// The Secret with the certificate that proxies show to clients.
+pub fn proxy_server_secret(cluster: &str) -> String {
+    format!("{}-server-cert", proxy(cluster))
+}
+
 /// The Lease that carries the record.
 pub fn lease(cluster: &str) -> String {
     cluster.to_owned()
@@ -218,6 +229,7 @@ mod tests {
             server_secret(&cluster),
             client_secret(&cluster),
             member_role(&cluster),
+            proxy_client_secret(&cluster),
             shown_backup(&cluster, "20261220-010000F_20261224-010000I"),
             format!("{}-{}", stateful_set(&cluster), "0123456789"),
         ] {

@@ -233,7 +233,21 @@ impl Slices {
         if seen.is_empty() {
             return Ok(true);
         }
-        let wanted = build_slice(route, family, seen.epoch, seen.boot, &[]);
+        self.retain(route, family, seen, |_| false).await
+    }
+
+    /// Like [`Slices::empty`], but keeps the endpoints that `keep` accepts.
+    pub async fn retain(
+        &self,
+        route: &SliceRoute,
+        family: IpFamily,
+        seen: &SliceState,
+        keep: impl Fn(&(Option<String>, Vec<String>)) -> bool,
+    ) -> Result<bool, CallError> {
+        let both = seen.slice.endpoints.iter().flatten().zip(&seen.endpoints);
+        let kept = both.filter(|(_, summary)| keep(summary)).map(|(endpoint, _)| endpoint.clone());
+        let empty = build_slice(route, family, seen.epoch, seen.boot, &[]);
+        let wanted = EndpointSlice { endpoints: Some(kept.collect()), ..empty };
         match self.replace(seen, wanted).await {
             Ok(()) => Ok(true),
             Err(error) => match error.class() {

@@ -44,6 +44,7 @@ pub mod claim_deletion;
 pub mod dry_run;
 mod error;
 mod network_policy;
+mod proxy;
 mod repository;
 mod request_withdrawal;
 mod retained_objects;
@@ -64,6 +65,8 @@ pub struct ApplyOutcome {
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
     pub refusal: Option<(&'static str, String)>,
     pub error: Option<ApplyError>,
+    /// Why an object of the session proxy cannot be written.
+    pub proxy_problem: Option<String>,
     are_settings_written: bool,
 }
 
@@ -91,6 +94,10 @@ pub struct Changes {
     /// The first error from growing a volume claim or from applying the backup server. Such an error does not
     /// stop the remaining writes, so that the operator still manages the members.
     storage_error: Option<ApplyError>,
+    /// An error from the objects of the session proxy, which does not stop the remaining writes either.
+    proxy_error: Option<ApplyError>,
+    /// Whether `spec.proxy` was removed while the ordinary keys of the Secrets named the proxy.
+    pub default_proxy_removed: bool,
 }
 
 /// Writes the desired state. If `desired` is `None`, this only empties stale EndpointSlices and takes
@@ -123,6 +130,9 @@ async fn apply_desired(
     // Do this first, even if the cluster is paused or its spec is refused. A stale slice could send clients
     // to an address that now belongs to another pod (K3).
     empty_stale_slices(calls, observed).await.map_err(|source| ApplyError::StaleSlice { source })?;
+    proxy::remove_stale_endpoints(calls, observed)
+        .await
+        .map_err(|source| ApplyError::StaleSlice { source })?;
     let Some(desired) = desired else { return Ok(()) };
     if desired.cluster.spec.paused {
         return announce_pause(applier, &desired.cluster).await;
@@ -154,7 +164,10 @@ async fn apply_desired(
     Box::pin(wal_switch::request(calls, observed))
         .await
         .map_err(ApplyError::failed_to("ask the cluster that is being restored for its WAL position"))?;
-    results.changes.storage_error.take().map_or(Ok(()), Err)
+    let proxy_error = results.changes.proxy_error.take();
+    results.proxy_problem =
+        proxy_error.as_ref().filter(|error| !error.is_conflict()).map(ApplyError::message);
+    results.changes.storage_error.take().or(proxy_error).map_or(Ok(()), Err)
 }
 
 /// Sets `paused` in the members' ConfigMap, so that the leader does not start a pending switchover, and
@@ -190,6 +203,7 @@ async fn write_objects(
         routes,
         disruption_budget,
         network_policy,
+        proxy,
         repository,
         resized_claims,
         volume_note,
@@ -205,7 +219,8 @@ async fn write_objects(
 
     retained_objects::adopt_secrets(calls, cluster, &observed.objects).await?;
     retained_objects::annotate(calls, &observed.objects, volume_note).await?;
-    let Certificates { authority, server, peer, client, bundle: _, rotation: _ } = certificates;
+    let Certificates { authority, server, peer, client, proxy: proxy_certificates, bundle: _, rotation: _ } =
+        certificates;
     for secret in [superuser, app, authority, server, peer, client] {
         applier.apply(cluster, secret).await?;
     }
@@ -231,11 +246,15 @@ async fn write_objects(
         }
     }
 
+    let proxy = proxy.as_ref().zip(proxy_certificates.as_ref());
+    Box::pin(proxy::apply_or_remove(applier, cluster, &observed.objects, proxy, &mut changes)).await;
+
     let services: BTreeSet<String> = routes
         .iter()
         .map(|route| route.service.clone())
         .chain([names::headless_service(&cluster.name)])
         .chain(repository.iter().map(|_| names::repository(&cluster.name)))
+        .chain((cluster.has_proxy || changes.proxy_error.is_some()).then(|| names::proxy(&cluster.name)))
         .collect();
     delete_unwanted_services(calls, cluster, &services)
         .await
@@ -277,7 +296,7 @@ async fn write_objects(
     Ok(Changes { is_complete: true, ..changes })
 }
 
-/// Applies the Service `pgwrite` or `pgread` and creates its EndpointSlices. Returns the Service's IP
+/// Applies a Service that the leader routes, and creates its EndpointSlices. Returns the Service's IP
 /// families, and whether a selector was removed from it.
 async fn apply_route(
     applier: &Applier,
@@ -288,8 +307,7 @@ async fn apply_route(
     let calls = applier.calls();
     let service = applier.apply(cluster, service).await?;
     let had_selector = service_selector::remove_selector(calls, &cluster.namespace, &service).await;
-    let had_selector =
-        had_selector.map_err(ApplyError::failed_to("remove the selector of pgwrite or pgread"))?;
+    let had_selector = had_selector.map_err(ApplyError::failed_to("remove the selector of a Service"))?;
     let families = service.spec.unwrap_or_default().ip_families.unwrap_or_default();
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for family in &families {

@@ -25,6 +25,7 @@ pub mod objects;
 pub mod original;
 pub mod plan;
 pub mod pod;
+pub mod proxy;
 pub mod rbac;
 pub mod repository;
 pub mod requests;

@@ -1,5 +1,7 @@
 //! Deletes a cluster's objects in a safe order, while a finalizer keeps the PostgresCluster (K15).
 //!
+//! Session proxies are told to end before the members, so that they let their clients go.
+//!
 //! Pods stop first, because they need the RBAC Role, the Secrets and the record while they shut down. With
 //! `deletionPolicy: Delete`, the operator then deletes the volume claims, the record, and the Secrets that
 //! hold the passwords and the certificate authority. With `Retain`, these objects stay, and a new cluster of
@@ -18,7 +20,10 @@ use k8s_openapi::api::{
 use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, delete::Deletion};
 
-use crate::ownership::{cluster_selector, has_cluster_label, is_owned_by};
+use crate::{
+    dereference::proxy,
+    ownership::{cluster_selector, has_cluster_label, is_owned_by},
+};
 
 /// Takes the next step of a deletion. Returns true once all steps are done and the finalizer is removed.
 pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Result<bool, CallError> {
@@ -26,6 +31,9 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
         return Ok(true);
     }
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+    if let Some(deployment) = proxy::read_deployment(calls, cluster).await? {
+        calls.delete(&deployment, Deletion::SAME).await?;
+    }
     let set = calls.get::<StatefulSet>(&namespace, &names::stateful_set(&name)).await?;
     // Leave an unrelated StatefulSet alone, even if it has the same name.
     if let Some(set) = set.filter(|set| is_owned_by(set, cluster.metadata.uid.as_deref())) {
@@ -37,6 +45,10 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
     let pods: Vec<Pod> = calls.list(&namespace, &labels::pool_selector_text(&name, DEFAULT_POOL)).await?;
     if !pods.is_empty() {
         return Ok(false);
+    }
+    // Without members, the proxies have no session left that is worth their five minutes.
+    for pod in calls.list::<Pod>(&namespace, &proxy::pod_selector(&name)).await? {
+        calls.delete(&pod, Deletion { grace_seconds: Some(1), ..Deletion::SAME }).await?;
     }
     if cluster.spec.deletion_policy == DeletionPolicy::Delete {
         delete_retained_objects(calls, &namespace, &name).await?;

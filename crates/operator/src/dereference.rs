@@ -29,6 +29,7 @@ pub mod facts;
 pub mod objects;
 pub mod obstacle;
 pub(crate) mod older_messages;
+pub mod proxy;
 mod references;
 mod restore_source;
 pub mod template_memory;
@@ -90,11 +91,13 @@ pub async fn has_members(calls: &Calls, cluster: &PostgresCluster) -> Result<boo
 
 /// Fails if any required read fails, because no decision may be based on an incomplete set of objects.
 pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<ObservedObjects, CallError> {
-    let spec = &cluster.spec;
+    let (resource, spec) = (cluster, &cluster.spec);
     let (namespace, cluster) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let (namespace, cluster) = (namespace.as_str(), cluster.as_str());
     let of_cluster = cluster_selector(cluster);
     let slices: Vec<EndpointSlice> = calls.list(namespace, &of_cluster).await?;
+    let slices = slices.into_iter().map(|slice| (slice.name_any(), SliceState::of(slice))).collect();
+    let (proxy, proxy_secrets) = Box::pin(proxy::read(calls, resource, &slices)).await?.unzip();
     let record = RecordStore::new(calls.clone(), namespace, names::lease(cluster)).read().await;
     let members = labels::pool_selector_text(cluster, DEFAULT_POOL);
     let secret = |name: String| async move { calls.get::<Secret>(namespace, &name).await };
@@ -142,12 +145,19 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         stateful_set,
         pods,
         claims,
-        certificates: CertificateSecrets { authority, server, peer, client },
+        certificates: CertificateSecrets {
+            authority,
+            server,
+            peer,
+            client,
+            proxy: proxy_secrets.unwrap_or_default(),
+        },
         superuser,
         app,
         templates,
         settings,
-        slices: slices.into_iter().map(|slice| (slice.name_any(), SliceState::of(slice))).collect(),
+        slices,
+        proxy,
     })
 }
 

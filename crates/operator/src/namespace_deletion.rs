@@ -74,8 +74,8 @@ async fn release(calls: &Calls, namespace: &str) -> Result<(), CallError> {
         }
         remove_finalizers(calls, namespace).await
     };
-    let (finalizers, members) = tokio::join!(Box::pin(finalizers), end_members(calls, namespace));
-    finalizers.and(members)
+    let (finalizers, pods) = tokio::join!(Box::pin(finalizers), end_pods(calls, namespace));
+    finalizers.and(pods)
 }
 
 async fn remove_finalizers(calls: &Calls, namespace: &str) -> Result<(), CallError> {
@@ -87,13 +87,14 @@ async fn remove_finalizers(calls: &Calls, namespace: &str) -> Result<(), CallErr
     remove_finalizer(calls, namespace, labels::DROP, |it: &PostgresDatabase| is_here(&it.spec.cluster)).await
 }
 
-async fn end_members(calls: &Calls, namespace: &str) -> Result<(), CallError> {
-    let members = calls.list::<Pod>(namespace, &format!("{},{}", labels::CLUSTER, labels::POOL)).await?;
-    if !members.is_empty() {
-        try_join_all(members.iter().map(|pod| calls.delete(pod, Deletion::SAME))).await?;
+async fn end_pods(calls: &Calls, namespace: &str) -> Result<(), CallError> {
+    let mut pods = calls.list::<Pod>(namespace, &format!("{},{}", labels::CLUSTER, labels::POOL)).await?;
+    pods.extend(calls.list::<Pod>(namespace, labels::PROXY).await?);
+    if !pods.is_empty() {
+        try_join_all(pods.iter().map(|pod| calls.delete(pod, Deletion::SAME))).await?;
         tokio::time::sleep(ORDERLY_STOP).await;
         let by_force = Deletion { grace_seconds: Some(0), ..Deletion::SAME };
-        try_join_all(members.iter().map(|pod| calls.delete(pod, by_force))).await?;
+        try_join_all(pods.iter().map(|pod| calls.delete(pod, by_force))).await?;
     }
     Ok(())
 }

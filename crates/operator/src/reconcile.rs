@@ -81,6 +81,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     let is_changing = results.progress != Progress::Settled
         || applied.rotation != RotationProgress::default()
         || !applied.changes.removed_selectors.is_empty()
+        || results.is_proxy_unsettled()
         || !results.observed.facts.missing_members().is_empty();
     let is_refused_by_kubernetes =
         results.refusal.as_ref().is_some_and(|(reason, _)| *reason != reasons::REFUSED);

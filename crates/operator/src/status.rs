@@ -30,6 +30,7 @@ mod conditions;
 mod events;
 mod image_conditions;
 mod inputs;
+mod proxy;
 mod requests;
 mod restore;
 mod restore_drill;

@@ -18,7 +18,7 @@ use kube::ResourceExt as _;
 
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, facts::is_bound},
+    dereference::{ObservedCluster, facts::is_bound, proxy::ObservedProxy},
     ownership::owner_reference,
 };
 
@@ -30,6 +30,7 @@ pub mod image_update;
 pub mod maintenance_windows;
 pub mod memory;
 mod pod_template;
+mod proxy;
 pub mod refusal;
 pub mod release;
 mod restore_source;
@@ -55,8 +56,11 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let earlier = EarlierChoices::new(observed, defaults);
     let cluster =
         check_storage_class(observed).and_then(|()| validate_or_keep_template(observed, defaults, &earlier));
-    let cluster =
-        cluster.map(|cluster| ValidatedCluster { volume_size: observed.new_volume_size(), ..cluster });
+    let cluster = cluster.map(|cluster| ValidatedCluster {
+        volume_size: observed.new_volume_size(),
+        has_proxy: cluster.has_proxy || observed.objects.proxy.as_ref().is_some_and(ObservedProxy::may_run),
+        ..cluster
+    });
     let choices = cluster.as_ref().map_or(earlier.choices.as_ref(), |cluster| Some(&cluster.choices));
     let image =
         choices.map(|choices| ImageReport::new(&observed.cluster, choices, &earlier.update, defaults));
@@ -136,6 +140,7 @@ pub fn validate_spec(
     refusals.keep(check_services(&name, spec));
     let choices = refusals.keep(choices::choose(cluster, earlier, defaults));
     let pod_template = refusals.keep(pod_template::check(spec, defaults.allow_host_access));
+    refusals.extend(proxy::find_refusals(&name, spec, pod_template.as_ref().and_then(Option::as_ref)));
     let ((choices, image), pod_template) = refusals.finish(choices.zip(pod_template))?;
     Ok(ValidatedCluster {
         identity: identity.unwrap_or(&uid).to_owned(),
@@ -147,6 +152,7 @@ pub fn validate_spec(
         rotate_ca_without: parse_rotate_ca_without(cluster),
         platform: defaults.platform.clone(),
         volume_size: spec.storage.size,
+        has_proxy: spec.proxy.is_some(),
         spec: spec.clone(),
         name,
         namespace,

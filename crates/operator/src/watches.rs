@@ -55,6 +55,14 @@ pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Cont
     let root = watch.add::<Role>(root);
     let root = watch.add::<RoleBinding>(root);
     let root = watch.add::<PodDisruptionBudget>(root);
+    // Every change of the proxy's Deployment that matters also changes a pod.
+    let root = root.watches(
+        scoped::<PartialObjectMeta<Pod>>(client, namespace),
+        watcher::Config::default().labels(labels::PROXY),
+        |pod: PartialObjectMeta<Pod>| {
+            Some(ObjectRef::new(pod.labels().get(labels::PROXY)?).within(&pod.namespace()?))
+        },
+    );
     let clusters = root.store();
     let root = root.watches(
         scoped::<PartialObjectMeta<NetworkPolicy>>(client, namespace),

@@ -13,6 +13,12 @@ pub fn server_names(cluster: &str, namespace: &str, services: &[&str]) -> Vec<St
     names
 }
 
+/// The names of the session proxy's server certificate. With a member's name in it, a proxy could pose as the
+/// leader to a standby (P20).
+pub fn proxy_names(service: &str, namespace: &str) -> Vec<String> {
+    all_forms(service, namespace).into()
+}
+
 /// `domain` is the Kubernetes cluster domain.
 pub fn add_domain(names: &mut Vec<String>, domain: &str) {
     let in_domain =

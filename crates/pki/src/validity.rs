@@ -11,6 +11,11 @@ pub struct Validity {
 }
 
 impl Validity {
+    /// When a cluster's own authority issued the certificate.
+    pub fn issued_at(&self) -> Timestamp {
+        self.not_before.saturating_add(BACKDATED).unwrap_or(self.not_before)
+    }
+
     /// The time at which renewal is due: after two thirds of the certificate's life.
     pub fn renew_from(&self) -> Timestamp {
         let life = self.not_after.duration_since(self.not_before);

@@ -102,7 +102,7 @@ pub async fn take_turn(world: &OperatorWorld, name: &str) -> Option<()> {
 }
 
 /// Does the work of the kubelet: gives a pod its address, and reports whether its image could be pulled.
-async fn play_kubelet(world: &OperatorWorld, pod: &Pod) {
+pub async fn play_kubelet(world: &OperatorWorld, pod: &Pod) {
     let facts = PodFacts::of(pod).unwrap();
     let container = &pod.spec.as_ref().unwrap().containers[0];
     let image = container.image.clone().unwrap_or_default();

@@ -289,6 +289,7 @@ pub const BUDGET: ResourceKind =
 pub const NETWORK_POLICY: ResourceKind =
     ResourceKind::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies");
 pub const STATEFUL_SET: ResourceKind = ResourceKind::new("apps", "v1", "StatefulSet", "statefulsets");
+pub const DEPLOYMENT: ResourceKind = ResourceKind::new("apps", "v1", "Deployment", "deployments");
 pub const CLAIM: ResourceKind =
     ResourceKind::new("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims");
 pub const POD: ResourceKind = ResourceKind::new("", "v1", "Pod", "pods");

@@ -29,7 +29,7 @@ pub(crate) const PRODUCTS: [Product; 2] = [
     Product {
         reference: "rig.test/matriarch:dev",
         file: "matriarch",
-        programs: &["matriarch-agent", "matriarch-operator", "matriarch-elector"],
+        programs: &["matriarch-agent", "matriarch-operator", "matriarch-elector", "matriarch-proxy"],
         entrypoint: "/usr/local/bin/matriarch-operator",
         has_pgbackrest: true,
     },
@@ -59,7 +59,7 @@ pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
         ensure!(
             !has_switches(&bytes),
-            "{} can switch rules of the protocol off: a package built with it enables ha/switchable-rules",
+            "{} can switch rules off: a package built with it enables the feature switchable-rules of ha or session",
             path.display()
         );
     }
@@ -156,8 +156,9 @@ fn build(profile: &str, programs: &[&str]) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Whether `program` was built with the feature `ha/switchable-rules`, which lets tests disable protocol
-/// rules. Any package in the same cargo build can enable that feature, so only the binary shows it reliably.
+/// Whether `program` was built with the feature `switchable-rules` of `ha` or `session`, which lets tests
+/// disable rules. Both leave the same mark.
+/// Any package in the same cargo build can enable that feature, so only the binary shows it reliably.
 fn has_switches(program: &[u8]) -> bool {
     let mark = ha::rules::MARK.as_bytes();
     program.windows(mark.len()).any(|window| window == mark)

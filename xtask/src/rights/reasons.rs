@@ -90,8 +90,13 @@ pub(super) const OPERATOR: &[Justification] = &[
         "Policy: only of a cluster, and pods run with the ServiceAccount of its members. Pod Security of the namespace.",
     ),
     reason(
+        "deployments: get, create, patch, delete",
+        "The session proxy of a cluster.",
+        "Policy: only that of a cluster, and pods run with its own ServiceAccount, which the operator may give no rights. Pod Security of the namespace.",
+    ),
+    reason(
         "pods: get, list, watch, create, patch, delete",
-        "Roll-outs delete pods one by one, after a dry run of `create`. `patch` is there to be granted to members.",
+        "Roll-outs delete pods one by one, after a dry run of `create`. `patch` is granted to members, and tells proxies of new certificates.",
         "Policy: only of a cluster, and `create` only as a dry run.",
     ),
     reason(

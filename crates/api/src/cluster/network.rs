@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct MemberNetworkPolicy {
     /// Whether to create the policy. It admits only members and the operator to the agents' port 8009. If
-    /// standbys make backups, the same holds for pgBackRest's port 8010. The liveness port 8007 is closed to
-    /// all pods, and all other ports stay open. The policy is not created while another NetworkPolicy selects
-    /// the members.
+    /// standbys make backups, the same holds for pgBackRest's port 8010. With `spec.proxy`, only proxies reach
+    /// port 8011. The liveness port 8007 is closed to all pods, and all other ports stay open. The policy is not
+    /// created while another NetworkPolicy selects the members.
     #[serde(default = "yes")]
     pub enabled: bool,
 }

@@ -17,13 +17,13 @@ pub struct Resources {
     #[schemars(schema_with = "schema::quantities")]
     pub requests: BTreeMap<String, Scalar>,
 
-    /// Limits that the kernel enforces. Exceeding the memory limit kills the whole member.
+    /// Limits that the kernel enforces. Exceeding the memory limit kills the whole container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::quantities")]
     pub limits: BTreeMap<String, Scalar>,
 }
 
-/// Where members may run.
+/// Where pods may run.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Scheduling {
@@ -32,17 +32,17 @@ pub struct Scheduling {
     #[schemars(schema_with = "schema::string_map")]
     pub node_selector: BTreeMap<String, String>,
 
-    /// Taints that members tolerate.
+    /// Taints that the pods tolerate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "schema::embedded::<Vec<Toleration>>")]
     pub tolerations: Vec<Toleration>,
 
-    /// Node affinity, pod affinity and pod anti-affinity of the members.
+    /// Node affinity, pod affinity and pod anti-affinity of the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::embedded::<Affinity>")]
     pub affinity: Option<Affinity>,
 
-    /// How members are spread. Replaces the default of spreading over nodes and zones.
+    /// How the pods are spread. Replaces the default of spreading over nodes and zones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::embedded::<Vec<TopologySpreadConstraint>>")]
     pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,

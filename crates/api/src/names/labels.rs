@@ -58,6 +58,9 @@ pub const TEMPLATE_HASH: &str = "matriarch.dev/template-hash";
 /// Annotation on the StatefulSet while a pod is missing: the pod's name and the current minute. Each change
 /// of the value makes the StatefulSet controller retry creating the pod.
 pub const ASKED_FOR: &str = "matriarch.dev/asked-for";
+/// Annotation on the pods of the session proxy: a digest of their Secrets. Each change of the value makes the
+/// kubelet update the mounted files at once.
+pub const CERTIFICATES: &str = "matriarch.dev/certificates";
 /// Annotation on a PostgresCluster: when the value changes, all members restart in order.
 pub const RESTARTED_AT: &str = "matriarch.dev/restarted-at";
 /// Annotation on a PostgresCluster: when the value changes, the operator replaces the CA (K10).

@@ -11,6 +11,8 @@ pub const BIN: &str = "/matriarch/bin";
 pub const AGENT: &str = "/matriarch/bin/matriarch-agent";
 /// The agent's executable in the agent's image.
 pub const AGENT_IN_IMAGE: &str = "/usr/local/bin/matriarch-agent";
+/// The session proxy's executable in the agent's image.
+pub const PROXY_IN_IMAGE: &str = "/usr/local/bin/matriarch-proxy";
 /// The directory with pgBackRest, its dynamic loader and its libraries. These files are patched to run from
 /// this path. The init container copies them here if the cluster has `spec.backup`.
 pub const PGBACKREST: &str = "/matriarch/bin/pgbackrest";

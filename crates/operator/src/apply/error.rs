@@ -83,9 +83,12 @@ impl ApplyError {
             _ if class == Some(ErrorClass::Invalid) => reasons::OBJECT_REFUSED,
             _ => return None,
         };
-        let message =
-            self.call().map_or_else(|| self.to_string(), |call| format!("{self}: {}", call.message()));
-        Some((reason, message))
+        Some((reason, self.message()))
+    }
+
+    /// The error with the API server's answer, for a condition.
+    pub(super) fn message(&self) -> String {
+        self.call().map_or_else(|| self.to_string(), |call| format!("{self}: {}", call.message()))
     }
 
     /// Whether the write lost a race with another writer, so that a quick retry is likely to succeed.

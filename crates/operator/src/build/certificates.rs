@@ -24,9 +24,11 @@ use super::{
 use crate::{dereference::objects::CertificateSecrets, digest, validate::cluster::ValidatedCluster};
 
 mod error;
+pub mod proxy;
 pub mod rotation;
 
 pub use error::CertificateError;
+use proxy::ProxyCertificates;
 use rotation::{Acknowledgements, CURRENT, NEXT, PUBLISHED_AT, ROTATED_FOR, RotationProgress};
 
 /// An annotation on a certificate's Secret. It holds a digest that covers the certificate's names and the
@@ -40,6 +42,8 @@ pub struct Certificates {
     pub server: Secret,
     pub peer: Secret,
     pub client: Secret,
+    /// `None` without `spec.proxy`.
+    pub proxy: Option<ProxyCertificates>,
     /// The certificates of all trusted authorities, as PEM.
     pub bundle: String,
     pub rotation: RotationProgress,
@@ -53,9 +57,13 @@ pub fn build(
     now: Timestamp,
 ) -> Result<Certificates, CertificateError> {
     let leaves = leaves(cluster);
+    let of_proxy = proxy::leaves(cluster);
+    let (proxy_client, proxy_server) = (existing.proxy.client.as_ref(), existing.proxy.server.as_ref());
     let issuers = |of: &BTreeSet<Fingerprint>| {
-        let there = existing.leaves().into_iter().zip(&leaves);
-        there.flat_map(|((_, secret), (_, leaf))| issuers_of(secret, leaf, of)).collect()
+        let members = existing.leaves().map(|(_, secret)| secret).into_iter().zip(&leaves);
+        let proxies = [proxy_client, proxy_server].into_iter().zip(&of_proxy);
+        let there = members.chain(proxies.filter(|(secret, _)| secret.is_some()));
+        there.flat_map(|(secret, (_, leaf))| issuers_of(secret, leaf, of)).collect()
     };
     let authorities = rotation::rotate(cluster, existing, members, &issuers, now)?;
     let bundle = authorities.bundle.to_pem();
@@ -64,12 +72,19 @@ pub fn build(
     let make = |(name, leaf): &(String, Leaf), there: Option<&Secret>| {
         leaf_secret(cluster, name.clone(), leaf, there, &signing, &bundle, now)
     };
+    let mut proxy = None;
+    if cluster.spec.proxy.is_some() {
+        let [client, server] = &of_proxy;
+        let (client, server) = (make(client, proxy_client)?, make(server, proxy_server)?);
+        proxy.insert(ProxyCertificates { client, server }).trust_postgres(&bundle);
+    }
     let [server, client, peer] = &leaves;
     Ok(Certificates {
         server: make(server, existing.server.as_ref())?,
         client: make(client, existing.client.as_ref())?,
         peer: make(peer, existing.peer.as_ref())?,
         authority: authority_secret(cluster, existing.authority.as_ref(), &authorities),
+        proxy,
         bundle,
         rotation: authorities.progress,
     })

@@ -7,7 +7,7 @@ use api::{
     MemberSettings, names,
     settings::{
         ClusterIdentity, DurabilitySettings, FORMAT, FailoverSettings, MemberPlan, PostgresSettings,
-        ServiceSettings, SettingsError,
+        ProxySettings, ServiceSettings, SettingsError,
     },
 };
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -77,7 +77,7 @@ pub fn member_settings(
         paused: spec.paused,
         promote: instructions.promote.clone(),
         switchover: instructions.switchover.clone(),
-        proxy: None,
+        proxy: cluster.has_proxy.then(|| ProxySettings { service: names::proxy(&cluster.name) }),
     }
 }
 

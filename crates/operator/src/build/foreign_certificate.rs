@@ -28,7 +28,7 @@ struct ForeignCertificate {
     host: String,
 }
 
-/// Replaces the server certificate with the user's certificate, and lets clients trust its CA.
+/// Replaces the server certificates of members and proxies with the user's certificate, and lets clients trust its CA.
 pub fn substitute(
     certificates: &mut Certificates,
     cluster: &ValidatedCluster,
@@ -50,8 +50,14 @@ pub fn substitute(
     };
     certificates.bundle.push_str(&roots);
     let data = bytes([("tls.crt", certificate), ("tls.key", key), (ROOTS, roots), (SERVER_NAME, host)]);
-    certificates.server.data.get_or_insert_default().extend(data);
-    certificates.server.metadata.annotations = None;
+    let of_proxy = certificates.proxy.as_mut().map(|proxy| {
+        proxy.trust_postgres(&certificates.bundle);
+        &mut proxy.server
+    });
+    for secret in of_proxy.into_iter().chain([&mut certificates.server]) {
+        secret.data.get_or_insert_default().extend(data.clone());
+        secret.metadata.annotations = None;
+    }
 }
 
 /// Says why the certificate of `spec.tls` cannot be used, and what to do.

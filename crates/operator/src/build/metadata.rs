@@ -37,6 +37,11 @@ pub(super) fn member_selector(cluster: &ValidatedCluster) -> LabelSelector {
     LabelSelector { match_labels, match_expressions: None }
 }
 
+pub(super) fn proxy_selector(cluster: &ValidatedCluster) -> LabelSelector {
+    let match_labels = Some([(labels::PROXY.to_owned(), cluster.name.clone())].into());
+    LabelSelector { match_labels, match_expressions: None }
+}
+
 fn named(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
     ObjectMeta {
         name: Some(name),

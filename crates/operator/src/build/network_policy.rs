@@ -3,6 +3,7 @@
 //! Other pods must not be able to flood the ports that a member's availability depends on:
 //! - The peer port 8009 is open only to members and the operator.
 //! - The backup port 8010 is restricted in the same way if backups are taken from standbys.
+//! - With a session proxy, port 8011 is open only to its pods.
 //! - The liveness port 8007 is closed to all pods. Kubernetes always admits the node's kubelet.
 //! - All other TCP and UDP ports stay open, because sidecars may use them.
 
@@ -35,15 +36,17 @@ pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPoli
     let members = metadata::member_selector(cluster);
     let serves_backups = cluster.spec.backup.as_ref().is_some_and(api::Backup::prefers_standby);
     let last_private = if serves_backups { ports::BACKUP } else { ports::PEER };
-    let open = vec![
+    let last_closed = if cluster.has_proxy { ports::PROXY_EVENTS } else { last_private };
+    let mut open = vec![
         // The ranges below include `POSTGRES` and `HTTP`. These two ports are also listed separately, because
         // a network plugin without support for `endPort` opens only the first port of a range.
         port(ports::POSTGRES),
         port(ports::HTTP),
         range(1, ports::LIVE - 1),
-        range(last_private + 1, u16::MAX),
+        range(last_closed + 1, u16::MAX),
         NetworkPolicyPort { protocol: Some("UDP".to_owned()), ..NetworkPolicyPort::default() },
     ];
+    open.extend((last_private + 1..last_closed).map(port));
     let peers = vec![
         NetworkPolicyPeer { pod_selector: Some(members.clone()), ..NetworkPolicyPeer::default() },
         NetworkPolicyPeer {
@@ -54,18 +57,24 @@ pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPoli
             ..NetworkPolicyPeer::default()
         },
     ];
+    let mut ingress = vec![
+        NetworkPolicyIngressRule { ports: Some(open), from: None },
+        NetworkPolicyIngressRule {
+            ports: Some((ports::PEER..=last_private).map(port).collect()),
+            from: Some(peers),
+        },
+    ];
+    if cluster.has_proxy {
+        let pod_selector = Some(metadata::proxy_selector(cluster));
+        let from = Some(vec![NetworkPolicyPeer { pod_selector, ..NetworkPolicyPeer::default() }]);
+        ingress.push(NetworkPolicyIngressRule { ports: Some(vec![port(ports::PROXY_EVENTS)]), from });
+    }
     NetworkPolicy {
         metadata: metadata::owned(cluster, names::network_policy(&cluster.name)),
         spec: Some(NetworkPolicySpec {
             pod_selector: Some(members),
             policy_types: Some(vec!["Ingress".to_owned()]),
-            ingress: Some(vec![
-                NetworkPolicyIngressRule { ports: Some(open), from: None },
-                NetworkPolicyIngressRule {
-                    ports: Some((ports::PEER..=last_private).map(port).collect()),
-                    from: Some(peers),
-                },
-            ]),
+            ingress: Some(ingress),
             egress: None,
         }),
     }

@@ -14,6 +14,7 @@ use super::{
     disruption_budget, foreign_certificate,
     network_policy::{self, OperatorPods},
     plan::ClusterPlan,
+    proxy::{self, DesiredProxy},
     rbac,
     repository::{self, VolumeRepository},
     resize, routes, secrets, services, volume_note,
@@ -39,6 +40,7 @@ pub struct DesiredObjects {
     pub disruption_budget: PodDisruptionBudget,
     /// `None` if `spec.networkPolicy.enabled` is false.
     pub network_policy: Option<NetworkPolicy>,
+    pub proxy: Option<DesiredProxy>,
     pub repository: Option<VolumeRepository>,
     /// The existing claims that should ask for another size, each with that size.
     pub resized_claims: Vec<(PersistentVolumeClaim, api::Size)>,
@@ -61,6 +63,7 @@ pub fn build_objects(
     }
     backup::allow_secrets(&mut role, cluster);
     let has_policy = cluster.spec.network_policy.enabled;
+    let is_proxy_routed = existing.proxy.as_ref().is_some_and(|proxy| !proxy.routed.is_empty());
     let resized = |claim: &PersistentVolumeClaim| {
         resize::new_request(claim, cluster.spec.storage.size).map(|size| (claim.clone(), size))
     };
@@ -69,7 +72,7 @@ pub fn build_objects(
         role,
         role_binding: rbac::role_binding(cluster),
         superuser: secrets::superuser(cluster, existing.superuser.as_ref()),
-        app: secrets::app(cluster, existing.app.as_ref(), &certificates.bundle),
+        app: secrets::app(cluster, existing.app.as_ref(), &certificates.bundle, is_proxy_routed),
         certificates,
         headless: services::headless(cluster),
         write: services::write(cluster),
@@ -77,6 +80,7 @@ pub fn build_objects(
         routes: routes::routes(cluster),
         disruption_budget: disruption_budget::build(cluster),
         network_policy: has_policy.then(|| network_policy::build(cluster, operator_pods)),
+        proxy: proxy::build(cluster, existing),
         repository: repository::build(cluster, observed).map_err(CertificateError::Authority)?,
         resized_claims: existing.claims.iter().filter_map(resized).collect(),
         volume_note: volume_note::build(cluster, observed),

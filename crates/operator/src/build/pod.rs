@@ -18,7 +18,11 @@ use k8s_openapi::{
         ObjectFieldSelector, PodSecurityContext, PodSpec, PodTemplateSpec, Probe, ResourceRequirements,
         SeccompProfile, SecurityContext, TopologySpreadConstraint, Volume, VolumeMount,
     },
-    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
+    apimachinery::pkg::{
+        api::resource::Quantity,
+        apis::meta::v1::{LabelSelector, ObjectMeta},
+        util::intstr::IntOrString,
+    },
 };
 
 use super::{backup, metadata::member_selector};
@@ -121,7 +125,7 @@ pub(super) fn pod(cluster: &ValidatedCluster) -> PodSpec {
         ]),
         topology_spread_constraints: scheduling
             .topology_spread_constraints
-            .or_else(|| Some(default_spread(cluster))),
+            .or_else(|| Some(default_spread(&member_selector(cluster)))),
         node_selector: (!scheduling.node_selector.is_empty()).then_some(scheduling.node_selector),
         tolerations: (!scheduling.tolerations.is_empty()).then_some(scheduling.tolerations),
         affinity: scheduling.affinity,
@@ -130,13 +134,13 @@ pub(super) fn pod(cluster: &ValidatedCluster) -> PodSpec {
     }
 }
 
-/// Spreads members over nodes and zones where possible. These constraints never keep a member from running.
-fn default_spread(cluster: &ValidatedCluster) -> Vec<TopologySpreadConstraint> {
+/// Spreads pods over nodes and zones where possible. These constraints never keep a pod from running.
+pub(super) fn default_spread(pods: &LabelSelector) -> Vec<TopologySpreadConstraint> {
     let spread_over = |key: &str| TopologySpreadConstraint {
         topology_key: key.to_owned(),
         max_skew: 1,
         when_unsatisfiable: "ScheduleAnyway".to_owned(),
-        label_selector: Some(member_selector(cluster)),
+        label_selector: Some(pods.clone()),
         ..TopologySpreadConstraint::default()
     };
     vec![spread_over("kubernetes.io/hostname"), spread_over("topology.kubernetes.io/zone")]
@@ -270,6 +274,10 @@ fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
         let (needed, _) = memory::needed(&cluster.parameters);
         return requests(&[("cpu", DEFAULT_CPU), ("memory", &memory::mebibytes(needed.max(DEFAULT_MEMORY)))]);
     };
+    requirements(resources)
+}
+
+pub(super) fn requirements(resources: &api::Resources) -> ResourceRequirements {
     let quantities = |map: &BTreeMap<String, api::Scalar>| {
         (!map.is_empty())
             .then(|| map.iter().map(|(name, amount)| (name.clone(), Quantity(amount.to_string()))).collect())
@@ -295,7 +303,7 @@ fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     resources
 }
 
-fn requests(amounts: &[(&str, &str)]) -> ResourceRequirements {
+pub(super) fn requests(amounts: &[(&str, &str)]) -> ResourceRequirements {
     ResourceRequirements { requests: Some(quantities(amounts)), ..ResourceRequirements::default() }
 }
 
@@ -303,7 +311,7 @@ pub(super) fn quantities(amounts: &[(&str, &str)]) -> BTreeMap<String, Quantity>
     amounts.iter().map(|(name, amount)| ((*name).to_owned(), Quantity((*amount).to_owned()))).collect()
 }
 
-fn restricted() -> SecurityContext {
+pub(super) fn restricted() -> SecurityContext {
     SecurityContext {
         allow_privilege_escalation: Some(false),
         capabilities: Some(Capabilities { drop: Some(vec!["ALL".to_owned()]), ..Capabilities::default() }),
@@ -312,7 +320,7 @@ fn restricted() -> SecurityContext {
     }
 }
 
-fn probe(path: &str, port: &str, failures: i32) -> Probe {
+pub(super) fn probe(path: &str, port: &str, failures: i32) -> Probe {
     Probe {
         http_get: Some(HTTPGetAction {
             path: Some(path.to_owned()),
@@ -326,7 +334,7 @@ fn probe(path: &str, port: &str, failures: i32) -> Probe {
     }
 }
 
-fn port(name: &str, number: u16) -> ContainerPort {
+pub(super) fn port(name: &str, number: u16) -> ContainerPort {
     ContainerPort {
         name: Some(name.to_owned()),
         container_port: i32::from(number),

@@ -21,12 +21,16 @@ use crate::validate::cluster::ValidatedCluster;
 /// Image pull secrets are set here instead of in the pod template, so that changing them replaces no pod.
 /// Kubernetes copies them to every new pod that lists no pull secrets itself.
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
+    named_account(cluster, names::member_role(&cluster.name))
+}
+
+pub(super) fn named_account(cluster: &ValidatedCluster, name: String) -> ServiceAccount {
     let pull_secrets = cluster.platform.image_pull_secrets.iter();
     let pull_secrets =
         pull_secrets.map(|name| LocalObjectReference { name: name.clone() }).collect::<Vec<_>>();
     ServiceAccount {
         image_pull_secrets: (!pull_secrets.is_empty()).then_some(pull_secrets),
-        metadata: metadata::owned(cluster, names::member_role(&cluster.name)),
+        metadata: metadata::owned(cluster, name),
         automount_service_account_token: Some(false),
         ..ServiceAccount::default()
     }
@@ -46,8 +50,9 @@ pub fn role(cluster: &ValidatedCluster, pods: &BTreeSet<String>) -> Role {
     ];
     let secrets = own.into_iter().chain(cluster.spec.postgres.hba_secret.iter().map(|it| it.name.clone()));
     let slices: Vec<String> = [cluster.write_service(), cluster.read_service()]
-        .iter()
-        .flat_map(|service| [IpFamily::V4, IpFamily::V6].map(|family| slice_name(service, family)))
+        .into_iter()
+        .chain(cluster.has_proxy.then(|| names::proxy(name)))
+        .flat_map(|service| [IpFamily::V4, IpFamily::V6].map(|family| slice_name(&service, family)))
         .collect();
     let mut rules = vec![
         rule("coordination.k8s.io", "leases", &[&READ[..], &["update"]].concat(), [names::lease(name)]),

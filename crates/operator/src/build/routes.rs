@@ -3,7 +3,7 @@
 
 use api::{
     PostgresCluster,
-    names::{labels, ports},
+    names::{self, labels, ports},
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
@@ -25,7 +25,13 @@ pub fn routes_of_resource(cluster: &PostgresCluster) -> Option<[SliceRoute; 2]> 
     Some(services.map(|service| route(&namespace, &name, service, owner.clone())))
 }
 
-fn route(namespace: &str, cluster: &str, service: String, owner: OwnerReference) -> SliceRoute {
+/// The route of the session proxy's Service. Returns `None` if `cluster` has no UID.
+pub fn proxy_route(cluster: &PostgresCluster) -> Option<SliceRoute> {
+    let name = cluster.name_any();
+    Some(route(&cluster.namespace()?, &name, names::proxy(&name), owner_reference(cluster)?))
+}
+
+pub(super) fn route(namespace: &str, cluster: &str, service: String, owner: OwnerReference) -> SliceRoute {
     SliceRoute {
         namespace: namespace.to_owned(),
         service,

@@ -36,7 +36,7 @@ const DESCRIPTION: &str = "kubernetes.io/description";
 pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
     let password = kept_or_new(there);
     let data = [("username", SUPERUSER.to_owned()), ("user", SUPERUSER.to_owned()), ("password", password)];
-    let mut secret = opaque(cluster, names::superuser_secret(&cluster.name), there, data);
+    let mut secret = opaque(cluster, names::superuser_secret(&cluster.name), there, bytes(data));
     let description = format!(
         "For logins as superuser over the network, which spec.postgres.superuserLogin: network allows. Inside a member's pod no password is needed: kubectl exec -it {} -c {} -- psql -U {SUPERUSER}",
         names::pod(&cluster.name, 0),
@@ -49,27 +49,97 @@ pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
 /// Timeouts that only libpq understands. Without them, a connection to a vanished node hangs (K6).
 /// `tcp_user_timeout` is slightly above the default of `failover.detection` (2 s). A client that gave up
 /// sooner would reconnect before the failover, be routed to the old primary, and wait for another timeout.
-const LIBPQ_TIMEOUTS: &str = "connect_timeout=2&keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3\
-                            &tcp_user_timeout=2500";
+const LIBPQ_TIMEOUTS: &str =
+    "keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3&tcp_user_timeout=2500";
+
+/// libpq's `connect_timeout` in seconds, which covers the whole login.
+const LIBPQ_CONNECT_TIMEOUT: u64 = 2;
 
 /// The timeouts for pgjdbc. `socketTimeout` is omitted, because pgjdbc would give up on a long statement that
 /// the server still commits. `loginTimeout` is omitted, because it includes a slow JVM's startup time.
 const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 
 /// The connect timeout in seconds for programs that read libpq's environment variables. Some programs apply
-/// this timeout to the whole login, which is slow under a small CPU limit. So the value is higher than the
-/// 2 s in `LIBPQ_TIMEOUTS`.
-const ENVIRONMENT_CONNECT_TIMEOUT: &str = "5";
+/// this timeout to the whole login, which is slow under a small CPU limit. So the value is higher than
+/// `LIBPQ_CONNECT_TIMEOUT`.
+const ENVIRONMENT_CONNECT_TIMEOUT: u64 = 5;
+
+/// The keys that a Secret has only with a session proxy, in the order of [`Login::entries`].
+pub const PROXY_KEYS: [&str; 4] = [PROXY_HOST, "proxy-uri", "proxy-libpq-uri", "proxy-jdbc-uri"];
+const PROXY_HOST: &str = "proxy-host";
 
 /// Encrypts without verifying the server. To verify it, a program must load the cluster's own CA, `ca.crt`.
 const SSL_MODE: &str = "require";
 
-pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) -> Secret {
+/// `is_proxy_routed` says whether the session proxy's Service leads to a proxy.
+pub fn app(
+    cluster: &ValidatedCluster,
+    there: Option<&Secret>,
+    authority: &str,
+    is_proxy_routed: bool,
+) -> Secret {
     let password = kept_or_new(there);
     let init = &cluster.spec.bootstrap.init;
-    let host = names::service_host(&cluster.write_service(), &cluster.namespace);
+    let host_of = |service: String| names::service_host(&service, &cluster.namespace);
+    let proxy = cluster.spec.proxy.as_ref();
+    let at_proxy = proxy.map(|proxy| Destination::proxy(host_of(names::proxy(&cluster.name)), proxy));
+    // Applications that use the Secret already are sent to the proxy only once it serves.
+    let before = there.and_then(|there| text(there, "host"));
+    let is_default = |at_proxy: &Destination| {
+        proxy.is_some_and(|proxy| proxy.is_default)
+            && (is_proxy_routed || before.as_ref().is_none_or(|before| *before == at_proxy.host))
+    };
+    let address = ClusterAddress {
+        ordinary: at_proxy
+            .clone()
+            .filter(is_default)
+            .unwrap_or_else(|| Destination::direct(host_of(cluster.write_service()))),
+        proxy: at_proxy,
+        authority: authority.to_owned(),
+    };
     let login = Login { user: &init.owner, password: &password, database: &init.database };
-    opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&host, authority))
+    opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&address))
+}
+
+/// Whether the ordinary keys of a login's Secret name the session proxy.
+pub fn names_proxy(secret: &Secret) -> bool {
+    text(secret, PROXY_HOST).is_some_and(|host| Some(host) == text(secret, "host"))
+}
+
+/// The host names of a cluster, and the certificate authority that signs its server certificates.
+#[derive(Clone, Debug)]
+pub struct ClusterAddress {
+    ordinary: Destination,
+    proxy: Option<Destination>,
+    authority: String,
+}
+
+impl ClusterAddress {
+    /// Reads the address from the Secret `<cluster>-app`.
+    pub fn from_app_secret(app: &Secret, proxy: Option<&api::Proxy>) -> Option<Self> {
+        let spec = proxy.cloned().unwrap_or_default();
+        let proxy = text(app, PROXY_HOST).map(|host| Destination::proxy(host, &spec));
+        let direct = Destination::direct(text(app, "host")?);
+        let ordinary = proxy.clone().filter(|_| names_proxy(app)).unwrap_or(direct);
+        Some(Self { ordinary, proxy, authority: text(app, "ca.crt")? })
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Destination {
+    host: String,
+    /// How long the host may hold a login while there is no primary. Timeouts for logins are that much longer.
+    hold_seconds: u64,
+}
+
+impl Destination {
+    fn direct(host: String) -> Self {
+        Self { host, hold_seconds: 0 }
+    }
+
+    fn proxy(host: String, spec: &api::Proxy) -> Self {
+        Self { host, hold_seconds: spec.hold_timeout.as_millis().div_ceil(1000) }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -85,18 +155,16 @@ impl Login<'_> {
     ///
     /// The entry `uri` has no parameter except `sslmode`. Most drivers pass unknown parameters on to the
     /// server, and the server then refuses the connection.
-    pub fn entries(self, host: &str, authority: &str) -> [(&'static str, String); 23] {
+    pub fn entries(self, address: &ClusterAddress) -> BTreeMap<String, ByteString> {
         let Login { user, password, database } = self;
+        let ClusterAddress { ordinary, proxy, authority } = address;
         let port = ports::POSTGRES.to_string();
-        let secret = percent_encode(password);
-        let uri = format!("postgresql://{user}:{secret}@{host}:{port}/{database}?sslmode={SSL_MODE}");
-        let jdbc_uri = format!(
-            "jdbc:postgresql://{host}:{port}/{database}?user={user}&password={secret}&sslmode={SSL_MODE}&{JDBC_TIMEOUTS}"
-        );
+        let [host, uri, libpq_uri, jdbc_uri] = self.host_and_uris(ordinary);
+        let connect_timeout = (ENVIRONMENT_CONNECT_TIMEOUT + ordinary.hold_seconds).to_string();
         let data = [
             ("type", "postgresql"),
             ("provider", "matriarch"),
-            ("host", host),
+            ("host", &host),
             ("port", &port),
             ("database", database),
             ("dbname", database),
@@ -106,19 +174,33 @@ impl Login<'_> {
             ("sslmode", SSL_MODE),
             ("ca.crt", authority),
             ("uri", &uri),
-            ("libpq-uri", &format!("{uri}&{LIBPQ_TIMEOUTS}")),
+            ("libpq-uri", &libpq_uri),
             ("jdbc-uri", &jdbc_uri),
             ("jdbc-url", &jdbc_uri),
             ("DATABASE_URL", &uri),
-            ("PGHOST", host),
+            ("PGHOST", &host),
             ("PGPORT", &port),
             ("PGDATABASE", database),
             ("PGUSER", user),
             ("PGPASSWORD", password),
             ("PGSSLMODE", SSL_MODE),
-            ("PGCONNECT_TIMEOUT", ENVIRONMENT_CONNECT_TIMEOUT),
+            ("PGCONNECT_TIMEOUT", &connect_timeout),
         ];
-        data.map(|(key, value)| (key, value.to_owned()))
+        let of_proxy = proxy.iter().flat_map(|proxy| PROXY_KEYS.into_iter().zip(self.host_and_uris(proxy)));
+        bytes(data.into_iter().map(|(key, value)| (key, value.to_owned())).chain(of_proxy))
+    }
+
+    /// The host, and the URIs for most drivers, for libpq and for pgjdbc.
+    fn host_and_uris(self, Destination { host, hold_seconds }: &Destination) -> [String; 4] {
+        let Login { user, password, database } = self;
+        let (port, secret) = (ports::POSTGRES, percent_encode(password));
+        let uri = format!("postgresql://{user}:{secret}@{host}:{port}/{database}?sslmode={SSL_MODE}");
+        let libpq_uri =
+            format!("{uri}&connect_timeout={}&{LIBPQ_TIMEOUTS}", LIBPQ_CONNECT_TIMEOUT + hold_seconds);
+        let jdbc_uri = format!(
+            "jdbc:postgresql://{host}:{port}/{database}?user={user}&password={secret}&sslmode={SSL_MODE}&{JDBC_TIMEOUTS}"
+        );
+        [host.clone(), uri, libpq_uri, jdbc_uri]
     }
 }
 
@@ -126,20 +208,20 @@ fn kept_or_new(there: Option<&Secret>) -> String {
     there.and_then(password_of).unwrap_or_else(random_password)
 }
 
-fn opaque<const N: usize>(
+fn opaque(
     cluster: &ValidatedCluster,
     name: String,
     there: Option<&Secret>,
-    data: [(&str, String); N],
+    data: BTreeMap<String, ByteString>,
 ) -> Secret {
     let mut metadata = metadata::retained(cluster, name);
     metadata.resource_version = there.and_then(|there| there.metadata.resource_version.clone());
     // The type of a Secret is immutable, and a user may have created this Secret with another type.
     let type_ = there.and_then(|there| there.type_.clone()).unwrap_or_else(|| "Opaque".to_owned());
-    Secret { metadata, type_: Some(type_), data: Some(bytes(data)), ..Secret::default() }
+    Secret { metadata, type_: Some(type_), data: Some(data), ..Secret::default() }
 }
 
-pub fn bytes<const N: usize>(data: [(&str, String); N]) -> BTreeMap<String, ByteString> {
+pub fn bytes<'a>(data: impl IntoIterator<Item = (&'a str, String)>) -> BTreeMap<String, ByteString> {
     data.into_iter().map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes()))).collect()
 }
 

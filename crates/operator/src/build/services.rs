@@ -50,6 +50,10 @@ pub fn read(cluster: &ValidatedCluster) -> Service {
     routed(cluster, cluster.read_service(), service.type_, &service.annotations)
 }
 
+pub fn proxy(cluster: &ValidatedCluster) -> Service {
+    routed(cluster, names::proxy(&cluster.name), ServiceType::default(), &BTreeMap::new())
+}
+
 fn routed(
     cluster: &ValidatedCluster,
     name: String,

@@ -12,24 +12,10 @@ use kube::ResourceExt as _;
 use postgres::scram::Verifier;
 
 use super::resource::ResourceRefusal;
-use crate::build::secrets::{Login, bytes, password_of, random_password, text};
+use crate::build::secrets::{ClusterAddress, Login, PROXY_KEYS, password_of, random_password, text};
 
 /// The Secret's key for the SCRAM verifier. PostgreSQL stores this verifier instead of the password.
 const VERIFIER: &str = "verifier";
-
-/// The host name of a cluster, and the certificate authority that signs its server certificate.
-#[derive(Clone, Debug)]
-pub(super) struct ClusterAddress {
-    host: String,
-    authority: String,
-}
-
-impl ClusterAddress {
-    /// Reads the address from the Secret `<cluster>-app`.
-    pub(super) fn from_app_secret(app: &Secret) -> Option<Self> {
-        Some(Self { host: text(app, "host")?, authority: text(app, "ca.crt")? })
-    }
-}
 
 /// A password, with the value of the annotation `labels::ROTATE_PASSWORD` that it answers.
 pub(super) struct Password {
@@ -101,7 +87,7 @@ pub(super) fn build_secret(
     let verifier = there.and_then(verifier_of).and_then(|kept| Verifier::parse(&kept));
     let verifier = verifier.filter(|kept| kept.accepts(password) == Some(true));
     let verifier = verifier.unwrap_or_else(|| Verifier::new(password)).as_str().to_owned();
-    let mut data = bytes(login.entries(&address.host, &address.authority));
+    let mut data = login.entries(address);
     data.insert(VERIFIER.to_owned(), ByteString(verifier.clone().into_bytes()));
     (Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() }, verifier)
 }
@@ -130,7 +116,8 @@ pub(super) fn user_password(
     }
 }
 
-/// Whether the existing Secret has every wanted entry, label and annotation. It may have others too.
+/// Whether the existing Secret has every wanted entry, label and annotation. It may have others too,
+/// except for the entries of a session proxy that was removed.
 pub(super) fn is_current(there: Option<&Secret>, wanted: &Secret) -> bool {
     let Some(there) = there else { return false };
     let all = |there: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>| {
@@ -138,6 +125,7 @@ pub(super) fn is_current(there: Option<&Secret>, wanted: &Secret) -> bool {
     };
     let entry = |key: &String| there.data.as_ref().and_then(|data| data.get(key));
     wanted.data.iter().flatten().all(|(key, value)| entry(key) == Some(value))
+        && PROXY_KEYS.iter().all(|key| text(there, key) == text(wanted, key))
         && all(there.labels(), wanted.labels())
         && all(there.annotations(), wanted.annotations())
 }

@@ -19,13 +19,13 @@ use super::{
     context::DatabasesContext,
     databases_secret,
     failures::{Failure, Failures},
-    finalizer,
-    login_secret::{self, ClusterAddress},
+    finalizer, login_secret,
     requests::{self, ResourceRequest},
     resource::{Resource, ResourceRefusal, report_on, resources},
     status::write_status,
 };
 use crate::{
+    build::secrets::ClusterAddress,
     runner::{TimedOut, with_timeout},
     watches::ClusterMetadata,
 };
@@ -147,8 +147,8 @@ impl Round<'_> {
         let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
         // The format of the list depends on the members' agents, which the status names.
         let knows_agents = cluster.status.as_ref().is_some_and(|status| status.pinned.is_some());
-        let Some(address) = app.as_ref().and_then(ClusterAddress::from_app_secret).filter(|_| knows_agents)
-        else {
+        let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, cluster.spec.proxy.as_ref()));
+        let Some(address) = address.filter(|_| knows_agents) else {
             return Ok(Some(Action::requeue(SHORT_INTERVAL)));
         };
 

@@ -14,11 +14,11 @@ use super::{
     admission::{self, members_support},
     databases_secret::digest_of,
     failures::Failures,
-    login_secret::ClusterAddress,
     older_agents::{self, Restricted},
     resource::{Resource, ResourceRefusal, resources},
     role_request::RoleRequest,
 };
+use crate::build::secrets::ClusterAddress;
 
 /// The request that one PostgresRole or PostgresDatabase makes to the leader.
 pub(super) struct ResourceRequest {

@@ -17,9 +17,10 @@ use super::{
     admission::members_support,
     databases_secret::digest_of,
     failures::Failures,
-    login_secret::{self, ClusterAddress, Password},
+    login_secret::{self, Password},
     resource::{Resource, ResourceRefusal, report_on},
 };
+use crate::build::secrets::ClusterAddress;
 
 pub(super) struct RoleRequest<'a> {
     pub(super) cluster: &'a PostgresCluster,

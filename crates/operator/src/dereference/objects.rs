@@ -17,7 +17,10 @@ use kubernetes::{
     record::RecordRead,
 };
 
-use super::template_memory::{self, TemplateMemory};
+use super::{
+    proxy::{ObservedProxy, ProxySecrets},
+    template_memory::{self, TemplateMemory},
+};
 use crate::host_access::host_access;
 
 #[derive(Clone, Debug)]
@@ -53,6 +56,8 @@ pub struct ObservedObjects {
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices with the cluster's label, by name.
     pub slices: BTreeMap<String, SliceState>,
+    /// `None` unless the spec asks for a session proxy, or an earlier one may have left objects.
+    pub proxy: Option<ObservedProxy>,
 }
 
 /// The Secrets of the certificate authority and of the certificates that it signs.
@@ -65,6 +70,7 @@ pub struct CertificateSecrets {
     pub peer: Option<Secret>,
     /// The certificate with which standbys log in for replication.
     pub client: Option<Secret>,
+    pub proxy: ProxySecrets,
 }
 
 impl CertificateSecrets {

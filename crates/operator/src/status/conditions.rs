@@ -9,7 +9,8 @@ use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, nodes::NodeLookup, record::RecordRead};
 
 use super::{
-    agent_revision, backup, image_conditions, inputs::StatusInputs, restore, restore_drill, restore_skipped,
+    agent_revision, backup, image_conditions, inputs::StatusInputs, proxy, restore, restore_drill,
+    restore_skipped,
 };
 use crate::{
     build::{foreign_certificate, plan::actions::Progress, secrets::text},
@@ -34,6 +35,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     let choices = inputs.choices.as_ref();
     all.extend(choices.and_then(|it| agent_revision::agent_outdated(&inputs.observed.cluster, it)));
     all.extend(passwords(inputs));
+    all.extend(proxy::proxy_ready(inputs));
     all.extend(restore_skipped::restore_skipped(inputs.observed));
     all.extend(backup::conditions(&inputs.observed.cluster));
     all.extend(restore_drill::passed(inputs));

@@ -26,6 +26,15 @@ pub(super) async fn send_events(
         let note = "the record (Lease) was created; the first primary is being made";
         events.publish(cluster, Severity::Normal, reasons::INITIALISING, "Create", note).await;
     }
+    if applied.changes.default_proxy_removed {
+        let note = format!(
+            "spec.proxy was removed while it had default: true; the Secrets name the primary's Service again, and {} ends within five minutes; restart the applications that have read its name, or put spec.proxy back",
+            api::names::proxy(&cluster.name_any())
+        );
+        events
+            .publish(cluster, Severity::Warning, reasons::DEFAULT_PROXY_REMOVED, "RemoveProxy", &note)
+            .await;
+    }
     for service in removed_selectors {
         tracing::warn!(cluster = %cluster.name_any(), service, "removed the selector of a Service");
         let note = format!(

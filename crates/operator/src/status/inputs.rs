@@ -32,6 +32,8 @@ pub struct StatusInputs<'a> {
     pub superuser: Option<(&'static str, String)>,
     /// Describes the current step of a rotation of the certificate authority.
     pub rotation: Option<String>,
+    /// Why an object of the session proxy cannot be written.
+    pub proxy_problem: Option<String>,
     /// The fields that a user may correct although there is data.
     pub correctable: Vec<FixedField>,
     /// Whether the superuser is kept off the network from now on, because nothing says how that was before.
@@ -52,6 +54,7 @@ impl<'a> StatusInputs<'a> {
             image: ImageReport::default(),
             superuser: None,
             rotation: None,
+            proxy_problem: None,
             correctable: Vec::new(),
             is_login_assumed: false,
             requests: BTreeMap::new(),
@@ -87,6 +90,7 @@ impl<'a> StatusInputs<'a> {
             refusal: applied.refusal.clone().or(refused_template),
             superuser: desired.cluster.superuser_over_network(),
             rotation: applied.rotation.state.clone(),
+            proxy_problem: applied.proxy_problem.clone(),
             is_login_assumed: validation.is_login_assumed && !desired.cluster.spec.paused,
             ..inputs
         }
@@ -100,6 +104,10 @@ impl<'a> StatusInputs<'a> {
     /// Names the fields of the spec that have no effect until a user replaces the members.
     pub(super) fn ignored_fields(&self) -> Option<String> {
         super::agent_revision::find_ignored(&self.observed.cluster, self.choices.as_ref()?)
+    }
+
+    pub(crate) fn is_proxy_unsettled(&self) -> bool {
+        super::proxy::is_unsettled(self.observed)
     }
 
     pub(super) fn is_stopping(&self) -> bool {

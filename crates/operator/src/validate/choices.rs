@@ -167,7 +167,7 @@ fn earlier_login(observed: &ObservedCluster) -> Option<SuperuserLogin> {
     in_settings.into_iter().chain(noted).min_by_key(|login| *login == SuperuserLogin::Network)
 }
 
-fn agent_image_of(pod: &PodSpec) -> Option<String> {
+pub(crate) fn agent_image_of(pod: &PodSpec) -> Option<String> {
     image_of(pod.init_containers.as_deref()?, names::INSTALL_CONTAINER)
 }
 

@@ -36,6 +36,8 @@ pub struct ValidatedCluster {
     pub rotate_ca: Option<String>,
     /// Members that a rotation of the certificate authority does not wait for, even if they are running.
     pub rotate_ca_without: BTreeSet<String>,
+    /// Whether members must serve session proxies: `spec.proxy` is set, or its proxies have not ended yet.
+    pub has_proxy: bool,
     pub platform: Platform,
     pub owner: OwnerReference,
 }

@@ -62,6 +62,11 @@ pub enum SpecRefusal {
     StorageClass { claim: String, class: String },
     #[error("services: {name} would be two Services; choose another name")]
     ServiceName { name: String },
+    #[error(
+        "proxy: members listen for proxies on port {}, which the container {container} of podTemplate uses; give that container another port",
+        api::names::ports::PROXY_EVENTS
+    )]
+    ProxyPort { container: String },
     #[error("podTemplate: is not a pod template: {why}")]
     PodTemplate { why: String },
     #[error("podTemplate: {field} belongs to the operator; remove it")]

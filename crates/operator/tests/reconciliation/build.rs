@@ -18,7 +18,7 @@ use operator::{
         plan::actions::MemberInstructions,
         pod, rbac, secrets, services, stateful_set,
     },
-    dereference::objects::CertificateSecrets,
+    dereference::{objects::CertificateSecrets, proxy::ProxySecrets},
     validate::cluster::ValidatedCluster,
 };
 
@@ -194,9 +194,9 @@ fn passwords_and_uris_of_the_application() {
         data: Some(secrets::bytes([("password", "p/w".to_owned())])),
         ..Secret::default()
     };
-    let secret = secrets::app(&minimal(), Some(&there), "CA");
+    let secret = secrets::app(&minimal(), Some(&there), "CA", false);
     assert_eq!(secret.metadata.resource_version.as_deref(), Some("7"), "the write has a precondition");
-    assert_eq!(secrets::app(&minimal(), None, "CA").metadata.resource_version, None);
+    assert_eq!(secrets::app(&minimal(), None, "CA", false).metadata.resource_version, None);
     let text = |key: &str| secrets::text(&secret, key).unwrap();
     assert_eq!(text("host"), "pg-pgwrite.shop.svc");
     let uri = "postgresql://app:p%2Fw@pg-pgwrite.shop.svc:5432/app?sslmode=require";
@@ -220,7 +220,7 @@ fn passwords_and_uris_of_the_application() {
 #[test]
 fn the_application_finds_every_part_under_the_names_that_tools_expect() {
     let there = Secret { data: Some(secrets::bytes([("password", "p/w".to_owned())])), ..Secret::default() };
-    let secret = secrets::app(&minimal(), Some(&there), "CA");
+    let secret = secrets::app(&minimal(), Some(&there), "CA", false);
     let text =
         |key: &str| secrets::text(&secret, key).unwrap_or_else(|| panic!("the app Secret has no {key}"));
     for (keys, value) in [
@@ -251,6 +251,7 @@ fn certificates_are_kept_until_two_thirds_of_their_life() {
     };
     let made = build(&cluster, &CertificateSecrets::default(), now);
     let existing = CertificateSecrets {
+        proxy: ProxySecrets::default(),
         authority: Some(made.authority.clone()),
         server: Some(made.server.clone()),
         peer: Some(made.peer.clone()),

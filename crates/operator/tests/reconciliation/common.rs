@@ -115,6 +115,7 @@ pub(crate) fn nothing() -> ObservedObjects {
         warnings: BTreeMap::new(),
         references: String::new(),
         slices: BTreeMap::new(),
+        proxy: None,
     }
 }
 

@@ -27,6 +27,7 @@ use operator::{
         pod, secrets, services, stateful_set,
     },
     config::Defaults,
+    dereference::proxy::ProxySecrets,
     dereference::{
         facts::template_hash,
         objects::{CertificateSecrets, ObservedObjects},
@@ -168,7 +169,7 @@ fn passwords_stay() {
         let sample = folder.join("secret-app.json");
         let app: Secret = read(&sample);
         let authority = secrets::text(&app, "ca.crt").unwrap();
-        let today = secrets::app(&cluster, Some(&app), &authority);
+        let today = secrets::app(&cluster, Some(&app), &authority, false);
         let released = app.data.as_ref().unwrap().keys();
         let same: Vec<String> =
             released.filter(|key| !key.ends_with("uri")).map(|key| format!("/data/{key}")).collect();
@@ -208,6 +209,7 @@ fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
         Some(leaf)
     };
     CertificateSecrets {
+        proxy: ProxySecrets::default(),
         server: leaf("server-tls"),
         peer: leaf("peer-tls"),
         client: leaf("client-tls"),

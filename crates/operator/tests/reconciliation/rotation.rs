@@ -15,7 +15,7 @@ use operator::{
         },
         secrets::text,
     },
-    dereference::objects::CertificateSecrets,
+    dereference::{objects::CertificateSecrets, proxy::ProxySecrets},
     validate::cluster::ValidatedCluster,
 };
 
@@ -91,11 +91,11 @@ impl RotationSimulation {
     }
 
     fn reconcile(&mut self) {
-        self.reconcile_until_crash(4);
+        self.reconcile_until_crash(5);
     }
 
     fn reconcile_until_crash(&mut self, writes: usize) {
-        let Certificates { authority, server, peer, client, bundle: _, rotation: _ } = self.next();
+        let Certificates { authority, server, peer, client, proxy, bundle: _, rotation: _ } = self.next();
         let there = [
             &mut self.published.authority,
             &mut self.published.server,
@@ -104,6 +104,9 @@ impl RotationSimulation {
         ];
         for (there, wanted) in there.into_iter().zip([authority, server, peer, client]).take(writes) {
             *there = Some(wanted);
+        }
+        if let Some(proxy) = proxy.filter(|_| writes > 4) {
+            self.published.proxy = ProxySecrets { client: Some(proxy.client), server: Some(proxy.server) };
         }
     }
 
@@ -358,4 +361,36 @@ fn k10_members_trust_each_other_under_any_order_of_crashes_and_reloads() {
         assert_ne!(world.signer(), old);
         assert_eq!(trusted(&world.next().bundle), [world.signer()].into(), "seed {seed}");
     }
+}
+
+#[test]
+fn k10_proxies_have_time_to_read_a_new_authority_and_then_their_new_certificates() {
+    let mut world = RotationSimulation::new();
+    world.cluster = accepted("  proxy: {}");
+    world.reconcile();
+    let old = world.signer();
+    let of_proxy =
+        |world: &RotationSimulation, key| text(world.published.proxy.client.as_ref().unwrap(), key).unwrap();
+    world.now += SignedDuration::from_hours(1);
+    world.request_rotation("now");
+    for _ in 0..4 {
+        world.reconcile_until_crash(4);
+        world.reload_all();
+        world.now += SignedDuration::from_hours(1);
+    }
+    assert_eq!(world.signer(), old, "the proxies' Secret lacks the new authority");
+    world.reconcile();
+    assert_eq!(trusted(&of_proxy(&world, "postgres-ca.crt")).len(), 2);
+    world.now += SignedDuration::from_secs(120);
+    world.reconcile();
+    assert_ne!(world.signer(), old);
+    assert_eq!(issuer(&of_proxy(&world, "tls.crt")), world.signer());
+
+    world.reload_all();
+    world.now += SignedDuration::from_secs(119);
+    assert!(world.progress().unwrap().contains("proxies have until"));
+    assert!(trusted(&world.next().bundle).contains(&old), "a proxy may still show its old certificate");
+    world.now += SignedDuration::from_secs(1);
+    world.reconcile();
+    assert_eq!(trusted(&of_proxy(&world, "ca.crt")), [world.signer()].into());
 }

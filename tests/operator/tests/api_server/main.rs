@@ -28,6 +28,7 @@ mod network_policy;
 mod objects;
 mod paused;
 mod policies;
+mod proxy;
 mod quiet;
 mod rebuild;
 mod record;

@@ -265,6 +265,32 @@ async fn the_operator_writes_only_what_belongs_to_a_cluster() {
 }
 
 #[tokio::test]
+async fn the_operator_makes_no_deployment_but_a_proxy_without_a_token() {
+    let (world, _operator) = cluster_without_agents("deployments").await;
+    world.edit("pg", json!({"proxy": {}})).await;
+    world.wait_for_object(&world::DEPLOYMENT, "pg-pgproxy").await;
+    let operator = world.as_user(IDENTITY).await;
+    let why = "no Deployment but a cluster's session proxy";
+    for pod in [json!({"serviceAccountName": "pg-member"}), json!({"automountServiceAccountToken": true})] {
+        let change = DryRun::Merge("pg-pgproxy", json!({"spec": {"template": {"spec": pod}}}));
+        assert_refused(&operator, &world::DEPLOYMENT, change, why).await;
+    }
+    let spec = world.get(&world::DEPLOYMENT, "pg-pgproxy").await.unwrap()["spec"].clone();
+    let other =
+        json!({"metadata": {"name": "shop", "labels": {"matriarch.dev/cluster": "pg"}}, "spec": spec});
+    assert_refused(&operator, &world::DEPLOYMENT, DryRun::Create(other), why).await;
+    let pod = json!({"containers": [{"name": "c", "image": "a"}]});
+    world
+        .create_object(
+            &world::POD,
+            json!({"metadata": {"name": "p", "labels": {"matriarch.dev/proxy": "x"}}, "spec": pod}),
+        )
+        .await;
+    let change = DryRun::Merge("p", json!({"spec": {"activeDeadlineSeconds": 5}}));
+    assert_refused(&operator, &world::POD, change, "only what belongs to a PostgresCluster").await;
+}
+
+#[tokio::test]
 async fn a_cluster_in_kube_system_is_refused() {
     let everywhere = OperatorWorld::new("elsewhere").await;
     let world = OperatorWorld { namespace: "kube-system".to_owned(), ..everywhere };

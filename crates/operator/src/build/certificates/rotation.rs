@@ -19,7 +19,7 @@ use pki::{
     next_rotation_step,
 };
 
-use super::error::CertificateError;
+use super::{error::CertificateError, proxy};
 use crate::{
     build::secrets::text, dereference::objects::CertificateSecrets, validate::cluster::ValidatedCluster,
 };
@@ -102,6 +102,7 @@ pub(super) fn rotate(
     let published_at = stored.and_then(|secret| annotation(secret, PUBLISHED_AT));
     // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.
     let published_at = published_at.and_then(|at| at.parse::<Timestamp>().ok()).filter(|at| *at <= now);
+    let published_at = published_at.filter(|_| !proxy::lacks_bundle(existing));
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
     // A member is *silent* if it has not acknowledged the bundle. The rotation skips the silent members that
@@ -110,7 +111,8 @@ pub(super) fn rotate(
     let left_behind = &silent & &cluster.rotate_ca_without;
     let silent = &silent - &left_behind;
     let mut in_use = issuers(&trusts);
-    if !silent.is_empty() {
+    let proxies_until = proxy::loading_until(existing, now);
+    if !silent.is_empty() || proxies_until.is_some() {
         in_use.extend(&trusts);
     }
     let is_requested = cluster.rotate_ca.is_some() && cluster.rotate_ca != rotated_for;
@@ -184,9 +186,7 @@ pub(super) fn rotate(
         RotationStep::AwaitCertificates(_) if silent.is_empty() => {
             let waiting = wait_for_clients(cluster, &mut authorities, now);
             authorities.trusted = waiting.is_none();
-            authorities.progress = in_progress(
-                waiting.unwrap_or_else(|| "certificates of the new authority are being made".to_owned()),
-            );
+            authorities.progress = in_progress(waiting.unwrap_or_else(|| replacing(proxies_until)));
         }
         RotationStep::AwaitCertificates(_) => {
             authorities.progress = in_progress(format!(
@@ -196,6 +196,13 @@ pub(super) fn rotate(
         }
     }
     Ok(authorities)
+}
+
+fn replacing(proxies_until: Option<Timestamp>) -> String {
+    proxies_until.map_or_else(
+        || "certificates of the new authority are being made".to_owned(),
+        |until| format!("the new certificate authority signs; proxies have until {until:.0} to read their certificates"),
+    )
 }
 
 /// Makes the successor the current authority, once clients have had time to read the bundle.

@@ -1,0 +1,59 @@
+//! `spec.proxy`: the session proxy, which keeps clients connected when the leader changes.
+
+use kube::KubeSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Resources, Scheduling};
+use crate::{Duration, duration::cel_between};
+
+/// The session proxy. Changing `holdTimeout`, `resources` or `scheduling` replaces its pods, which ends their
+/// sessions within five minutes.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Proxy {
+    /// Number of proxies. Each uses at most one core.
+    #[serde(default = "default_replicas")]
+    #[schemars(range(min = 1, max = 32))]
+    pub replicas: i32,
+
+    /// How long a login or a statement waits for a primary before it fails.
+    #[serde(default = "default_hold_timeout")]
+    #[x_kube(validation = Rule::new(cel_between("1s", "10m"))
+        .message("proxy.holdTimeout: write a duration from 1s to 10m, such as 30s"))]
+    pub hold_timeout: Duration,
+
+    /// Whether the ordinary keys in the Secrets of logins, such as `host` and `uri`, name the proxy too. Before
+    /// you remove the proxy, write false and restart the applications that have read these keys.
+    #[serde(default, rename = "default")]
+    pub is_default: bool,
+
+    /// Resources of a proxy. When left out, it requests 100m of CPU and 64Mi of memory, and has no limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
+
+    /// Where proxies may run. By default, they are spread over nodes and zones, and prefer nodes without
+    /// members. `spec.scheduling` does not apply to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scheduling: Option<Scheduling>,
+}
+
+impl Default for Proxy {
+    fn default() -> Self {
+        Self {
+            replicas: default_replicas(),
+            hold_timeout: default_hold_timeout(),
+            is_default: false,
+            resources: None,
+            scheduling: None,
+        }
+    }
+}
+
+fn default_replicas() -> i32 {
+    2
+}
+
+/// Longer than a failover takes in asynchronous mode.
+fn default_hold_timeout() -> Duration {
+    Duration::from_secs(30)
+}

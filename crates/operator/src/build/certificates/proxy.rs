@@ -1,0 +1,64 @@
+//! The two certificates of the session proxy.
+//!
+//! Proxies read mounted Secrets, which may arrive late, and they acknowledge nothing. So a rotation treats them
+//! as clients, and gives them [`TIME_FOR_CLIENTS`] for each change that they must see (K10).
+
+use api::names;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use pki::Leaf;
+
+use super::rotation::TIME_FOR_CLIENTS;
+use crate::{
+    build::secrets::{bytes, text},
+    dereference::objects::CertificateSecrets,
+    validate::cluster::ValidatedCluster,
+};
+
+/// The key of the authorities that verify PostgreSQL. Unlike `ca.crt`, it also has those of `spec.tls`.
+pub(crate) const POSTGRES_AUTHORITIES: &str = "postgres-ca.crt";
+
+/// The desired Secrets. [`crate::dereference::proxy::ProxySecrets`] describes each of them.
+#[derive(Clone, Debug)]
+pub struct ProxyCertificates {
+    pub client: Secret,
+    pub server: Secret,
+}
+
+impl ProxyCertificates {
+    pub(crate) fn trust_postgres(&mut self, authorities: &str) {
+        self.client
+            .data
+            .get_or_insert_default()
+            .extend(bytes([(POSTGRES_AUTHORITIES, authorities.to_owned())]));
+    }
+}
+
+/// The client's and the server's certificate, each with the name of its Secret.
+pub(super) fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 2] {
+    let (name, namespace) = (&cluster.name, &cluster.namespace);
+    let mut server_names = pki::names::proxy_names(&names::proxy(name), namespace);
+    if let Some(domain) = &cluster.platform.cluster_domain {
+        pki::names::add_domain(&mut server_names, domain);
+    }
+    [
+        (names::proxy_client_secret(name), Leaf::proxy(format!("proxy:{namespace}/{name}"))),
+        (names::proxy_server_secret(name), Leaf::server(server_names)),
+    ]
+}
+
+/// Whether the proxies' Secret has other authorities than the members', as after a crash between the writes.
+pub(super) fn lacks_bundle(existing: &CertificateSecrets) -> bool {
+    let secrets = existing.proxy.client.as_ref().zip(existing.peer.as_ref());
+    secrets.is_some_and(|(proxy, peer)| text(proxy, "ca.crt") != text(peer, "ca.crt"))
+}
+
+/// Until when a proxy may still use the predecessor of one of its certificates, if that time has not passed.
+pub(super) fn loading_until(existing: &CertificateSecrets, now: Timestamp) -> Option<Timestamp> {
+    let secrets = existing.proxy.client.iter().chain(&existing.proxy.server);
+    let issued =
+        secrets.filter_map(|secret| Some(pki::validity(&text(secret, "tls.crt")?).ok()?.issued_at()));
+    // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.
+    let until = issued.filter(|at| *at <= now).max()?.saturating_add(TIME_FOR_CLIENTS).ok()?;
+    (now < until).then_some(until)
+}

@@ -1,0 +1,79 @@
+//! Builds the objects of the session proxy, except for its certificates.
+//!
+//! The proxies get no NetworkPolicy. They listen only on ports that every pod may reach, so a policy would
+//! close nothing, and could only open what a user's policy has closed.
+
+use api::{Capability, names};
+use k8s_openapi::{
+    api::{
+        apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment},
+        core::v1::{Service, ServiceAccount},
+        policy::v1::PodDisruptionBudget,
+    },
+    apimachinery::pkg::util::intstr::IntOrString,
+};
+use kubernetes::endpoint_slices::SliceRoute;
+
+use super::{disruption_budget, metadata, rbac, routes, services};
+use crate::{
+    dereference::objects::ObservedObjects,
+    validate::{choices::agent_image_of, cluster::ValidatedCluster},
+};
+
+mod pod;
+
+/// How long a new proxy is ready before an old one is stopped. The leader adds it to the Service meanwhile.
+const MIN_READY_SECONDS: i32 = 3;
+
+#[derive(Clone, Debug)]
+pub struct DesiredProxy {
+    pub service: Service,
+    pub route: SliceRoute,
+    /// It has no rights. The members' account would not do, because cloud credentials for backups may be
+    /// attached to it.
+    pub service_account: ServiceAccount,
+    pub disruption_budget: PodDisruptionBudget,
+    /// `None` while some member's agent cannot serve proxies.
+    pub deployment: Option<Deployment>,
+}
+
+/// Returns `None` without `spec.proxy`.
+pub fn build(cluster: &ValidatedCluster, observed: &ObservedObjects) -> Option<DesiredProxy> {
+    let proxy = cluster.spec.proxy.as_ref()?;
+    let name = names::proxy(&cluster.name);
+    let pods = metadata::proxy_selector(cluster);
+    // Proxies get a new image only after all members were ready with it. So they carry their sessions through
+    // that roll-out, and a roll-out that is taken back never replaces them.
+    let proved = observed.last_good_pod().as_ref().and_then(agent_image_of);
+    let image = proved.unwrap_or_else(|| cluster.choices.agent_image.clone());
+    Some(DesiredProxy {
+        service: services::proxy(cluster),
+        route: routes::route(&cluster.namespace, &cluster.name, name.clone(), cluster.owner.clone()),
+        service_account: rbac::named_account(cluster, name.clone()),
+        disruption_budget: disruption_budget::one_at_a_time(cluster, name, pods),
+        deployment: cluster.members_support(Capability::Proxy).then(|| deployment(cluster, proxy, image)),
+    })
+}
+
+fn deployment(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> Deployment {
+    let surge = RollingUpdateDeployment {
+        max_surge: Some(IntOrString::Int(1)),
+        max_unavailable: Some(IntOrString::Int(0)),
+    };
+    Deployment {
+        metadata: metadata::owned(cluster, names::proxy(&cluster.name)),
+        spec: DeploymentSpec {
+            replicas: Some(if cluster.spec.instances == 0 { 0 } else { proxy.replicas }),
+            selector: metadata::proxy_selector(cluster),
+            template: pod::template(cluster, proxy, image),
+            strategy: Some(DeploymentStrategy {
+                type_: Some("RollingUpdate".to_owned()),
+                rolling_update: Some(surge),
+            }),
+            min_ready_seconds: Some(MIN_READY_SECONDS),
+            revision_history_limit: Some(1),
+            ..DeploymentSpec::default()
+        },
+        status: None,
+    }
+}

@@ -1,0 +1,142 @@
+//! Builds the pod template of the session proxy.
+//!
+//! Any change of this template makes Kubernetes replace the proxies, which ends their sessions. An upgrade of
+//! the operator must not do that (K12), so a snapshot test pins the template. Add to it only what a new field
+//! of the spec or a new revision of the agent asks for.
+
+use api::names::{self, labels, paths, ports};
+use k8s_openapi::{
+    api::core::v1::{
+        Affinity, Container, PodAffinityTerm, PodAntiAffinity, PodSecurityContext, PodSpec, PodTemplateSpec,
+        Probe, SeccompProfile, SecretVolumeSource, Volume, VolumeMount, WeightedPodAffinityTerm,
+    },
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+
+use crate::{
+    build::{
+        certificates::proxy::POSTGRES_AUTHORITIES,
+        metadata::{member_selector, proxy_selector},
+        pod::{default_spread, field, mount, port, probe, requests, requirements, restricted},
+    },
+    validate::cluster::ValidatedCluster,
+};
+
+/// How long a terminating proxy serves its sessions.
+const DRAIN_SECONDS: i64 = 300;
+const TERMINATION_GRACE_SECONDS: i64 = DRAIN_SECONDS + 15;
+
+/// The names and mount points of the two Secrets.
+const AGENT_TLS: (&str, &str) = ("agent-tls", "/matriarch/agent-tls");
+const SERVER_TLS: (&str, &str) = ("server-tls", "/matriarch/server-tls");
+
+pub(super) fn template(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> PodTemplateSpec {
+    // The label for the instance is left out, because users may select the members by it.
+    let pod_labels = [
+        (labels::PROXY, cluster.name.as_str()),
+        (labels::NAME_KEY, "matriarch-proxy"),
+        (labels::MANAGED_BY_KEY, api::MANAGED_BY),
+    ];
+    let pod_labels = pod_labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let scheduling = proxy.scheduling.clone().unwrap_or_default();
+    let mut affinity: Affinity = scheduling.affinity.unwrap_or_default();
+    affinity.pod_anti_affinity.get_or_insert_with(|| default_anti_affinity(cluster));
+    let of_members = cluster.pod_template.as_ref().and_then(|template| template.spec.as_ref());
+    let pod = PodSpec {
+        service_account_name: Some(names::proxy(&cluster.name)),
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
+        termination_grace_period_seconds: Some(TERMINATION_GRACE_SECONDS),
+        // The image names its user, and OpenShift may assign another.
+        security_context: Some(PodSecurityContext {
+            run_as_non_root: Some(true),
+            seccomp_profile: Some(SeccompProfile {
+                type_: "RuntimeDefault".to_owned(),
+                localhost_profile: None,
+            }),
+            ..PodSecurityContext::default()
+        }),
+        image_pull_secrets: of_members.and_then(|pod| pod.image_pull_secrets.clone()),
+        containers: vec![container(cluster, proxy, image)],
+        volumes: Some(vec![
+            secret_volume(AGENT_TLS.0, names::proxy_client_secret(&cluster.name)),
+            secret_volume(SERVER_TLS.0, names::proxy_server_secret(&cluster.name)),
+        ]),
+        topology_spread_constraints: scheduling
+            .topology_spread_constraints
+            .or_else(|| Some(default_spread(&proxy_selector(cluster)))),
+        node_selector: (!scheduling.node_selector.is_empty()).then_some(scheduling.node_selector),
+        tolerations: (!scheduling.tolerations.is_empty()).then_some(scheduling.tolerations),
+        affinity: Some(affinity),
+        priority_class_name: scheduling.priority_class_name,
+        ..PodSpec::default()
+    };
+    PodTemplateSpec {
+        metadata: Some(ObjectMeta { labels: Some(pod_labels.into()), ..ObjectMeta::default() }),
+        spec: Some(pod),
+    }
+}
+
+/// A proxy on the primary's node dies with it. Sharing a node with another proxy is still worse.
+fn default_anti_affinity(cluster: &ValidatedCluster) -> PodAntiAffinity {
+    let apart = |(weight, pods)| WeightedPodAffinityTerm {
+        weight,
+        pod_affinity_term: PodAffinityTerm {
+            label_selector: Some(pods),
+            topology_key: "kubernetes.io/hostname".to_owned(),
+            ..PodAffinityTerm::default()
+        },
+    };
+    let terms = [(100, proxy_selector(cluster)), (50, member_selector(cluster))].map(apart);
+    PodAntiAffinity {
+        preferred_during_scheduling_ignored_during_execution: Some(terms.into()),
+        ..PodAntiAffinity::default()
+    }
+}
+
+fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> Container {
+    let (name, namespace) = (&cluster.name, &cluster.namespace);
+    let members = names::service_host(&names::headless_service(name), namespace);
+    let read_only = |(volume, path)| VolumeMount { read_only: Some(true), ..mount(volume, path) };
+    let default_resources = || requests(&[("cpu", "100m"), ("memory", "64Mi")]);
+    Container {
+        name: "proxy".to_owned(),
+        image: Some(image),
+        image_pull_policy: Some(cluster.spec.image_pull_policy.as_str().to_owned()),
+        command: Some(vec![
+            paths::PROXY_IN_IMAGE.to_owned(),
+            format!("--cluster-uid={}", cluster.uid),
+            format!("--members={members}:{}", ports::PROXY_EVENTS),
+            format!("--member-host={}", names::member_host(name, namespace, &names::pod(name, 0))),
+            format!("--agent-tls={}", AGENT_TLS.1),
+            format!("--server-tls={}", SERVER_TLS.1),
+            format!("--postgres-ca={}/{POSTGRES_AUTHORITIES}", AGENT_TLS.1),
+            format!("--hold-timeout-ms={}", proxy.hold_timeout.as_millis()),
+            format!("--drain-timeout-ms={}", DRAIN_SECONDS * 1000),
+        ]),
+        env: Some(vec![
+            field("MATRIARCH_POD", "metadata.name"),
+            field("MATRIARCH_POD_UID", "metadata.uid"),
+            field("MATRIARCH_POD_IP", "status.podIP"),
+            field("MATRIARCH_POD_IPS", "status.podIPs"),
+            field("MATRIARCH_NODE", "spec.nodeName"),
+        ]),
+        ports: Some(vec![port(ports::POSTGRES_NAME, ports::POSTGRES), port(ports::HTTP_NAME, ports::HTTP)]),
+        // A restart ends every session, so a busy proxy gets half a minute to answer.
+        liveness_probe: Some(Probe {
+            period_seconds: Some(5),
+            timeout_seconds: Some(5),
+            ..probe("/livez", ports::HTTP_NAME, 6)
+        }),
+        readiness_probe: Some(probe("/readyz", ports::HTTP_NAME, 5)),
+        resources: Some(proxy.resources.as_ref().map_or_else(default_resources, requirements)),
+        security_context: Some(restricted()),
+        volume_mounts: Some([AGENT_TLS, SERVER_TLS].map(read_only).into()),
+        ..Container::default()
+    }
+}
+
+fn secret_volume(name: &str, secret: String) -> Volume {
+    let secret = Some(SecretVolumeSource { secret_name: Some(secret), ..SecretVolumeSource::default() });
+    Volume { name: name.to_owned(), secret, ..Volume::default() }
+}

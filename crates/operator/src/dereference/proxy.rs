@@ -1,0 +1,94 @@
+//! Reads the objects of the session proxy. A cluster without a proxy causes no requests here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{
+    PostgresCluster,
+    conditions::types,
+    names::{self, labels},
+};
+use k8s_openapi::api::{
+    apps::v1::Deployment,
+    core::v1::{Pod, Secret},
+};
+use kube::ResourceExt as _;
+use kubernetes::{
+    CallError, Calls, ErrorClass,
+    endpoint_slices::{IpFamily, SliceState, slice_name},
+};
+
+use crate::ownership::is_owned_by;
+
+#[derive(Clone, Debug, Default)]
+pub struct ObservedProxy {
+    pub deployment: Option<Deployment>,
+    pub pods: Vec<Pod>,
+    /// The UIDs of the pods that the proxy's Service routes to.
+    pub routed: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ProxySecrets {
+    /// The certificate that proxies show to agents, with the authorities that proxies trust.
+    pub client: Option<Secret>,
+    /// The certificate that proxies show to clients.
+    pub server: Option<Secret>,
+}
+
+impl ObservedProxy {
+    /// Whether a proxy may run, now or soon. Such a proxy needs the agents, even after `spec.proxy` is gone.
+    pub fn may_run(&self) -> bool {
+        self.deployment.is_some() || !self.pods.is_empty()
+    }
+}
+
+pub(crate) fn pod_selector(cluster: &str) -> String {
+    format!("{}={cluster}", labels::PROXY)
+}
+
+/// Returns `None` if the spec asks for no proxy, and nothing suggests that an earlier one has left objects.
+/// The proxy's slice is created before all of them and deleted after them.
+pub(super) async fn read(
+    calls: &Calls,
+    cluster: &PostgresCluster,
+    slices: &BTreeMap<String, SliceState>,
+) -> Result<Option<(ObservedProxy, ProxySecrets)>, CallError> {
+    let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+    let (proxy, services) = (names::proxy(&name), &cluster.spec.services);
+    // Without a proxy, a user may give its name to another Service.
+    let is_renamed = [services.write_name(&name), services.read_name(&name)].contains(&proxy);
+    let slices = [IpFamily::V4, IpFamily::V6].map(|family| slices.get(&slice_name(&proxy, family)));
+    let slices: Vec<&SliceState> = slices.into_iter().flatten().filter(|_| !is_renamed).collect();
+    let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
+    let was_reported = conditions.any(|condition| condition.type_ == types::PROXY_READY);
+    if cluster.spec.proxy.is_none() && slices.is_empty() && !was_reported {
+        return Ok(None);
+    }
+    let (selector, client, server) =
+        (pod_selector(&name), names::proxy_client_secret(&name), names::proxy_server_secret(&name));
+    let (deployment, pods, client, server) = tokio::try_join!(
+        read_deployment(calls, cluster),
+        calls.list::<Pod>(&namespace, &selector),
+        calls.get::<Secret>(&namespace, &client),
+        calls.get::<Secret>(&namespace, &server),
+    )?;
+    let routed =
+        slices.iter().flat_map(|slice| &slice.endpoints).filter_map(|(uid, _)| uid.clone()).collect();
+    let is_own = |secret: &Secret| is_owned_by(secret, cluster.metadata.uid.as_deref());
+    let secrets = ProxySecrets { client: client.filter(is_own), server: server.filter(is_own) };
+    Ok(Some((ObservedProxy { deployment, pods, routed }, secrets)))
+}
+
+/// Ignores a Deployment of another owner.
+pub(crate) async fn read_deployment(
+    calls: &Calls,
+    cluster: &PostgresCluster,
+) -> Result<Option<Deployment>, CallError> {
+    let namespace = cluster.namespace().unwrap_or_default();
+    match calls.get::<Deployment>(&namespace, &names::proxy(&cluster.name_any())).await {
+        Ok(there) => Ok(there.filter(|there| is_owned_by(there, cluster.metadata.uid.as_deref()))),
+        // A custom Role may lack this right. The members must still be managed, and the write reports it.
+        Err(error) if error.class() == ErrorClass::Denied => Ok(None),
+        Err(error) => Err(error),
+    }
+}
