@@ -8,6 +8,7 @@
 #                  NAME first ok         after each writer's first write
 #                  NAME pool ok N MS     N acknowledged writes; the slowest took MS ms, including retries
 #                  NAME counted N        N rows are in the database
+# With WITHOUT_RETRIES set, the first error ends a pool's writes.
 # SECRET is the directory where the Secret is mounted. NODE_EXTRA_CA_CERTS must name its ca.crt.
 set -eu
 : "${SECRET:=/app}"

@@ -1,10 +1,11 @@
 //! `cargo xtask demo`: starts three members and a writing client, kills the primary, and shows that no
-//! acknowledged row is lost.
+//! acknowledged row is lost. A psql session through the session proxy outlives the primary.
 //!
 //! The demo force-deletes the primary's pod, which works on any Kubernetes. The API server removes the pod at
 //! once, and the kubelet kills its processes. If a step fails, the demo removes everything that it started.
 
 mod client;
+mod session;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -112,8 +113,11 @@ fn run_steps(
     let before = await_members(target, None).context("three members")?;
     print_done(&format!("three members after {:.1} s", applied.elapsed().as_secs_f64()));
 
+    session::start_proxy(target)?;
     let client = client::start(target, client_image)?;
     print_done("a client writes through pgwrite, with new connections and with a kept one");
+    let session = session::start(target, &before.name)?;
+    print_done("psql has one session through pgproxy, in which it has set a value");
     println!("\nRoles before:\n{}", roles(target)?);
 
     print_step(&format!("kubectl delete pod {} --force --grace-period=0", before.name));
@@ -124,11 +128,13 @@ fn run_steps(
     // so an earlier call could mistake those writes for the end of the gap.
     let gaps = client.resumed(since)?;
     print_done(&format!("writes go on; {gaps}"));
+    print_done(&session.wait_for_other_server()?);
     println!("\nRoles after:\n{}", roles(target)?);
 
     let verdict = client.judge()?;
     println!("{verdict}");
     println!("{gaps}; the primary was {}, now it is {}", before.name, after.name);
+    session.remove()?;
     client.remove()
 }
 

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -97,7 +98,7 @@ func writeUntilAnother(
 		began := time.Now()
 		server, err := write(ctx, fmt.Sprintf("%d-%d", number, written))
 		for err != nil {
-			if !isRetried(err) || ctx.Err() != nil {
+			if os.Getenv("WITHOUT_RETRIES") != "" || !isRetried(err) || ctx.Err() != nil {
 				return written, longest, err
 			}
 			time.Sleep(100 * time.Millisecond)

@@ -18,6 +18,7 @@ public final class Pools {
     private static final int AFTERWARDS = 50;
     private static final Duration BOUND = Duration.ofSeconds(180);
     private static final Set<String> RETRIED = Set.of("25006", "28000", "57P01", "57P02", "57P03");
+    private static final boolean WITHOUT_RETRIES = System.getenv("WITHOUT_RETRIES") != null;
 
     /** Inserts a pool's name and a request's key, and returns the server's address. */
     private static final String WRITE =
@@ -69,7 +70,7 @@ public final class Pools {
                 try {
                     server = write(pool, number + "-" + written);
                 } catch (SQLException error) {
-                    if (!isRetried(error) || System.nanoTime() > deadline) {
+                    if (WITHOUT_RETRIES || !isRetried(error) || System.nanoTime() > deadline) {
                         throw error;
                     }
                     Thread.sleep(100);

@@ -45,7 +45,7 @@ async function writeOn(name, write) {
         try {
           server = await write(`${number}-${written}`);
         } catch (error) {
-          if (!isRetried(error) || Date.now() > deadline) throw error;
+          if (process.env.WITHOUT_RETRIES || !isRetried(error) || Date.now() > deadline) throw error;
           await setTimeout(100);
         }
       }

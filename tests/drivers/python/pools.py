@@ -1,6 +1,7 @@
 """Writes through the pools of psycopg, asyncpg and SQLAlchemy while the primary changes. See run.sh."""
 
 import asyncio
+import os
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -49,7 +50,7 @@ async def write_on(name: str, write: Write) -> str:
                     server = await write(f"{number}-{written}")
                     break
                 except Exception as error:  # errors that are not retried are raised again
-                    if not is_retried(error):
+                    if "WITHOUT_RETRIES" in os.environ or not is_retried(error):
                         raise
                     await asyncio.sleep(0.1)
             if first is None:

@@ -23,6 +23,7 @@ mod namespaces;
 mod objects;
 mod outdated;
 mod parameters;
+mod proxy;
 mod quiet;
 mod record;
 mod replaced;
@@ -88,10 +89,20 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| failover::run_fault(world, Fault::AgentFrozen)),
     scenario!("pod-frozen", "every process of the primary stopped, and resumed after the failover", rig: true,
         |world| failover::run_fault(world, Fault::PodFrozen)),
-    scenario!("switchover", "a user asks for a switchover to a certain standby", rig: false,
+    scenario!(long "switchover", "a user asks for a switchover to a certain standby", rig: false,
         |world| requests::switchover(world)),
     scenario!(long "switchover-waits", "a switchover waits for a lagging standby, and can be withdrawn", rig: false,
         |world| requests::switchover_waits(world)),
+    scenario!("proxy", "a session proxy comes and goes; its sessions outlive a switchover and a killed primary", rig: false,
+        |world| proxy::comes_and_goes(world)),
+    scenario!(long "sessions-pgbench", "pgbench in each query mode through the proxy: three switchovers, then all members replaced", rig: false,
+        |world| proxy::run_pgbench(world)),
+    scenario!(long "sessions-pools", "no driver's pool sees an error through the proxy while all members are replaced", rig: true,
+        |world| proxy::use_pools(world)),
+    scenario!(long "sessions-faults", "idle sessions keep their state while the primary dies, also with a proxy on its node", rig: true,
+        |world| proxy::survive_faults(world)),
+    scenario!(long "sessions-gap", "what the proxy adds to the gap of a switchover", rig: false,
+        |world| proxy::measure_gap(world)),
     scenario!(long "reclone", "a user has a standby cloned anew, and is refused for the leader", rig: false,
         |world| requests::reclone(world)),
     scenario!("deleted-without-operator", "the primary's pod deleted while the operator is down", rig: false,

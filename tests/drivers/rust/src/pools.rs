@@ -36,13 +36,16 @@ pub(crate) async fn write() -> Result<String> {
 async fn write_until_another(pool: PgPool, number: u32) -> Result<(u32, Duration)> {
     let (mut written, mut afterwards, mut longest) = (0, 0, Duration::ZERO);
     let mut first = None;
+    let retries = std::env::var_os("WITHOUT_RETRIES").is_none();
     while afterwards < AFTERWARDS {
         let began = Instant::now();
         let server: String = loop {
             let request = format!("{number}-{written}");
             match sqlx::query_scalar(WRITE).bind("sqlx").bind(request).fetch_one(&pool).await {
                 Ok(server) => break server,
-                Err(error) if is_retried(&error) => tokio::time::sleep(Duration::from_millis(100)).await,
+                Err(error) if retries && is_retried(&error) => {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
                 Err(error) => return Err(error.into()),
             }
         };

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use api::names;
 use serde_json::json;
 
-pub(crate) use self::pools::recover;
+pub(crate) use self::pools::{recover, write_during};
 use self::programs::{DriverPod, container};
 use crate::cluster::FORM_TIMEOUT;
 use crate::world::E2eWorld;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::programs::{DriverPod, container};
-use crate::cluster::{FORM_TIMEOUT, HEAL_TIMEOUT};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::wait;
 use crate::world::E2eWorld;
 
@@ -36,14 +36,26 @@ const POOLS: [&str; 9] = [
 pub(crate) async fn recover(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
-    let pod = DriverPod::start(world, &cluster, POD, &[container(POD, &["pool"], &json!([]))]).await?;
+    let delete = cluster.delete_pod(world, &before.leader_pod()?.name, None);
+    write_during(world, &cluster, &json!([]), delete).await.map(drop)
+}
+
+/// Lets every pool write until `change` has led to another primary. `environment` is the programs' `envFrom`.
+/// Returns everything that they printed.
+pub(crate) async fn write_during(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    environment: &Value,
+    change: impl Future<Output = Result<()>>,
+) -> Result<String> {
+    let pod = DriverPod::start(world, cluster, POD, &[container(POD, &["pool"], environment)]).await?;
     wait::until("every pool has written", START_TIMEOUT, async || {
         let lines = pod.log(POD).await?;
         let written = |pool: &&str| lines.lines().any(|line| line == format!("{pool}\tfirst\tok"));
         wait::when(POOLS.iter().all(written), || lines.clone())
     })
     .await?;
-    cluster.delete_pod(world, &before.leader_pod()?.name, None).await?;
+    change.await?;
     pod.wait_until_ended(END_TIMEOUT).await?;
     let lines = pod.log(POD).await?;
     let recovered_pools = recovered_pools(&lines);
@@ -57,7 +69,8 @@ pub(crate) async fn recover(world: &E2eWorld) -> Result<()> {
         "{missing:?} did not recover, or lost writes; everything that was printed:\n{lines}"
     );
     cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
-    pod.delete().await
+    pod.delete().await?;
+    Ok(lines)
 }
 
 #[derive(Debug, PartialEq)]
