@@ -103,7 +103,8 @@ pub(crate) async fn use_pools(world: &E2eWorld) -> Result<()> {
     set_secret(world, &cluster.namespace, "environment", &json!({"WITHOUT_RETRIES": "yes"})).await?;
     let environment = json!([{"secretRef": {"name": "environment"}}]);
     let printed =
-        drivers::write_during(world, &cluster, &environment, replace_members(world, &cluster)).await?;
+        drivers::write_during(world, &cluster, &environment, Box::pin(replace_members(world, &cluster)))
+            .await?;
     // Each result has tabs. Any other line is a warning, such as that of a pool which replaced a connection.
     let warnings: Vec<&str> =
         printed.lines().filter(|line| !line.contains('\t') && line.contains("connection")).collect();
