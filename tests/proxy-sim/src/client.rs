@@ -1,0 +1,123 @@
+//! A client that follows a script, and records what it sends and receives.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::backend::Migration;
+use crate::protocol::{Framer, Message, list};
+
+/// Each step begins when the previous one has been answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Sends messages that end with Sync, Query or Flush. If the server asks for `COPY` data, it gets `copy`.
+    Send { messages: Vec<Message>, copy: Vec<Message> },
+    Pause(Duration),
+    Migrate(Migration),
+}
+
+impl Step {
+    pub fn send(messages: impl Into<Vec<Message>>) -> Self {
+        Self::Send { messages: messages.into(), copy: Vec::new() }
+    }
+
+    pub fn query(text: impl AsRef<[u8]>) -> Self {
+        Self::send([Message::query(text)])
+    }
+
+    /// Whether the step is `Migrate(CreateFunction)`, or sends that statement itself.
+    pub fn creates_function(&self) -> bool {
+        match self {
+            Self::Send { messages, .. } => messages.contains(&Message::query(crate::sql::CREATE_FUNCTION)),
+            other => *other == Self::Migrate(Migration::CreateFunction),
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Send { messages, .. } => f.write_str(&list(messages)),
+            other => write!(f, "{other:?}"),
+        }
+    }
+}
+
+/// What a direct connection needs to repeat a session.
+#[derive(Debug, Clone)]
+pub enum Act {
+    Sent(Message),
+    Migrated(Migration),
+}
+
+#[derive(Debug, Default)]
+pub struct Client {
+    pub acts: Vec<Act>,
+    pub answers: Vec<Message>,
+    /// The caller removes what it has delivered.
+    pub unsent: Vec<u8>,
+    framer: Framer,
+    copy: Vec<Message>,
+    /// How many `ReadyForQuery` are still due.
+    open_requests: usize,
+    /// How many messages behind the last Sync are still unanswered.
+    open_messages: usize,
+    /// An error has come, and no Sync has been answered since.
+    skipped: bool,
+}
+
+impl Client {
+    pub fn is_waiting(&self) -> bool {
+        self.open_requests > 0 || (self.open_messages > 0 && !self.skipped)
+    }
+
+    pub fn has_half_a_message(&self) -> bool {
+        !self.framer.partial().is_empty()
+    }
+
+    pub fn send(&mut self, messages: &[Message], copy: &[Message]) {
+        self.copy = copy.to_vec();
+        for message in messages {
+            if message.ends_request() {
+                (self.open_requests, self.open_messages) = (self.open_requests + 1, 0);
+            } else if message.tag != b'H' {
+                self.open_messages += 1;
+            }
+            self.write(message.clone());
+        }
+    }
+
+    /// Forgets the messages that have not reached the proxy whole, and sends no more.
+    pub fn leave(&mut self) {
+        let mut left = std::mem::take(&mut self.unsent).len();
+        while left > 0
+            && let Some(Act::Sent(message)) = self.acts.pop()
+        {
+            left = left.saturating_sub(message.size());
+        }
+        self.copy.clear();
+        self.open_requests = 0;
+        self.open_messages = 0;
+    }
+
+    fn write(&mut self, message: Message) {
+        message.write_to(&mut self.unsent);
+        self.acts.push(Act::Sent(message));
+    }
+
+    pub fn receive(&mut self, bytes: &[u8]) {
+        self.framer.push(bytes);
+        while let Some(answer) = self.framer.pop() {
+            match answer.tag {
+                b'Z' => (self.open_requests, self.skipped) = (self.open_requests.saturating_sub(1), false),
+                b'E' => self.skipped = true,
+                // The server ignores the Sync that came with an Execute, so the one in `copy` replaces it.
+                b'G' => std::mem::take(&mut self.copy).into_iter().for_each(|message| self.write(message)),
+                b'1' | b'2' | b'3' | b'T' | b'n' | b'C' | b's' | b'I' if self.open_requests == 0 => {
+                    self.open_messages = self.open_messages.saturating_sub(1);
+                }
+                _ => {}
+            }
+            self.answers.push(answer);
+        }
+    }
+}

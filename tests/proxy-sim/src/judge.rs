@@ -1,0 +1,171 @@
+//! Repeats a session on a direct connection, and compares what the client got and what has committed.
+//!
+//! Where the proxy gave 40001 or 57014, the direct connection gets the same error at the same message. All later
+//! answers must be equal again, so the session must have exactly the state that it had.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+
+use crate::backend::{Backend, Store};
+use crate::client::{Act, Client};
+use crate::protocol::{Message, list};
+use crate::sql::Sql;
+use crate::table::{CLOSED, Names, Outcomes, names_nothing};
+
+/// The errors after which a session continues.
+const SURVIVABLE: [&str; 2] = ["40001", "57014"];
+
+#[derive(Debug)]
+pub struct Evidence<'a> {
+    pub client: &'a Client,
+    pub store_at_start: Store,
+    /// The rows that have survived, unless another session writes them.
+    pub ledger: Option<&'a [u32]>,
+    pub allowed: &'a Outcomes,
+    /// Whether the proxy has closed the session.
+    pub is_closed: bool,
+    /// Nothing has happened, so even notices and reported parameters must be the same.
+    pub is_exact: bool,
+}
+
+/// The client's answers that have not been compared yet.
+struct Answers<'a> {
+    rest: &'a [Message],
+    is_exact: bool,
+    parameters: BTreeMap<String, String>,
+}
+
+impl<'a> Answers<'a> {
+    fn is_ignored(&self, message: &Message) -> bool {
+        !self.is_exact && matches!(message.tag, b'S' | b'N')
+    }
+
+    fn peek(&mut self) -> Option<&'a Message> {
+        while let Some(message) = self.rest.first().filter(|message| self.is_ignored(message)) {
+            self.consume(message);
+        }
+        self.rest.first()
+    }
+
+    fn consume(&mut self, message: &Message) {
+        if message.tag == b'S' {
+            let mut fields = message.reader();
+            self.parameters.insert(fields.text(), fields.text());
+        }
+        self.rest = &self.rest[1..];
+    }
+
+    /// Consumes as much of `expected` as is there. Returns whether all of it was.
+    fn take(&mut self, expected: &[Message]) -> bool {
+        for wanted in expected {
+            if self.is_ignored(wanted) {
+                continue;
+            }
+            let is_same = |got: &&Message| *got == wanted || (!got.is_fatal() && wanted.sqlstate().is_some_and(|code| got.sqlstate() == Some(code)));
+            let Some(got) = self.peek().filter(is_same) else { return false };
+            self.consume(got);
+        }
+        true
+    }
+}
+
+/// Returns the errors of the proxy that the client got, in order.
+pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
+    let client = evidence.client;
+    let (mut direct, mut store, mut names) = (Backend::new(1), evidence.store_at_start.clone(), Names::default());
+    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    let parameters = direct.parameters().into_iter().map(|(name, value)| (text(name), text(value))).collect();
+    let mut answers = Answers { rest: &client.answers, is_exact: evidence.is_exact, parameters };
+    let may_resume = client.answers.iter().any(|answer| answer.sqlstate().is_some_and(|code| SURVIVABLE.contains(&code)));
+    let (mut errors, mut uses_unknown_name) = (Vec::new(), false);
+    for (index, act) in client.acts.iter().enumerate() {
+        let message = match act {
+            Act::Sent(message) => message,
+            Act::Migrated(migration) => {
+                store.migrate(*migration);
+                continue;
+            }
+        };
+        let before = may_resume.then(|| (direct.clone(), store.clone(), names.executed_by(message)));
+        let acknowledged = store.ledger.len();
+        let mut expected = direct.answer(message, &mut store);
+        uses_unknown_name |= expected.iter().any(names_nothing);
+        if !answers.take(&expected) {
+            let error = answers.peek().filter(|error| !error.is_fatal()).and_then(Message::sqlstate);
+            let Some((sqlstate, before)) = SURVIVABLE.into_iter().find(|code| Some(*code) == error).zip(before) else {
+                let mut is_same_request = !message.ends_request();
+                for act in &client.acts[index + 1..] {
+                    if let Act::Sent(message) = act {
+                        uses_unknown_name |= direct.answer(message, &mut store).iter().any(names_nothing) && is_same_request;
+                        is_same_request &= !message.ends_request();
+                    }
+                }
+                let ending = judge_ending(evidence, answers.rest, &expected, uses_unknown_name)?;
+                judge_ledger(evidence, &store.ledger, acknowledged, &ending)?;
+                return Ok([errors, vec![ending]].concat());
+            };
+            ensure!(evidence.allowed.contains(sqlstate), "{message} got {sqlstate}, allowed: {:?}", evidence.allowed);
+            errors.push(sqlstate.to_owned());
+            let executed;
+            (direct, store, executed) = before;
+            if sqlstate == "40001" {
+                let keeps_block = keeps_block(&direct, &executed, answers.rest)?;
+                direct.lose_transaction(keeps_block);
+            }
+            expected = direct.refuse(message, sqlstate);
+            ensure!(answers.take(&expected), "got {} instead of {}", list(answers.rest), list(&expected));
+        }
+        if expected.last().is_some_and(|last| last.tag == b'Z') {
+            uses_unknown_name = false;
+            for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version") {
+                let (name, value) = (text(name), text(value));
+                let told = answers.parameters.get(&name);
+                ensure!(told == Some(&value), "after {message}, the client believes that {name} is {told:?}, not {value}");
+            }
+        }
+    }
+    if answers.peek().is_some() || evidence.is_closed {
+        errors.push(judge_ending(evidence, answers.rest, &[], false)?);
+    }
+    judge_ledger(evidence, &store.ledger, store.ledger.len(), "")?;
+    Ok(errors)
+}
+
+/// Whether the client is in a failed block after a 40001 for these statements.
+fn keeps_block(direct: &Backend, executed: &[Sql], answers: &[Message]) -> Result<bool> {
+    let told = answers.iter().find(|answer| answer.tag == b'Z').map(|ready| ready.body == b"E");
+    if !direct.in_block() || executed.iter().any(|sql| matches!(sql, Sql::Commit { chain: true } | Sql::Rollback)) {
+        return Ok(told.unwrap_or(false));
+    }
+    let wanted = executed != [Sql::Commit { chain: false }];
+    ensure!(told.is_none_or(|told| told == wanted), "after 40001, the block must {}", if wanted { "fail" } else { "end" });
+    Ok(wanted)
+}
+
+/// `rest` is what the client got instead of `expected`. It may only be the end of the session.
+fn judge_ending(evidence: &Evidence<'_>, rest: &[Message], expected: &[Message], uses_unknown_name: bool) -> Result<String> {
+    if !evidence.is_closed || rest.iter().any(|answer| !matches!(answer.tag, b'E' | b'S' | b'N')) {
+        bail!("a direct connection answers {}\nbut the client got {}", list(expected), list(rest));
+    }
+    let ending = rest.iter().find_map(Message::sqlstate).unwrap_or(CLOSED);
+    let is_allowed = evidence.allowed.contains(ending) || (uses_unknown_name && ["08007", "57P01"].contains(&ending));
+    ensure!(is_allowed, "the session ended with {ending}, allowed: {:?}", evidence.allowed);
+    ensure!(ending == CLOSED || rest.last().is_some_and(Message::is_fatal), "the session ended without a FATAL error");
+    Ok(ending.to_owned())
+}
+
+/// The first `acknowledged` rows of `possible` must have survived. More may only if the client was left in doubt.
+fn judge_ledger(evidence: &Evidence<'_>, possible: &[u32], acknowledged: usize, ending: &str) -> Result<()> {
+    let Some(ledger) = evidence.ledger else { return Ok(()) };
+    let known = &possible[..acknowledged];
+    ensure!(ledger.starts_with(known), "the client was told of the commits {known:?}, but {ledger:?} have survived");
+    ensure!(possible.starts_with(ledger), "{ledger:?} have committed, but the client sent only {possible:?}");
+    // The proxy cannot know that a read writes through a view, unless it runs that read again.
+    let is_only_the_view = ledger[acknowledged..].iter().all(|row| *row == 0);
+    ensure!(
+        is_only_the_view || ["08007", CLOSED].contains(&ending),
+        "{ledger:?} have committed, but the client knows only of {known:?} and got {ending}"
+    );
+    Ok(())
+}

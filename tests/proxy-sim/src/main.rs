@@ -1,0 +1,7 @@
+//! The entry point of `matriarch-proxy-sim`.
+
+mod cli;
+
+fn main() -> anyhow::Result<()> {
+    cli::run_task()
+}

@@ -1,0 +1,34 @@
+//! Shows that each rule of a session matters, and that the simulator notices when it is broken.
+
+use std::ops::Range;
+
+use anyhow::{Context, Result};
+use session::{Rule, Rules};
+
+use crate::explore::{Coverage, Plan, Violation};
+
+/// Lists every rule: a new one does not compile until it is here.
+macro_rules! rules {
+    ($($rule:ident),* $(,)?) => {
+        pub const RULES: &[Rule] = &[$(Rule::$rule),*];
+        const _: fn(Rule) = |rule| match rule { $(Rule::$rule)|* => {} };
+    };
+}
+
+rules![CommitIsUnknown, WriteIsUnknown, OpaqueIsUnknown, NoAnswerTwice, RunAgainOnce, ReadOnlyAgain, LostBlockFails, ReportLostBlock, RepeatBegin, SameRunEnds, DirtyEnds, HoldingEnds, UnknownStateEnds, RestoreSettings, RestoreRole, RestorePrepare, RepeatChanges, ChangesNeedCommit, ReadBack, ParseAgain, CompareColumns, ReportParameters, FunctionsDirty, LateFindingDirties, ScanNewRun, HoldUntilOpen, DropOldRun, HoldTimeout];
+
+pub fn without(name: &str) -> Result<Rules> {
+    let rule = RULES.iter().find(|rule| format!("{rule:?}") == name);
+    Ok(Rules::default().without(*rule.with_context(|| format!("the rules are {RULES:?}"))?))
+}
+
+/// The first violation without `rule`, in a case that has none with it.
+pub fn find_violation(rule: Rule, mut seeds: Range<u64>) -> Option<Violation> {
+    seeds.find_map(|seed| {
+        let plan = Plan::new(seed, Coverage::EveryMessage, Rules::default().without(rule));
+        let violation = plan.run(|_| {}).err()?;
+        let mut case = plan.case(violation.case);
+        case.rules = Rules::default();
+        case.run().is_ok().then_some(violation)
+    })
+}

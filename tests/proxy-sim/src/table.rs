@@ -1,0 +1,246 @@
+//! Which errors a client may get when its server connection ends (docs/proxy.md). This looks only at the bytes
+//! that the proxy has sent to both sides, never at its state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::client::Act;
+use crate::protocol::Message;
+use crate::sql::{self, Class, Sql};
+
+/// Stands for a connection that closes without an error.
+pub const CLOSED: &str = "closed";
+/// A larger request need not run again.
+pub const BUFFER: usize = 64 * 1024;
+
+pub type Outcomes = BTreeSet<&'static str>;
+
+/// Whether this is the error for an unknown statement or portal. The proxy must assume the worst of such a name.
+pub fn names_nothing(answer: &Message) -> bool {
+    matches!(answer.sqlstate(), Some("26000" | "34000"))
+}
+
+/// The statements that a client's messages execute.
+#[derive(Debug, Default)]
+pub struct Names {
+    statements: BTreeMap<String, String>,
+    portals: BTreeMap<String, String>,
+}
+
+impl Names {
+    /// Must see every message, in order.
+    pub fn executed_by(&mut self, message: &Message) -> Vec<Sql> {
+        let mut fields = message.reader();
+        let text = match message.tag {
+            b'Q' => fields.text(),
+            b'E' => self.portals.get(&fields.text()).cloned().unwrap_or_default(),
+            b'P' => {
+                self.statements.insert(fields.text(), fields.text());
+                return Vec::new();
+            }
+            b'B' => {
+                self.portals.insert(fields.text(), self.statements.get(&fields.text()).cloned().unwrap_or_default());
+                return Vec::new();
+            }
+            _ => return Vec::new(),
+        };
+        sql::parse(&text).unwrap_or_default()
+    }
+}
+
+/// The oldest request whose `ReadyForQuery` the proxy has not passed on.
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+struct Request {
+    /// The index in the client's acts behind the last Execute or Query that the current connection has got.
+    sent_until: usize,
+    statements: usize,
+    /// Whether a block is open behind the statements that were sent.
+    in_block: bool,
+    begins: bool,
+    ends_block: bool,
+    may_commit: bool,
+    view_may_commit: bool,
+    sets: bool,
+    is_answered: bool,
+    has_failed: bool,
+    /// An earlier connection has got a statement of this request.
+    is_repeated: bool,
+    /// Its connection has ended after a part of it was answered.
+    is_cut_off: bool,
+    /// The server has asked for `COPY` data, and so has ignored a Sync.
+    copies: bool,
+}
+
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct Observer {
+    names: Names,
+    /// What each of the client's acts executes, and how often it was sent to a server.
+    executions: Vec<(Vec<Sql>, u8)>,
+    /// The index of the request's first act.
+    start: usize,
+    request: Request,
+    in_block: bool,
+    /// The block has had a statement besides its `BEGIN`.
+    block_has_work: bool,
+    block_has_failed: bool,
+    dirty: bool,
+    pinned: bool,
+    unknown: bool,
+    wrote: bool,
+}
+
+/// What else is known when a connection ends.
+#[derive(Debug, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct Circumstances {
+    pub has_half_a_message: bool,
+    pub run_goes_on: bool,
+    /// The proxy had reported that it was quiet.
+    pub was_quiet: bool,
+    /// A scan may find a function that the session has called unseen.
+    pub function_may_appear: bool,
+}
+
+impl Observer {
+    pub fn is_in_block(&self) -> bool {
+        self.in_block
+    }
+
+    pub fn has_statement_in_flight(&self) -> bool {
+        self.request.statements > 0 && !self.request.is_cut_off
+    }
+
+    /// Whether a read may have committed through a view, which the proxy cannot know.
+    pub fn may_have_written_unseen(&self) -> bool {
+        self.request.view_may_commit
+    }
+
+    /// The acts of the oldest request, as far as the client has sent it.
+    fn current<'a>(&self, acts: &'a [Act]) -> impl Iterator<Item = (usize, &'a Message)> + use<'a> {
+        let (mut has_ended, mut ignores_sync) = (false, self.request.copies);
+        let messages = acts.iter().enumerate().skip(self.start).filter_map(|(index, act)| match act {
+            Act::Sent(message) => Some((index, message)),
+            Act::Migrated(_) => None,
+        });
+        messages.take_while(move |(_, message)| {
+            let is_last = message.ends_request() && !(message.tag == b'S' && std::mem::take(&mut ignores_sync));
+            !std::mem::replace(&mut has_ended, is_last)
+        })
+    }
+
+    /// Follows a message to the server. Returns how often it has been sent, if it is the client's Execute or Query.
+    pub fn follow_to_server(&mut self, message: &Message, acts: &[Act], has_function: bool) -> Option<u8> {
+        if !matches!(message.tag, b'E' | b'Q') {
+            return None;
+        }
+        let (index, _) = self.current(acts).find(|(index, sent)| *index >= self.request.sent_until && *sent == message)?;
+        for act in acts.iter().skip(self.executions.len()) {
+            let executed = if let Act::Sent(message) = act { self.names.executed_by(message) } else { Vec::new() };
+            self.executions.push((executed, 0));
+        }
+        if self.request.statements == 0 {
+            self.request.in_block = self.in_block;
+            // The census precedes the next request.
+            self.dirty &= self.in_block;
+        }
+        let (statements, times) = &mut self.executions[index];
+        let request = &mut self.request;
+        let is_control = |sql: &Sql| sql.class() == Class::Control && !sql.begins_or_ends_block();
+        let is_opaque_string = statements.len() > 1 && !statements.iter().all(is_control);
+        request.statements += statements.len().max(1);
+        request.sent_until = index + 1;
+        for sql in statements {
+            let class = if is_opaque_string { Class::Opaque } else { sql.class() };
+            let only_rolls_back = self.block_has_failed && request.statements == 1 && class == Class::Control;
+            let commits = matches!(sql, Sql::Commit { .. } | Sql::CommitInside(_)) && !only_rolls_back;
+            request.may_commit |= commits || (class >= Class::Write && !request.in_block);
+            request.view_may_commit |= *sql == Sql::WritingView && !request.in_block;
+            request.sets |= sql.dirties(true);
+            self.dirty |= class == Class::Opaque || sql.dirties(request.in_block) || (class == Class::Write && has_function);
+            self.unknown |= matches!(sql, Sql::Load | Sql::SetConfig { computed: true, .. });
+            self.wrote |= class >= Class::Write;
+            match sql {
+                Sql::Begin { .. } => (request.in_block, request.begins) = (true, true),
+                Sql::Commit { chain: false } | Sql::Rollback => (request.in_block, request.ends_block) = (false, true),
+                _ => {}
+            }
+        }
+        // In a failed block it cannot do anything.
+        *times += u8::from(!self.block_has_failed);
+        Some(*times)
+    }
+
+    /// `is_pinned` tells whether the server's session has state that cannot be carried.
+    pub fn follow_to_client(&mut self, message: &Message, acts: &[Act], is_pinned: bool) {
+        self.pinned |= is_pinned;
+        match message.tag {
+            b'Z' => {
+                self.start = self.current(acts).last().map_or(self.start, |(index, _)| index + 1);
+                let request = std::mem::take(&mut self.request);
+                let was_in_block = std::mem::replace(&mut self.in_block, message.body != b"I");
+                let other_statements = request.statements.saturating_sub(usize::from(!was_in_block));
+                self.block_has_work = self.in_block && (self.block_has_work || other_statements > 0 || request.has_failed);
+                self.block_has_failed = message.body == b"E";
+                // Only a census tells what a failed `SET` has left.
+                self.dirty |= request.sets && request.has_failed;
+                if !was_in_block && !self.dirty && !request.has_failed {
+                    self.pinned = is_pinned;
+                }
+            }
+            b'1' | b'3' | b't' | b'S' | b'A' | b'N' => {}
+            b'T' | b'n' if self.request.statements == 0 => {}
+            tag => {
+                self.request.is_answered = true;
+                self.request.has_failed |= tag == b'E';
+                self.dirty |= names_nothing(message);
+                self.request.copies |= tag == b'G' && self.current(acts).all(|(_, sent)| sent.tag != b'Q');
+            }
+        }
+    }
+
+    /// The connection is idle outside a transaction, so the proxy has taken any census that it wanted.
+    pub fn settle(&mut self, is_pinned: bool) {
+        if !self.in_block && self.request.statements == 0 {
+            (self.dirty, self.pinned) = (false, is_pinned);
+        }
+    }
+
+    /// The errors that the client may get because the connection has ended. It may always get none.
+    pub fn lose_connection(&mut self, acts: &[Act], circumstances: Circumstances) -> Outcomes {
+        let outcomes = self.outcomes(acts, circumstances);
+        let request = &mut self.request;
+        request.is_cut_off = true;
+        if !request.is_answered {
+            let is_repeated = request.is_repeated || request.statements > 0;
+            *request = Request { is_repeated, view_may_commit: request.view_may_commit, ..Request::default() };
+        }
+        outcomes
+    }
+
+    fn outcomes(&self, acts: &[Act], circumstances: Circumstances) -> Outcomes {
+        let request = &self.request;
+        if circumstances.has_half_a_message {
+            return [CLOSED].into();
+        }
+        if request.may_commit {
+            return ["08007"].into();
+        }
+        let mut outcomes = Outcomes::new();
+        let mut allow = |sqlstate, condition: bool| outcomes.extend(condition.then_some(sqlstate));
+        let is_unfit = self.pinned || self.unknown || (self.wrote && circumstances.function_may_appear);
+        if circumstances.was_quiet {
+            allow("57P01", is_unfit);
+            return outcomes;
+        }
+        let is_large = self.current(acts).map(|(_, message)| message.size()).sum::<usize>() > BUFFER;
+        let cannot_repeat = request.is_answered || is_large || (request.is_repeated && request.statements > 0);
+        let is_dirty = self.dirty || (request.sets && cannot_repeat);
+        let stays_in_block = self.in_block && !request.ends_block;
+        allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);
+        allow("08006", circumstances.run_goes_on || (cannot_repeat && !stays_in_block));
+        allow("08007", request.view_may_commit);
+        allow("40001", self.block_has_work || (cannot_repeat && (self.in_block || request.begins)));
+        outcomes
+    }
+}

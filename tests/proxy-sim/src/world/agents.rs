@@ -1,0 +1,239 @@
+//! The runs of the cluster, what its agents tell the proxy, and what each mishap does.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use session::{Action, Input, Login, Phase, Primary, RunId};
+
+use super::connection::{Connection, Health};
+use super::{MAIN, World};
+use crate::fault::Mishap;
+use crate::table::CLOSED;
+
+/// How long a leader waits for the proxy to become quiet.
+const QUIET_WAIT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Event {
+    RunOpens,
+    /// The proxy hears of this.
+    Published(Primary),
+    StopFails(u64),
+    /// The wait for a quiet proxy ends.
+    StopIsDue(u64),
+    LoginEnds { seat: usize, run: RunId, attempt: u64 },
+    ConfirmationArrives { seat: usize, run: RunId },
+    Cancel,
+}
+
+/// The truth about the cluster, which the proxy learns late.
+#[derive(Debug, Default)]
+pub(super) struct Cluster {
+    pub(super) run: u64,
+    pub(super) is_down: bool,
+    /// The run stops as soon as the proxy is quiet.
+    pub(super) awaits_quiet: bool,
+    is_stopping: bool,
+    refuses_logins: bool,
+    published_at: Duration,
+}
+
+impl Cluster {
+    pub(super) fn new() -> Self {
+        Self { run: 1, ..Self::default() }
+    }
+}
+
+impl World<'_> {
+    pub(super) fn suffer(&mut self, mishap: Mishap) -> Result<()> {
+        self.log(format_args!("!! {mishap:?}"));
+        let run = self.cluster.run;
+        match mishap {
+            Mishap::Crash => self.end_run(|connection| connection.cut(Health::Closing)),
+            Mishap::CrashLosingCommits | Mishap::Silence => {
+                if let Some(connection) = &self.seats[MAIN].connection {
+                    connection.lose_commits(&mut self.store);
+                }
+                let health = if mishap == Mishap::Silence { Health::Silent } else { Health::Closing };
+                self.end_run(|connection| connection.cut(health));
+            }
+            Mishap::FastStop => self.end_run(Connection::terminate),
+            Mishap::Switchover | Mishap::FailedStop => {
+                self.publish(Phase::Stopping);
+                (self.cluster.is_stopping, self.cluster.awaits_quiet) = (true, mishap == Mishap::Switchover);
+                let end = if mishap == Mishap::Switchover { Event::StopIsDue(run) } else { Event::StopFails(run) };
+                self.schedule(QUIET_WAIT, end);
+            }
+            Mishap::Terminate | Mishap::Reset => {
+                let seat = &mut self.seats[MAIN];
+                seat.was_terminated = true;
+                match &mut seat.connection {
+                    Some(connection) if mishap == Mishap::Terminate => connection.terminate(),
+                    Some(connection) => connection.cut(Health::Closing),
+                    None => {}
+                }
+            }
+            Mishap::NoLeader => {
+                self.suffer(Mishap::Crash)?;
+                self.events.retain(|(_, event)| *event != Event::RunOpens);
+                self.allow_all("57P03");
+            }
+            Mishap::RefusedLogin | Mishap::AlteredSetting => {
+                self.suffer(Mishap::Crash)?;
+                self.cluster.refuses_logins = mishap == Mishap::RefusedLogin;
+                self.store.alters_setting = mishap == Mishap::AlteredSetting;
+                self.allow_all("57P01");
+            }
+            Mishap::Cancel => self.handle(Event::Cancel)?,
+            Mishap::CancelWhileHeld => {
+                self.suffer(Mishap::Crash)?;
+                let delay = Duration::from_millis(101) + self.dice.millis(100);
+                self.events.retain(|(_, event)| *event != Event::RunOpens);
+                self.schedule(Duration::from_millis(300), Event::RunOpens);
+                self.schedule(delay, Event::Cancel);
+            }
+            Mishap::Drain => {
+                self.is_draining = true;
+                self.seats[MAIN].allowed.insert("57P01");
+                self.step(MAIN, Input::Drain)?;
+            }
+            Mishap::ClientLeaves => {
+                let seat = &mut self.seats[MAIN];
+                seat.allowed.insert(CLOSED);
+                seat.client.leave();
+                (seat.has_left, seat.script) = (true, &[]);
+                self.step(MAIN, Input::ClientClosed)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn allow_all(&mut self, sqlstate: &'static str) {
+        self.seats.iter_mut().for_each(|seat| seat.allowed.extend([sqlstate]));
+    }
+
+    fn end_run(&mut self, end: impl Fn(&mut Connection)) {
+        self.seats.iter_mut().filter_map(|seat| seat.connection.as_mut()).for_each(end);
+        (self.cluster.is_down, self.cluster.is_stopping, self.cluster.awaits_quiet) = (true, false, false);
+        if self.dice.one_in(3) {
+            self.publish(Phase::Closed);
+        }
+        let longest = self.dice.pick(&[0, 400, 1500]);
+        let delay = self.dice.millis(longest);
+        self.schedule(delay, Event::RunOpens);
+    }
+
+    /// Stops a run that waits for the proxy, if the proxy has heard of that and is quiet.
+    pub(super) fn stop_if_quiet(&mut self) {
+        let has_heard = self.primary == Primary { run: RunId(self.cluster.run), phase: Phase::Stopping };
+        if self.cluster.awaits_quiet && has_heard && self.seats.iter().all(|seat| seat.is_closed || seat.session.is_quiet()) {
+            self.log(format_args!("!! the proxy is quiet"));
+            self.seats.iter_mut().for_each(|seat| seat.was_quiet = seat.connection.is_some());
+            self.end_run(Connection::terminate);
+        }
+    }
+
+    /// Events arrive in order, but may be late.
+    fn publish(&mut self, phase: Phase) {
+        let latest = self.dice.pick(&[0, 20, 500]);
+        let at = self.cluster.published_at.max(self.now + self.dice.millis(latest));
+        self.cluster.published_at = at;
+        self.events.push((at, Event::Published(Primary { run: RunId(self.cluster.run), phase })));
+    }
+
+    fn schedule(&mut self, delay: Duration, event: Event) {
+        self.events.push((self.now + delay, event));
+    }
+
+    fn is_serving(&self, run: RunId) -> bool {
+        !self.cluster.is_down && self.cluster.run == run.0
+    }
+
+    pub(super) fn handle(&mut self, event: Event) -> Result<()> {
+        self.log(format_args!("{event:?}"));
+        match event {
+            Event::RunOpens => {
+                (self.cluster.run, self.cluster.is_down) = (self.cluster.run + 1, false);
+                if self.dice.one_in(2) {
+                    self.publish(Phase::Closed);
+                }
+                self.publish(Phase::Open);
+            }
+            Event::Published(primary) => {
+                self.primary = primary;
+                for seat in 0..self.seats.len() {
+                    self.step(seat, Input::Primary(primary))?;
+                }
+            }
+            Event::StopFails(run) if self.is_serving(RunId(run)) => {
+                self.cluster.is_stopping = false;
+                self.publish(Phase::Open);
+            }
+            Event::StopIsDue(run) if self.is_serving(RunId(run)) => self.end_run(Connection::terminate),
+            Event::LoginEnds { seat, run, attempt } if self.seats[seat].attempt == attempt && self.is_serving(run) => {
+                if self.cluster.refuses_logins {
+                    return self.step(seat, Input::AttachRefused("the password has changed"));
+                }
+                let connection = Connection::new(run.0);
+                let login = Login { run, parameters: connection.backend.parameters() };
+                self.seats[seat].connection = Some(connection);
+                self.step(seat, Input::Attached(login))?;
+            }
+            Event::ConfirmationArrives { seat, run } => {
+                // Now and then the agent does not answer, but never for long.
+                let is_answered = !std::mem::take(&mut self.loses_confirmation);
+                let open = self.is_serving(run) && !self.cluster.is_stopping && is_answered;
+                self.step(seat, Input::Confirmed { run, open })?;
+            }
+            // A known limit: such a read gets 57014 although its view may have written.
+            Event::Cancel if self.seats[MAIN].observer.may_have_written_unseen() => {}
+            Event::Cancel => {
+                let seat = &mut self.seats[MAIN];
+                seat.allowed.insert("57014");
+                // A held block fails, and has no savepoint to return to.
+                seat.allowed.extend((seat.connection.is_none() && seat.observer.is_in_block()).then_some("40001"));
+                self.step(MAIN, Input::Cancel)?;
+            }
+            Event::StopFails(_) | Event::StopIsDue(_) | Event::LoginEnds { .. } => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn carry_out(&mut self, index: usize, action: Action) -> Result<()> {
+        self.log(format_args!("  {action:?}"));
+        let (delay, seat) = (self.dice.millis(10), &mut self.seats[index]);
+        match action {
+            Action::Attach(run) => {
+                anyhow::ensure!(seat.connection.is_none(), "the session attaches although it has a connection");
+                seat.attempt += 1;
+                let attempt = seat.attempt;
+                self.schedule(delay, Event::LoginEnds { seat: index, run, attempt });
+            }
+            Action::Detach => seat.attempt += 1,
+            Action::Confirm(run) => self.schedule(delay, Event::ConfirmationArrives { seat: index, run }),
+            Action::CancelOnServer => {
+                // An idle backend ignores the signal.
+                if let Some(connection) = seat.connection.as_mut().filter(|connection| !connection.to_server.is_empty()) {
+                    connection.backend.cancel();
+                }
+            }
+            Action::WakeDatabase => {
+                for other in (0..self.seats.len()).filter(|other| *other != index) {
+                    self.step(other, Input::Wake)?;
+                }
+            }
+            Action::Close => {
+                (seat.is_closed, seat.attempt) = (true, seat.attempt + 1);
+                if let Some(mut connection) = seat.connection.take().filter(|connection| connection.health == Health::Alive) {
+                    connection.serve(connection.to_server.len(), &mut self.store);
+                }
+                if index == MAIN {
+                    self.closed_at = Some(self.now);
+                }
+            }
+            Action::Report(occurrence) if index == MAIN => self.occurrences.push(occurrence),
+            Action::Report(_) => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,206 @@
+//! One client with its session and its server connection, and the checks of each step of that session.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use session::internal::NAME;
+use session::{Action, Database, Input, Output, Phase, Session};
+
+use super::connection::{Connection, Health};
+use crate::client::{Client, Step};
+use crate::protocol::Framer;
+use crate::table::{BUFFER, Circumstances, Observer, Outcomes};
+
+/// The most bytes that move at once.
+pub(super) const LARGEST_CHUNK: usize = 16 * 1024;
+
+/// What a seat must know of the world to judge a step.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Situation {
+    pub(super) now: Duration,
+    pub(super) phase: Phase,
+    pub(super) has_function: bool,
+    pub(super) function_may_appear: bool,
+}
+
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(super) struct Seat<'a> {
+    pub(super) session: Session,
+    pub(super) client: Client,
+    pub(super) script: &'a [Step],
+    pub(super) paused_until: Duration,
+    /// When the client last sent or got something.
+    pub(super) progress_at: Duration,
+    pub(super) to_client: Vec<u8>,
+    pub(super) connection: Option<Connection>,
+    /// How many connections the session had before this one.
+    pub(super) earlier_connections: usize,
+    /// Counts the actions that make a login under way obsolete.
+    pub(super) attempt: u64,
+    pub(super) is_closed: bool,
+    pub(super) has_left: bool,
+    pub(super) was_quiet: bool,
+    pub(super) was_terminated: bool,
+    /// Whether the last step has sent a statement of the client.
+    pub(super) has_executed: bool,
+    pub(super) answers_given: usize,
+    pub(super) allowed: Outcomes,
+    pub(super) observer: Observer,
+    /// The sizes of the messages to the first connection.
+    pub(super) sizes_to_server: Vec<usize>,
+    sent_to_client: Framer,
+    sent_to_server: Framer,
+    /// The bytes that the session has taken since it last gave any.
+    intake: usize,
+}
+
+impl<'a> Seat<'a> {
+    pub(super) fn new(session: Session, connection: Connection, script: &'a [Step]) -> Self {
+        Self {
+            session,
+            client: Client::default(),
+            script,
+            paused_until: Duration::ZERO,
+            progress_at: Duration::ZERO,
+            to_client: Vec::new(),
+            connection: Some(connection),
+            earlier_connections: 0,
+            attempt: 0,
+            is_closed: false,
+            has_left: false,
+            was_quiet: false,
+            was_terminated: false,
+            has_executed: false,
+            answers_given: 0,
+            allowed: Outcomes::new(),
+            observer: Observer::default(),
+            sizes_to_server: Vec::new(),
+            sent_to_client: Framer::default(),
+            sent_to_server: Framer::default(),
+            intake: 0,
+        }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_closed || (self.script.is_empty() && !self.client.is_waiting())
+    }
+
+    pub(super) fn step(
+        &mut self,
+        input: Input<'_>,
+        situation: Situation,
+        database: &mut Database,
+        log: &mut impl FnMut(std::fmt::Arguments<'_>),
+    ) -> Result<Vec<Action>> {
+        if let Input::Client(bytes) | Input::Server(bytes) = input {
+            self.intake += bytes.len();
+        }
+        let mut output = Output::default();
+        self.session.step(input, situation.now, database, &mut output);
+        let detaches = output.actions.contains(&Action::Detach);
+        self.follow_to_client(&output.to_client, detaches && self.connection.is_some(), situation, log)?;
+        if detaches {
+            self.earlier_connections += usize::from(self.connection.take().is_some());
+            self.sent_to_server = Framer::default();
+        }
+        self.follow_to_server(&output.to_server, situation, log)?;
+        if !output.to_client.is_empty() || !output.to_server.is_empty() {
+            self.intake = 0;
+        }
+        self.check_memory()?;
+        if let Some(connection) = self.connection.as_ref().filter(|connection| connection.health == Health::Alive) {
+            if connection.is_idle() {
+                self.observer.settle(connection.backend.is_pinned());
+            }
+            let is_busy = connection.backend.in_block() || self.observer.has_statement_in_flight();
+            ensure!(!is_busy || !self.session.is_quiet() || output.actions.contains(&Action::Close), "the session is quiet in a transaction");
+        }
+        Ok(output.actions)
+    }
+
+    /// If the step `loses` its connection, notes what was under way before the proxy's own first error.
+    fn follow_to_client(
+        &mut self,
+        bytes: &[u8],
+        mut loses: bool,
+        situation: Situation,
+        log: &mut impl FnMut(std::fmt::Arguments<'_>),
+    ) -> Result<()> {
+        self.to_client.extend_from_slice(bytes);
+        self.sent_to_client.push(bytes);
+        let is_pinned = self.connection.as_ref().is_some_and(|connection| connection.backend.is_pinned());
+        while let Some(message) = self.sent_to_client.pop() {
+            log(format_args!("  client <- {message}"));
+            self.answers_given += 1;
+            ensure!(message.is_valid_answer(), "the client got a malformed message: {message:?}");
+            if message.tag == b'E' && message.field(b'M') != Some("model") && std::mem::take(&mut loses) {
+                self.note_loss(false, situation);
+            }
+            self.observer.follow_to_client(&message, &self.client.acts, is_pinned);
+        }
+        if loses {
+            self.note_loss(!self.sent_to_client.partial().is_empty(), situation);
+        }
+        Ok(())
+    }
+
+    fn note_loss(&mut self, has_half_a_message: bool, situation: Situation) {
+        let circumstances = Circumstances {
+            has_half_a_message,
+            run_goes_on: self.was_terminated,
+            was_quiet: std::mem::take(&mut self.was_quiet),
+            function_may_appear: situation.function_may_appear,
+        };
+        self.allowed.extend(self.observer.lose_connection(&self.client.acts, circumstances));
+    }
+
+    fn follow_to_server(
+        &mut self,
+        bytes: &[u8],
+        situation: Situation,
+        log: &mut impl FnMut(std::fmt::Arguments<'_>),
+    ) -> Result<()> {
+        self.has_executed = false;
+        let Some(connection) = &mut self.connection else {
+            ensure!(bytes.is_empty(), "the session writes to a connection that it does not have");
+            return Ok(());
+        };
+        connection.to_server.extend_from_slice(bytes);
+        self.sent_to_server.push(bytes);
+        while let Some(message) = self.sent_to_server.pop() {
+            // Of the proxy's own statements, Parse and Bind say everything.
+            if matches!(message.tag, b'P' | b'B') || !message.body.windows(NAME.len()).any(|part| part == NAME) {
+                log(format_args!("  server <- {message}"));
+            }
+            if self.earlier_connections == 0 {
+                self.sizes_to_server.push(message.size());
+            }
+            let begins = !self.observer.is_in_block() && !self.observer.has_statement_in_flight();
+            let Some(times) = self.observer.follow_to_server(&message, &self.client.acts, situation.has_function) else {
+                continue;
+            };
+            self.has_executed = true;
+            ensure!(times <= 2, "{message} runs for the third time");
+            // A Bind has begun the transaction of an Execute.
+            ensure!(
+                !begins || message.tag != b'Q' || situation.phase == Phase::Open,
+                "{message} begins a transaction while the run is {:?}",
+                situation.phase
+            );
+        }
+        Ok(())
+    }
+
+    /// A session may take bytes without giving any, if it drops them. Its `Debug` text tells: it has a comma for
+    /// each byte that it keeps.
+    fn check_memory(&mut self) -> Result<()> {
+        const LIMIT: usize = 2 * (BUFFER + LARGEST_CHUNK);
+        if self.intake > LIMIT {
+            self.intake = 0;
+            let kept = format!("{:?}", self.session).matches(',').count();
+            ensure!(kept <= LIMIT, "the session keeps {kept} bytes");
+        }
+        Ok(())
+    }
+}

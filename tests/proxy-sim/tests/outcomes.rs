@@ -1,0 +1,273 @@
+//! One test for each row of the table of outcomes in docs/proxy.md. Each also passes the simulator's own checks,
+//! so a session that continues has the state that it had.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::time::Duration;
+
+use proxy_sim::backend::Migration;
+use proxy_sim::client::Step;
+use proxy_sim::fault::{Fault, Mishap, Trigger};
+use proxy_sim::protocol::Message;
+use proxy_sim::sql::{self, PROBE, insert};
+use proxy_sim::table::CLOSED;
+use proxy_sim::workload::{LARGE, Workload, unnamed};
+use proxy_sim::world::{Case, HOLD_TIMEOUT, Outcome};
+use session::{Occurrence, Rules};
+
+/// When the fault strikes, relative to the first step of [`Story::after`].
+#[derive(Debug, Clone, Copy)]
+enum Moment {
+    /// Just when the last step of [`Story::before`] has been answered, before any census has.
+    Answered,
+    Idle,
+    /// The server has one byte of the request.
+    Sending,
+    /// The server has carried out the request, and the proxy has this many bytes of the answer.
+    Answering(usize),
+}
+
+struct Story {
+    before: Vec<Step>,
+    moment: Moment,
+    mishaps: Vec<Mishap>,
+    after: Vec<Step>,
+}
+
+fn queries(texts: &[&str]) -> Vec<Step> {
+    texts.iter().map(Step::query).collect()
+}
+
+fn story(before: &[&str], moment: Moment, after: &[&str]) -> Story {
+    Story { before: queries(before), moment, mishaps: vec![Mishap::Crash], after: queries(after) }
+}
+
+fn extended(text: &str) -> Step {
+    Step::send([unnamed(text, &[]), vec![Message::sync()]].concat())
+}
+
+impl Story {
+    /// A later mishap strikes when the next connection gets a statement.
+    fn with(self, mishaps: &[Mishap]) -> Self {
+        Self { mishaps: mishaps.to_vec(), ..self }
+    }
+
+    /// Checks the proxy's errors and the committed rows, in several orders of events.
+    #[track_caller]
+    fn expect(&self, errors: &[&str], ledger: &[u32]) -> Outcome {
+        let pause = Step::Pause(Duration::from_millis(500));
+        let mut workload = Workload { steps: self.before.clone(), ..Workload::default() };
+        let prefix = Case { workload: &workload, faults: Vec::new(), seed: 0, rules: Rules::default() }.run().unwrap();
+        let (sent, received): (usize, usize) = (prefix.sizes_to_server.iter().sum(), prefix.sizes_from_server.iter().sum());
+        let trigger = match self.moment {
+            Moment::Answered => Trigger::Answers(prefix.answers.len()),
+            Moment::Idle => Trigger::FromServer(received),
+            Moment::Sending => Trigger::ToServer(sent + 1),
+            Moment::Answering(count) => Trigger::FromServer(received + count),
+        };
+        workload.steps.extend([pause].into_iter().chain(self.after.clone()));
+        let triggers = [trigger, Trigger::Execution].into_iter().zip(&self.mishaps).enumerate();
+        let faults: Vec<_> = triggers.map(|(connection, (trigger, &mishap))| Fault { connection, trigger, mishap }).collect();
+        let outcomes = (0..8).map(|seed| {
+            let case = Case { workload: &workload, faults: faults.clone(), seed, rules: Rules::default() };
+            let outcome = case.run().ok().filter(|outcome| outcome.errors == errors && outcome.ledger == ledger);
+            assert!(outcome.is_some(), "{}\nexpected {errors:?} and the rows {ledger:?}", case.transcript());
+            outcome.unwrap()
+        });
+        outcomes.collect::<Vec<_>>().remove(0)
+    }
+
+    /// Like [`Self::expect`], for a session that goes on on another run.
+    #[track_caller]
+    fn expect_carried(&self, errors: &[&str], ledger: &[u32]) -> Outcome {
+        let outcome = self.expect(errors, ledger);
+        assert!(outcome.occurrences.contains(&Occurrence::Carried) && outcome.closed_at.is_none());
+        outcome
+    }
+}
+
+fn last_row(outcome: &Outcome) -> String {
+    outcome.answers.iter().rfind(|answer| answer.tag == b'D').unwrap().reader().values().remove(0)
+}
+
+const ANSWERING: Moment = Moment::Answering(1);
+
+#[test]
+fn an_idle_session_continues_with_its_settings_role_and_statements() {
+    let before = ["SET work_mem = '9MB'", &sql::set_config("app.tenant", "t"), "PREPARE q AS SELECT 5", "SET ROLE auditor"];
+    for mishap in [Mishap::Crash, Mishap::Silence, Mishap::FastStop, Mishap::Switchover] {
+        let story = story(&before, Moment::Idle, &["SELECT 1"]).with(&[mishap]);
+        let late = vec![Step::Pause(Duration::from_secs(3)), Step::query("EXECUTE q"), Step::query(PROBE)];
+        let outcome = Story { after: late, ..story }.expect_carried(&[], &[]);
+        assert_eq!(last_row(&outcome), "9MB|sim|t|||auditor|f|f|f|f|f|q");
+    }
+}
+
+#[test]
+fn an_unsent_request_waits_and_continues() {
+    story(&[], Moment::Idle, &[&insert(1)]).expect_carried(&[], &[1]);
+    let pipeline = vec![Step::send([Message::query("SELECT 1"), Message::query(insert(1))])];
+    Story { after: pipeline, ..story(&[], ANSWERING, &[]) }.expect_carried(&[], &[1]);
+}
+
+#[test]
+fn a_control_statement_in_flight_runs_again() {
+    let outcome = story(&[], ANSWERING, &["SET work_mem = '9MB'", "SHOW work_mem"]).expect_carried(&[], &[]);
+    assert_eq!(last_row(&outcome), "9MB");
+}
+
+#[test]
+fn a_block_with_only_its_begin_answered_runs_again() {
+    for moment in [Moment::Idle, Moment::Sending, ANSWERING] {
+        story(&["BEGIN"], moment, &[&insert(1), &insert(2), "COMMIT"]).expect_carried(&[], &[1, 2]);
+        story(&["BEGIN"], moment, &[&insert(1), "ROLLBACK"]).expect_carried(&[], &[]);
+        story(&["BEGIN READ ONLY"], moment, &[&insert(1), "COMMIT"]).expect_carried(&[], &[]);
+    }
+}
+
+#[test]
+fn a_read_in_flight_runs_again_once() {
+    let outcome = story(&[], ANSWERING, &["SELECT 7"]).expect_carried(&[], &[]);
+    assert!(outcome.occurrences.contains(&Occurrence::RanAgain));
+    Story { after: vec![extended("SELECT 7")], ..story(&[], ANSWERING, &[]) }.expect_carried(&[], &[]);
+    story(&[], ANSWERING, &["SELECT 7"]).with(&[Mishap::Crash, Mishap::Crash]).expect(&["08006"], &[]);
+}
+
+#[test]
+fn a_read_whose_view_has_written_gets_08007() {
+    story(&[], ANSWERING, &[sql::WRITING_VIEW]).expect(&["08007"], &[0]);
+    Story { after: vec![extended(sql::WRITING_VIEW)], ..story(&[], ANSWERING, &[]) }.expect(&["08007"], &[0]);
+}
+
+#[test]
+fn an_open_transaction_gets_40001_for_its_current_or_next_statement() {
+    for moment in [Moment::Idle, Moment::Sending, ANSWERING] {
+        let after = [&insert(2), &insert(3), "COMMIT", &insert(4)];
+        let outcome = story(&["BEGIN", &insert(1)], moment, &after).expect_carried(&["40001"], &[4]);
+        let errors: Vec<_> = outcome.answers.iter().filter_map(Message::sqlstate).collect();
+        assert_eq!(errors, ["40001", "25P02"]);
+    }
+}
+
+#[test]
+fn rollback_of_a_lost_transaction_succeeds() {
+    for moment in [Moment::Idle, ANSWERING] {
+        story(&["BEGIN", &insert(1)], moment, &["ROLLBACK", &insert(2)]).expect_carried(&[], &[2]);
+    }
+}
+
+#[test]
+fn rollback_to_a_lost_savepoint_gets_40001() {
+    let after = ["ROLLBACK TO s", "COMMIT"];
+    story(&["BEGIN", &insert(1), "SAVEPOINT s"], Moment::Idle, &after).expect_carried(&["40001"], &[]);
+}
+
+#[test]
+fn a_commit_that_was_not_sent_gets_40001_and_ends_the_block() {
+    story(&["BEGIN", &insert(1)], Moment::Idle, &["COMMIT", &insert(2)]).expect_carried(&["40001"], &[2]);
+    let after = vec![extended("COMMIT"), Step::query(insert(2))];
+    Story { after, ..story(&["BEGIN", &insert(1)], Moment::Idle, &[]) }.expect_carried(&["40001"], &[2]);
+}
+
+#[test]
+fn a_commit_in_flight_gets_08007() {
+    let commit = |moment| story(&["BEGIN", &insert(1)], moment, &["COMMIT"]);
+    commit(Moment::Sending).expect(&["08007"], &[]);
+    commit(ANSWERING).expect(&["08007"], &[1]);
+    commit(ANSWERING).with(&[Mishap::NoLeader]).expect(&["08007"], &[1]);
+}
+
+#[test]
+fn a_write_in_flight_outside_a_block_gets_08007_and_does_not_run_again() {
+    story(&[], Moment::Sending, &[&insert(1)]).expect(&["08007"], &[]);
+    story(&[], ANSWERING, &[&insert(1)]).expect(&["08007"], &[1]);
+    Story { after: vec![extended(&insert(1))], ..story(&[], ANSWERING, &[]) }.expect(&["08007"], &[1]);
+}
+
+#[test]
+fn an_opaque_statement_that_could_commit_gets_08007() {
+    story(&[], ANSWERING, &[&sql::commit_inside(1)]).expect(&["08007"], &[1]);
+    story(&["BEGIN", &insert(1)], ANSWERING, &["COMMIT AND CHAIN"]).expect(&["08007"], &[1]);
+    story(&["BEGIN"], ANSWERING, &[&format!("{}; COMMIT", insert(1))]).expect(&["08007"], &[1]);
+}
+
+#[test]
+fn part_of_a_result_gets_08006() {
+    story(&[], Moment::Answering(LARGE / 2), &[&sql::large_read(1000, LARGE / 1000)]).expect(&["08006"], &[]);
+}
+
+#[test]
+fn half_a_message_closes_the_connection() {
+    story(&[], Moment::Answering(LARGE / 2), &[&sql::large_read(LARGE, 1)]).expect(&[CLOSED], &[]);
+}
+
+#[test]
+fn waiting_ends_with_57p03_at_the_hold_timeout() {
+    let outcome = story(&[], Moment::Idle, &["SELECT 7"]).with(&[Mishap::NoLeader]).expect(&["57P03"], &[]);
+    assert_eq!(outcome.closed_at, Some(Duration::from_millis(500) + HOLD_TIMEOUT));
+}
+
+#[test]
+fn a_session_that_is_terminated_on_its_run_is_not_carried() {
+    story(&[], Moment::Idle, &["SELECT 7"]).with(&[Mishap::Terminate]).expect(&["57P01"], &[]);
+    story(&["BEGIN", &insert(1)], Moment::Sending, &["COMMIT"]).with(&[Mishap::Terminate]).expect(&["08007"], &[]);
+}
+
+#[test]
+fn a_session_whose_state_cannot_be_carried_gets_57p01() {
+    for text in [sql::CREATE_TEMP, sql::LOCK, sql::DECLARE, "LISTEN news", sql::LOAD, &sql::set_computed("h")] {
+        story(&[text], Moment::Idle, &[PROBE]).expect(&["57P01"], &[]);
+    }
+    story(&["BEGIN", "SET work_mem = '9MB'"], Moment::Idle, &[PROBE]).expect(&["57P01"], &[]);
+    story(&[&sql::set_config("app.tenant", "t")], Moment::Answered, &[PROBE]).expect(&["57P01"], &[]);
+}
+
+#[test]
+fn a_session_that_called_a_new_function_gets_57p01() {
+    let before = vec![Step::query("SELECT 1"), Step::Migrate(Migration::CreateFunction), Step::query("SELECT enter('e')")];
+    Story { before, ..story(&[], Moment::Idle, &[PROBE]) }.expect(&["57P01"], &[]);
+    let outcome = story(&[sql::CREATE_FUNCTION, "SELECT enter('e')"], Moment::Idle, &[PROBE]).expect_carried(&[], &[]);
+    assert!(last_row(&outcome).contains("|e|"));
+}
+
+#[test]
+fn a_refused_login_or_a_failed_restore_gets_57p01() {
+    for mishap in [Mishap::RefusedLogin, Mishap::AlteredSetting] {
+        story(&[&sql::set_config("work_mem", "9MB")], Moment::Idle, &[PROBE]).with(&[mishap]).expect(&["57P01"], &[]);
+    }
+}
+
+#[test]
+fn a_statement_whose_columns_have_changed_gets_0a000() {
+    let before = vec![Step::send([Message::parse("s", sql::SHAPE), Message::describe(b'S', "s"), Message::sync()])];
+    let run = Step::send([Message::bind("", "s", &[]), Message::execute("", 0), Message::sync()]);
+    let after = vec![Step::Migrate(Migration::AddColumn), run];
+    let outcome = Story { before, after, ..story(&[], Moment::Idle, &[]) }.expect_carried(&[], &[]);
+    assert_eq!(outcome.answers.iter().find_map(Message::sqlstate), Some("0A000"));
+}
+
+#[test]
+fn a_switchover_lets_a_short_transaction_finish() {
+    story(&["BEGIN", &insert(1)], Moment::Idle, &[&insert(2), "COMMIT"]).with(&[Mishap::Switchover]).expect(&[], &[1, 2]);
+}
+
+#[test]
+fn a_drain_ends_the_session_after_its_transaction() {
+    story(&["BEGIN", &insert(1)], Moment::Idle, &["COMMIT"]).with(&[Mishap::Drain]).expect(&["57P01"], &[1]);
+}
+
+#[test]
+fn a_held_request_that_is_cancelled_gets_57014() {
+    story(&[], Moment::Sending, &["SELECT 7", &insert(1)]).with(&[Mishap::CancelWhileHeld]).expect_carried(&["57014"], &[1]);
+}
+
+#[test]
+fn the_resets_of_pools_do_not_cost_a_session_its_survival() {
+    for reset in [sql::ASYNCPG_RESET, sql::NPGSQL_RESET, "DISCARD ALL"] {
+        let before = ["SET work_mem = '9MB'", sql::LOCK, sql::DECLARE, "LISTEN news", reset];
+        let outcome = story(&before, Moment::Answered, &[PROBE]).expect_carried(&[], &[]);
+        assert_eq!(last_row(&outcome), "4MB|sim||||none|f|f|f|f|f|");
+        let outcome = story(&["SET work_mem = '9MB'", reset], ANSWERING, &[reset, PROBE]).expect_carried(&[], &[]);
+        assert!(!outcome.occurrences.contains(&Occurrence::Census));
+    }
+}
