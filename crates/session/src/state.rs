@@ -177,23 +177,24 @@ impl State {
 
     /// Writes the statements that give a new connection this state. A census among them reads it back.
     pub(crate) fn write_restore(&self, findings: &Findings, rules: Rules, out: &mut Vec<u8>) {
-        let mut set =
-            |name: &[u8], value: &[u8]| internal::run(out, internal::SET.as_bytes(), &[name, value]);
+        let set = |out: &mut Vec<u8>, name: &[u8], value: &[u8]| {
+            internal::run(out, internal::SET.as_bytes(), &[name, value]);
+        };
         if rules.hold(Rule::RestoreSettings) {
             // The other values are written in this encoding.
             let encoding = self.census.settings.get_key_value(ENCODING);
             let others = self.census.settings.iter().filter(|(name, _)| *name != ENCODING);
             for (name, value) in encoding.into_iter().chain(others) {
-                set(name, value);
+                set(out, name, value);
             }
-        }
-        // The role follows the settings, because only the login role may be allowed to set them.
-        if let Some(roles) = self.census.roles.as_ref().filter(|_| rules.hold(Rule::RestoreRole)) {
-            set(b"session_authorization", &roles.session_user);
-            set(b"role", &roles.role);
         }
         for text in self.census.prepared.values().flatten().filter(|_| rules.hold(Rule::RestorePrepare)) {
             internal::run(out, text, &[]);
+        }
+        // The role is last, because only the login role may be allowed to do the rest.
+        if let Some(roles) = self.census.roles.as_ref().filter(|_| rules.hold(Rule::RestoreRole)) {
+            set(out, b"session_authorization", &roles.session_user);
+            set(out, b"role", &roles.role);
         }
         if self.census.roles.is_some() {
             self.write_census(findings, out);
