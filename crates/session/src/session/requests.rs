@@ -341,6 +341,8 @@ impl Session {
         {
             if statement.kind == Kind::Commit {
                 self.run_own(internal::ROLLBACK, step);
+                // If this server is lost too, the client must not be left in a block that it has ended.
+                self.request.effects.in_block = false;
             }
             self.refuse(Failure::RolledBack, step);
             return false;
