@@ -157,10 +157,18 @@ impl Statement {
     /// Notes that the setting `name`, in lower case, is set beyond the transaction.
     fn add_setting(&mut self, name: &[u8]) {
         const MAX_LENGTH: usize = 255;
+        /// A census that runs under a lesser role does not see these.
+        const SUPERUSER_ONLY: [&[u8]; 4] = [
+            b"dynamic_library_path",
+            b"extension_control_path",
+            b"output_plugin_libraries",
+            b"session_preload_libraries",
+        ];
         // Other characters are a placeholder of `format`, or depend on the client's encoding.
         let is_plain = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_$.".contains(byte));
         if !is_plain
             || name.len() > MAX_LENGTH
+            || SUPERUSER_ONLY.contains(&name)
             || (name.contains(&b'.') && !insert_sorted(&mut self.custom_settings, name))
         {
             self.make_state_unknown();
