@@ -66,6 +66,24 @@ pub enum Rule {
     DropOldRun,
     /// A request waits at most for the hold timeout.
     HoldTimeout,
+    /// A `ROLLBACK` of a lost block succeeds.
+    RollbackSucceeds,
+    /// A `COMMIT` that gets 40001 ends the block.
+    RefusedCommitEndsBlock,
+    /// The server's FATAL error is kept back until it is known whether its run has ended.
+    KeepFatalBack,
+    /// A client that has half a message gets nothing else.
+    NothingInsideMessage,
+    /// A dirty session takes its census as soon as it is outside a block.
+    TakeCensus,
+    /// What a pool's reset removes is forgotten.
+    FollowResets,
+    /// A session is quiet only between transactions.
+    QuietBetweenTransactions,
+    /// A drain ends a session only between transactions.
+    DrainBetweenTransactions,
+    /// The client is not read while enough of its bytes wait.
+    LimitClientBytes,
 }
 
 /// Which rules hold: all of them, unless a simulator switched some off.

@@ -192,13 +192,15 @@ impl Session {
     pub fn wants_client_bytes(&self) -> bool {
         let unsent = self.inbox.unsent();
         let has_room = unsent.len() < limits::BUFFER || unsent.len() < requests::bytes_needed(unsent);
-        has_room && !self.is_client_closed && !self.is_closed()
+        (has_room || !self.holds(Rule::LimitClientBytes)) && !self.is_client_closed && !self.is_closed()
     }
 
     /// Whether the primary could stop now without an error for the client, as far as waiting can help.
     pub fn is_quiet(&self) -> bool {
         match self.link {
-            Link::Attached(_) => self.is_between_transactions() && self.exchange.is_none(),
+            Link::Attached(_) if self.holds(Rule::QuietBetweenTransactions) => {
+                self.is_between_transactions() && self.exchange.is_none()
+            }
             _ => true,
         }
     }
@@ -242,7 +244,7 @@ impl Session {
         }
         if self.hold_deadline().is_some_and(|deadline| step.now >= deadline) {
             self.end(&Failure::NoPrimary, step);
-        } else if self.is_draining && self.is_idle() {
+        } else if self.is_draining && (self.is_idle() || !self.holds(Rule::DrainBetweenTransactions)) {
             self.end(&Failure::Drained, step);
         }
     }
@@ -295,7 +297,7 @@ impl Session {
 
     /// Whether the client has half a message, so that nothing else can be sent to it.
     fn is_inside_answer(&self) -> bool {
-        self.server_tail.size > 0 && self.server_tail.is_passed_on
+        self.server_tail.size > 0 && self.server_tail.is_passed_on && self.holds(Rule::NothingInsideMessage)
     }
 
     fn close(&mut self, step: &mut Step<'_>) {

@@ -9,7 +9,7 @@ use crate::message::{self, Fields, HEADER, Header, Severity, Status, error_field
 use crate::prepared::Columns;
 use crate::request::{Attempt, Flow, Unanswered};
 use crate::rules::Rule;
-use crate::sql::Kind;
+use crate::sql::{Change, Kind};
 use crate::{limits, parameters};
 
 const READ_ONLY_TRANSACTION: &[u8] = b"25006";
@@ -90,6 +90,7 @@ impl Session {
                     released = match look_ahead(bytes, self.is_withholding()) {
                         Ahead::Release(count) => count,
                         Ahead::Wait => return false,
+                        Ahead::End if !self.holds(Rule::KeepFatalBack) => bytes.len(),
                         Ahead::End => return true,
                     };
                 }
@@ -347,6 +348,9 @@ impl Session {
     /// Makes the request's effects part of the session's state, because it will not run again.
     pub(super) fn apply_effects(&mut self, has_committed: bool, step: &Step<'_>) {
         for change in self.request.changes.drain(..) {
+            if !matches!(change, Change::Set { .. }) && !self.config.rules.hold(Rule::FollowResets) {
+                continue;
+            }
             if has_committed {
                 self.state.apply(change);
             } else {

@@ -46,7 +46,7 @@ impl Session {
                 // The scan is first, because it finds the custom settings that the census asks for.
                 if self.is_scan_due || is_routine {
                     self.begin_scan(run, step);
-                } else if self.state.is_census_due() {
+                } else if self.state.is_census_due() && self.holds(Rule::TakeCensus) {
                     self.state.write_census(&step.database.findings, &mut step.output.to_server);
                     self.begin_exchange(Purpose::Census(CensusReader::default()), step);
                     step.act(Action::Report(Occurrence::Census));

@@ -336,10 +336,10 @@ impl Session {
     fn note_execution(&mut self, statement: &Statement, step: &mut Step<'_>) -> bool {
         let is_rollback = statement.starts_with_rollback || self.request.effects.rolls_back;
         if self.block == (Block::Lost { was_told: false })
-            && !is_rollback
+            && !(is_rollback && self.holds(Rule::RollbackSucceeds))
             && self.holds(Rule::ReportLostBlock)
         {
-            if statement.kind == Kind::Commit {
+            if statement.kind == Kind::Commit && self.holds(Rule::RefusedCommitEndsBlock) {
                 self.run_own(internal::ROLLBACK, step);
                 // If this server is lost too, the client must not be left in a block that it has ended.
                 self.request.effects.in_block = false;
