@@ -6,8 +6,8 @@ use anyhow::Result;
 
 use crate::{command, workspace};
 
-/// Arguments are passed on to the simulator. If the first is `--exhaustive` or `--elector`, it selects the
-/// model checker or the elector's simulator instead.
+/// Arguments are passed on to the simulator. If the first is `--exhaustive`, `--elector` or `--proxy`, it
+/// selects the model checker, the elector's simulator or the proxy's instead.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -20,6 +20,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (first, rest) = match arguments.arguments.split_first() {
         Some((first, rest)) if first == "--exhaustive" => ("matriarch-model", rest),
         Some((first, rest)) if first == "--elector" => ("matriarch-elector-sim", rest),
+        Some((first, rest)) if first == "--proxy" => ("matriarch-proxy-sim", rest),
         _ => ("matriarch-sim", arguments.arguments.as_slice()),
     };
     command::replace(workspace::program(first, "release")?.args(rest))

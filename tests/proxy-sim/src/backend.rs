@@ -37,6 +37,8 @@ pub struct Backend {
     /// The tag of the message that started a `COPY FROM STDIN`, and the data so far.
     copying: Option<(u8, Vec<u8>)>,
     cancelled: bool,
+    /// The proxy's last census was cancelled.
+    is_uncounted: bool,
     reported: Vec<(Vec<u8>, Vec<u8>)>,
     answers: Vec<Message>,
     flush: bool,
@@ -69,9 +71,11 @@ impl Backend {
     }
 
     /// Whether the session has something that no other connection can have, now or when its transaction began.
+    /// So has one whose census has failed.
     pub fn is_pinned(&self) -> bool {
         let states = self.transaction.iter().map(|transaction| &transaction.start).chain([&self.now]);
-        self.advisory_locks > 0
+        self.is_uncounted
+            || self.advisory_locks > 0
             || self.listening
             || states.into_iter().any(|state| state.temporary_table || state.held_cursor)
     }
@@ -252,7 +256,13 @@ impl Backend {
         Ok(())
     }
 
-    fn bind(&mut self, portal: String, statement: &str, values: Vec<String>, store: &Store) -> Result<(), Failure> {
+    fn bind(
+        &mut self,
+        portal: String,
+        statement: &str,
+        values: Vec<String>,
+        store: &Store,
+    ) -> Result<(), Failure> {
         let prepared = self.prepared.get(statement).ok_or("26000")?;
         self.analyze(&prepared.sql, store)?;
         if !portal.is_empty() && self.portals.contains_key(&portal) {
@@ -325,6 +335,7 @@ impl Backend {
 
     fn continue_copy(&mut self, message: &Message, started_by: u8, mut data: Vec<u8>, store: &mut Store) {
         let result = match message.tag {
+            b'd' if message.body.starts_with(b"bad") => Err("22P02"),
             b'd' | b'H' | b'S' => {
                 data.extend_from_slice(&message.body);
                 self.copying = Some((started_by, data));
@@ -401,7 +412,12 @@ impl Backend {
 }
 
 fn revalidate(prepared: &Prepared, store: &Store) -> Result<(), Failure> {
-    if prepared.sql == Sql::Shape && prepared.added_columns.is_some_and(|added| added != store.added_columns) { Err("0A000") } else { Ok(()) }
+    if prepared.sql == Sql::Shape && prepared.added_columns.is_some_and(|added| added != store.added_columns)
+    {
+        Err("0A000")
+    } else {
+        Ok(())
+    }
 }
 
 /// The errors that PostgreSQL finds before it describes a portal.

@@ -67,7 +67,10 @@ fn explore(seeds: std::ops::Range<u64>, coverage: Coverage, rules: Rules) -> Res
             failed += 1;
         }
     }
-    println!("{} workloads, {cases} cases, {carried} carried, errors of the proxy: {errors:?}", seeds.count());
+    println!(
+        "{} workloads, {cases} cases, {carried} carried, errors of the proxy: {errors:?}",
+        seeds.count()
+    );
     if failed > 0 {
         bail!("{failed} workloads have a violation");
     }

@@ -10,7 +10,10 @@ use crate::protocol::{Framer, Message, list};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Sends messages that end with Sync, Query or Flush. If the server asks for `COPY` data, it gets `copy`.
-    Send { messages: Vec<Message>, copy: Vec<Message> },
+    Send {
+        messages: Vec<Message>,
+        copy: Vec<Message>,
+    },
     Pause(Duration),
     Migrate(Migration),
 }

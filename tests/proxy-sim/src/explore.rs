@@ -31,13 +31,20 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(seed: u64, coverage: Coverage, rules: Rules) -> Self {
-        let mut plan = Self { seed, coverage, workload: Workload::generate(seed), rules, faults: vec![Vec::new()] };
+        let mut plan =
+            Self { seed, coverage, workload: Workload::generate(seed), rules, faults: vec![Vec::new()] };
         // If this case fails, it is reported when the plan runs.
         let Ok(baseline) = plan.case(0).run() else { return plan };
         let mut dice = Dice::new(!seed);
         for trigger in triggers(&baseline, coverage, &mut dice) {
             let mut faults = vec![Fault { connection: 0, trigger, mishap: dice.pick(&Mishap::WEIGHTED) }];
-            if dice.one_in(3) {
+            if matches!(faults[0].mishap, Mishap::Cancel | Mishap::LateCancel | Mishap::Drain)
+                && dice.one_in(2)
+            {
+                // The connection outlives these.
+                let trigger = Trigger::Answers(dice.below(baseline.answers.len() + 1));
+                faults.push(Fault { connection: 0, trigger, mishap: Mishap::Crash });
+            } else if dice.one_in(3) {
                 faults.extend((1..=1 + dice.below(2)).map(|connection| later_fault(connection, &mut dice)));
             }
             plan.faults.push(faults);
@@ -59,7 +66,8 @@ impl Plan {
                 Ok(outcome) => count(&outcome),
                 Err(error) => {
                     let every_byte = if self.coverage == Coverage::EveryByte { " --every-byte" } else { "" };
-                    let replay = format!("cargo xtask sim --proxy --seed {} --case {number}{every_byte}", self.seed);
+                    let replay =
+                        format!("cargo xtask sim --proxy --seed {} --case {number}{every_byte}", self.seed);
                     return Err(Violation { case: number, reason: format!("{error:#}"), replay });
                 }
             }

@@ -37,6 +37,8 @@ pub enum Mishap {
     /// A crash after which a restored setting has another value.
     AlteredSetting,
     Cancel,
+    /// A cancel signal hits whatever the server runs next, which may be a query of the proxy.
+    LateCancel,
     /// A crash, and a cancel request before the next run opens.
     CancelWhileHeld,
     Drain,
@@ -45,7 +47,7 @@ pub enum Mishap {
 
 impl Mishap {
     /// The frequent ones are named more than once.
-    pub const WEIGHTED: [Self; 24] = [
+    pub const WEIGHTED: [Self; 25] = [
         Self::Crash,
         Self::Crash,
         Self::Crash,
@@ -67,6 +69,7 @@ impl Mishap {
         Self::RefusedLogin,
         Self::AlteredSetting,
         Self::Cancel,
+        Self::LateCancel,
         Self::CancelWhileHeld,
         Self::Drain,
         Self::ClientLeaves,

@@ -62,7 +62,10 @@ impl<'a> Answers<'a> {
             if self.is_ignored(wanted) {
                 continue;
             }
-            let is_same = |got: &&Message| *got == wanted || (!got.is_fatal() && wanted.sqlstate().is_some_and(|code| got.sqlstate() == Some(code)));
+            let is_same = |got: &&Message| {
+                *got == wanted
+                    || (!got.is_fatal() && wanted.sqlstate().is_some_and(|code| got.sqlstate() == Some(code)))
+            };
             let Some(got) = self.peek().filter(is_same) else { return false };
             self.consume(got);
         }
@@ -73,11 +76,13 @@ impl<'a> Answers<'a> {
 /// Returns the errors of the proxy that the client got, in order.
 pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
     let client = evidence.client;
-    let (mut direct, mut store, mut names) = (Backend::new(1), evidence.store_at_start.clone(), Names::default());
+    let (mut direct, mut store, mut names) =
+        (Backend::new(1), evidence.store_at_start.clone(), Names::default());
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let parameters = direct.parameters().into_iter().map(|(name, value)| (text(name), text(value))).collect();
     let mut answers = Answers { rest: &client.answers, is_exact: evidence.is_exact, parameters };
-    let may_resume = client.answers.iter().any(|answer| answer.sqlstate().is_some_and(|code| SURVIVABLE.contains(&code)));
+    let may_resume =
+        client.answers.iter().any(|answer| answer.sqlstate().is_some_and(|code| SURVIVABLE.contains(&code)));
     let (mut errors, mut uses_unknown_name) = (Vec::new(), false);
     for (index, act) in client.acts.iter().enumerate() {
         let message = match act {
@@ -93,11 +98,14 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
         uses_unknown_name |= expected.iter().any(names_nothing);
         if !answers.take(&expected) {
             let error = answers.peek().filter(|error| !error.is_fatal()).and_then(Message::sqlstate);
-            let Some((sqlstate, before)) = SURVIVABLE.into_iter().find(|code| Some(*code) == error).zip(before) else {
+            let Some((sqlstate, before)) =
+                SURVIVABLE.into_iter().find(|code| Some(*code) == error).zip(before)
+            else {
                 let mut is_same_request = !message.ends_request();
                 for act in &client.acts[index + 1..] {
                     if let Act::Sent(message) = act {
-                        uses_unknown_name |= direct.answer(message, &mut store).iter().any(names_nothing) && is_same_request;
+                        uses_unknown_name |=
+                            direct.answer(message, &mut store).iter().any(names_nothing) && is_same_request;
                         is_same_request &= !message.ends_request();
                     }
                 }
@@ -105,11 +113,16 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
                 judge_ledger(evidence, &store.ledger, acknowledged, &ending)?;
                 return Ok([errors, vec![ending]].concat());
             };
-            ensure!(evidence.allowed.contains(sqlstate), "{message} got {sqlstate}, allowed: {:?}", evidence.allowed);
+            ensure!(
+                evidence.allowed.contains(sqlstate),
+                "{message} got {sqlstate}, allowed: {:?}",
+                evidence.allowed
+            );
             errors.push(sqlstate.to_owned());
             let executed;
             (direct, store, executed) = before;
             if sqlstate == "40001" {
+                ensure!(executed != [Sql::Rollback], "ROLLBACK got 40001");
                 let keeps_block = keeps_block(&direct, &executed, answers.rest)?;
                 direct.lose_transaction(keeps_block);
             }
@@ -118,10 +131,14 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
         }
         if expected.last().is_some_and(|last| last.tag == b'Z') {
             uses_unknown_name = false;
-            for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version") {
+            for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version")
+            {
                 let (name, value) = (text(name), text(value));
                 let told = answers.parameters.get(&name);
-                ensure!(told == Some(&value), "after {message}, the client believes that {name} is {told:?}, not {value}");
+                ensure!(
+                    told == Some(&value),
+                    "after {message}, the client believes that {name} is {told:?}, not {value}"
+                );
             }
         }
     }
@@ -135,23 +152,36 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
 /// Whether the client is in a failed block after a 40001 for these statements.
 fn keeps_block(direct: &Backend, executed: &[Sql], answers: &[Message]) -> Result<bool> {
     let told = answers.iter().find(|answer| answer.tag == b'Z').map(|ready| ready.body == b"E");
-    if !direct.in_block() || executed.iter().any(|sql| matches!(sql, Sql::Commit { chain: true } | Sql::Rollback)) {
+    if !direct.in_block() || executed.iter().any(|sql| matches!(sql, Sql::Commit { chain: true })) {
         return Ok(told.unwrap_or(false));
     }
     let wanted = executed != [Sql::Commit { chain: false }];
-    ensure!(told.is_none_or(|told| told == wanted), "after 40001, the block must {}", if wanted { "fail" } else { "end" });
+    ensure!(
+        told.is_none_or(|told| told == wanted),
+        "after 40001, the block must {}",
+        if wanted { "fail" } else { "end" }
+    );
     Ok(wanted)
 }
 
 /// `rest` is what the client got instead of `expected`. It may only be the end of the session.
-fn judge_ending(evidence: &Evidence<'_>, rest: &[Message], expected: &[Message], uses_unknown_name: bool) -> Result<String> {
+fn judge_ending(
+    evidence: &Evidence<'_>,
+    rest: &[Message],
+    expected: &[Message],
+    uses_unknown_name: bool,
+) -> Result<String> {
     if !evidence.is_closed || rest.iter().any(|answer| !matches!(answer.tag, b'E' | b'S' | b'N')) {
         bail!("a direct connection answers {}\nbut the client got {}", list(expected), list(rest));
     }
     let ending = rest.iter().find_map(Message::sqlstate).unwrap_or(CLOSED);
-    let is_allowed = evidence.allowed.contains(ending) || (uses_unknown_name && ["08007", "57P01"].contains(&ending));
+    let is_allowed =
+        evidence.allowed.contains(ending) || (uses_unknown_name && ["08007", "57P01"].contains(&ending));
     ensure!(is_allowed, "the session ended with {ending}, allowed: {:?}", evidence.allowed);
-    ensure!(ending == CLOSED || rest.last().is_some_and(Message::is_fatal), "the session ended without a FATAL error");
+    ensure!(
+        ending == CLOSED || rest.last().is_some_and(Message::is_fatal),
+        "the session ended without a FATAL error"
+    );
     Ok(ending.to_owned())
 }
 
@@ -159,7 +189,10 @@ fn judge_ending(evidence: &Evidence<'_>, rest: &[Message], expected: &[Message],
 fn judge_ledger(evidence: &Evidence<'_>, possible: &[u32], acknowledged: usize, ending: &str) -> Result<()> {
     let Some(ledger) = evidence.ledger else { return Ok(()) };
     let known = &possible[..acknowledged];
-    ensure!(ledger.starts_with(known), "the client was told of the commits {known:?}, but {ledger:?} have survived");
+    ensure!(
+        ledger.starts_with(known),
+        "the client was told of the commits {known:?}, but {ledger:?} have survived"
+    );
     ensure!(possible.starts_with(ledger), "{ledger:?} have committed, but the client sent only {possible:?}");
     // The proxy cannot know that a read writes through a view, unless it runs that read again.
     let is_only_the_view = ledger[acknowledged..].iter().all(|row| *row == 0);

@@ -15,7 +15,45 @@ macro_rules! rules {
     };
 }
 
-rules![CommitIsUnknown, WriteIsUnknown, OpaqueIsUnknown, NoAnswerTwice, RunAgainOnce, ReadOnlyAgain, LostBlockFails, ReportLostBlock, RepeatBegin, SameRunEnds, DirtyEnds, HoldingEnds, UnknownStateEnds, RestoreSettings, RestoreRole, RestorePrepare, RepeatChanges, ChangesNeedCommit, ReadBack, ParseAgain, CompareColumns, ReportParameters, FunctionsDirty, LateFindingDirties, ScanNewRun, HoldUntilOpen, DropOldRun, HoldTimeout];
+rules![
+    CommitIsUnknown,
+    WriteIsUnknown,
+    OpaqueIsUnknown,
+    NoAnswerTwice,
+    RunAgainOnce,
+    ReadOnlyAgain,
+    LostBlockFails,
+    ReportLostBlock,
+    RepeatBegin,
+    SameRunEnds,
+    DirtyEnds,
+    HoldingEnds,
+    UnknownStateEnds,
+    RestoreSettings,
+    RestoreRole,
+    RestorePrepare,
+    RepeatChanges,
+    ChangesNeedCommit,
+    ReadBack,
+    ParseAgain,
+    CompareColumns,
+    ReportParameters,
+    FunctionsDirty,
+    LateFindingDirties,
+    ScanNewRun,
+    HoldUntilOpen,
+    DropOldRun,
+    HoldTimeout,
+    RollbackSucceeds,
+    RefusedCommitEndsBlock,
+    KeepFatalBack,
+    NothingInsideMessage,
+    TakeCensus,
+    FollowResets,
+    QuietBetweenTransactions,
+    DrainBetweenTransactions,
+    LimitClientBytes
+];
 
 pub fn without(name: &str) -> Result<Rules> {
     let rule = RULES.iter().find(|rule| format!("{rule:?}") == name);

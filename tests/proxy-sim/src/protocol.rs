@@ -37,7 +37,9 @@ impl Message {
     /// Appends a count and that many values, as in Bind and `DataRow`.
     #[must_use]
     pub fn values(self, values: &[impl AsRef<[u8]>]) -> Self {
-        values.iter().fold(self.short(values.len()), |so_far, value| so_far.long(value.as_ref().len()).bytes(value))
+        values
+            .iter()
+            .fold(self.short(values.len()), |so_far, value| so_far.long(value.as_ref().len()).bytes(value))
     }
 
     pub fn query(text: impl AsRef<[u8]>) -> Self {

@@ -60,35 +60,57 @@ pub enum Sql {
     Empty,
     Constant(String),
     Echo,
-    Rows { width: usize, rows: usize },
+    Rows {
+        width: usize,
+        rows: usize,
+    },
     Probe,
     Count,
     Shape,
     WritingView,
     DivideByZero,
     /// `None` is the parameter `$1`.
-    Insert { value: Option<u32>, returning: Option<usize> },
+    Insert {
+        value: Option<u32>,
+        returning: Option<usize>,
+    },
     DeferredViolation,
     CommitInside(u32),
     CopyIn,
     CopyOut,
     /// `None` is `RESET`.
-    Set { name: String, value: Option<String>, local: bool },
-    SetConfig { name: String, value: String, computed: bool },
+    Set {
+        name: String,
+        value: Option<String>,
+        local: bool,
+    },
+    SetConfig {
+        name: String,
+        value: String,
+        computed: bool,
+    },
     /// A call of the function of [`CREATE_FUNCTION`].
     Enter(String),
     CreateFunction,
     ResetAll,
     ResetAuthorization,
     Show(String),
-    Begin { read_only: bool },
-    Commit { chain: bool },
+    Begin {
+        read_only: bool,
+    },
+    Commit {
+        chain: bool,
+    },
     Rollback,
     Savepoint,
     Release,
     RollbackTo,
     /// `source` is the whole string that it was part of.
-    Prepare { name: String, statement: Box<Sql>, source: String },
+    Prepare {
+        name: String,
+        statement: Box<Sql>,
+        source: String,
+    },
     Execute(String),
     /// `None` is `ALL`.
     Deallocate(Option<String>),
@@ -101,9 +123,13 @@ pub enum Sql {
     Unlock,
     UnlockAll,
     Declare,
-    CloseCursor { all: bool },
+    CloseCursor {
+        all: bool,
+    },
     Listen,
-    Unlisten { all: bool },
+    Unlisten {
+        all: bool,
+    },
     Notify,
     Load,
     Internal(crate::backend::Internal),
@@ -126,7 +152,11 @@ pub fn parse(text: &str) -> Option<Vec<Sql>> {
     if text.starts_with("DO ") {
         return Some(vec![Sql::parse(text, text)?]);
     }
-    text.split(';').map(str::trim).filter(|part| !part.is_empty()).map(|part| Sql::parse(part, text)).collect()
+    text.split(';')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .map(|part| Sql::parse(part, text))
+        .collect()
 }
 
 impl Sql {
@@ -175,7 +205,8 @@ impl Sql {
     fn parse_with_arguments(text: &str, source: &str) -> Option<Self> {
         let after = |prefix| text.strip_prefix(prefix);
         let quoted = |index: usize| text.split('\'').nth(2 * index + 1).map(str::to_owned);
-        let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse::<u32>().ok());
+        let mut numbers =
+            text.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse::<u32>().ok());
         Some(if let Some(rest) = after("INSERT INTO ledger VALUES (") {
             let value = numbers.next().filter(|_| !rest.starts_with('$'));
             Self::Insert { value, returning: numbers.next().map(|width| width as usize) }
@@ -200,7 +231,11 @@ impl Sql {
             Self::Set { name: name.to_lowercase(), value: None, local: false }
         } else if let Some(rest) = after("PREPARE ") {
             let (name, statement) = rest.split_once(" AS ")?;
-            Self::Prepare { name: name.to_owned(), statement: Box::new(Self::parse(statement, source)?), source: source.to_owned() }
+            Self::Prepare {
+                name: name.to_owned(),
+                statement: Box::new(Self::parse(statement, source)?),
+                source: source.to_owned(),
+            }
         } else if let Some(name) = after("EXECUTE ") {
             Self::Execute(name.to_owned())
         } else if let Some(name) = after("DEALLOCATE ") {

@@ -38,7 +38,8 @@ impl Names {
                 return Vec::new();
             }
             b'B' => {
-                self.portals.insert(fields.text(), self.statements.get(&fields.text()).cloned().unwrap_or_default());
+                self.portals
+                    .insert(fields.text(), self.statements.get(&fields.text()).cloned().unwrap_or_default());
                 return Vec::new();
             }
             _ => return Vec::new(),
@@ -124,7 +125,8 @@ impl Observer {
             Act::Migrated(_) => None,
         });
         messages.take_while(move |(_, message)| {
-            let is_last = message.ends_request() && !(message.tag == b'S' && std::mem::take(&mut ignores_sync));
+            let is_last =
+                message.ends_request() && !(message.tag == b'S' && std::mem::take(&mut ignores_sync));
             !std::mem::replace(&mut has_ended, is_last)
         })
     }
@@ -134,9 +136,11 @@ impl Observer {
         if !matches!(message.tag, b'E' | b'Q') {
             return None;
         }
-        let (index, _) = self.current(acts).find(|(index, sent)| *index >= self.request.sent_until && *sent == message)?;
+        let (index, _) =
+            self.current(acts).find(|(index, sent)| *index >= self.request.sent_until && *sent == message)?;
         for act in acts.iter().skip(self.executions.len()) {
-            let executed = if let Act::Sent(message) = act { self.names.executed_by(message) } else { Vec::new() };
+            let executed =
+                if let Act::Sent(message) = act { self.names.executed_by(message) } else { Vec::new() };
             self.executions.push((executed, 0));
         }
         if self.request.statements == 0 {
@@ -152,17 +156,23 @@ impl Observer {
         request.sent_until = index + 1;
         for sql in statements {
             let class = if is_opaque_string { Class::Opaque } else { sql.class() };
-            let only_rolls_back = self.block_has_failed && request.statements == 1 && class == Class::Control;
-            let commits = matches!(sql, Sql::Commit { .. } | Sql::CommitInside(_)) && !only_rolls_back;
+            let has_no_work = (self.block_has_failed || !self.in_block)
+                && request.statements == 1
+                && class == Class::Control;
+            let commits = matches!(sql, Sql::Commit { .. } | Sql::CommitInside(_)) && !has_no_work;
             request.may_commit |= commits || (class >= Class::Write && !request.in_block);
             request.view_may_commit |= *sql == Sql::WritingView && !request.in_block;
             request.sets |= sql.dirties(true);
-            self.dirty |= class == Class::Opaque || sql.dirties(request.in_block) || (class == Class::Write && has_function);
+            self.dirty |= class == Class::Opaque
+                || sql.dirties(request.in_block)
+                || (class == Class::Write && has_function);
             self.unknown |= matches!(sql, Sql::Load | Sql::SetConfig { computed: true, .. });
             self.wrote |= class >= Class::Write;
             match sql {
                 Sql::Begin { .. } => (request.in_block, request.begins) = (true, true),
-                Sql::Commit { chain: false } | Sql::Rollback => (request.in_block, request.ends_block) = (false, true),
+                Sql::Commit { chain: false } | Sql::Rollback => {
+                    (request.in_block, request.ends_block) = (false, true)
+                }
                 _ => {}
             }
         }
@@ -180,7 +190,8 @@ impl Observer {
                 let request = std::mem::take(&mut self.request);
                 let was_in_block = std::mem::replace(&mut self.in_block, message.body != b"I");
                 let other_statements = request.statements.saturating_sub(usize::from(!was_in_block));
-                self.block_has_work = self.in_block && (self.block_has_work || other_statements > 0 || request.has_failed);
+                self.block_has_work =
+                    self.in_block && (self.block_has_work || other_statements > 0 || request.has_failed);
                 self.block_has_failed = message.body == b"E";
                 // Only a census tells what a failed `SET` has left.
                 self.dirty |= request.sets && request.has_failed;
@@ -194,6 +205,8 @@ impl Observer {
                 self.request.is_answered = true;
                 self.request.has_failed |= tag == b'E';
                 self.dirty |= names_nothing(message);
+                // It may be the answer to a `COMMIT` that was never sent.
+                self.request.ends_block |= message.sqlstate() == Some("40001");
                 self.request.copies |= tag == b'G' && self.current(acts).all(|(_, sent)| sent.tag != b'Q');
             }
         }
@@ -213,7 +226,8 @@ impl Observer {
         request.is_cut_off = true;
         if !request.is_answered {
             let is_repeated = request.is_repeated || request.statements > 0;
-            *request = Request { is_repeated, view_may_commit: request.view_may_commit, ..Request::default() };
+            *request =
+                Request { is_repeated, view_may_commit: request.view_may_commit, ..Request::default() };
         }
         outcomes
     }
@@ -234,7 +248,8 @@ impl Observer {
             return outcomes;
         }
         let is_large = self.current(acts).map(|(_, message)| message.size()).sum::<usize>() > BUFFER;
-        let cannot_repeat = request.is_answered || is_large || (request.is_repeated && request.statements > 0);
+        let cannot_repeat =
+            request.is_answered || is_large || (request.is_repeated && request.statements > 0);
         let is_dirty = self.dirty || (request.sets && cannot_repeat);
         let stays_in_block = self.in_block && !request.ends_block;
         allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);

@@ -7,6 +7,7 @@ use crate::client::Step;
 use crate::dice::Dice;
 use crate::protocol::Message;
 use crate::sql;
+use crate::table::BUFFER;
 
 /// More than the proxy may buffer.
 pub const LARGE: usize = 200_000;
@@ -37,9 +38,11 @@ pub struct Workload {
 impl Workload {
     pub fn generate(seed: u64) -> Self {
         let mut dice = Dice::new(seed);
-        let driver = dice.pick(&[Driver::Simple, Driver::Libpq, Driver::Jdbc, Driver::Asyncpg, Driver::Pipeline]);
+        let driver =
+            dice.pick(&[Driver::Simple, Driver::Libpq, Driver::Jdbc, Driver::Asyncpg, Driver::Pipeline]);
         let (has_function, episodes) = (dice.one_in(6), 2 + dice.below(4));
-        let mut writer = Writer { dice, driver, steps: Vec::new(), batch: Vec::new(), names: Vec::new(), serial: 0 };
+        let mut writer =
+            Writer { dice, driver, steps: Vec::new(), batch: Vec::new(), names: Vec::new(), serial: 0 };
         for _ in 0..episodes {
             writer.episode();
             if writer.dice.one_in(3) {
@@ -54,14 +57,20 @@ impl Workload {
         writer.statement(sql::PROBE);
         writer.end_batch();
         let visit = |pause| [Step::query("SELECT 7"), Step::Pause(Duration::from_millis(pause))];
-        let neighbour = if writer.dice.one_in(4) { [50, 900, 61_000, 0].map(visit).concat() } else { Vec::new() };
+        let neighbour =
+            if writer.dice.one_in(4) { [50, 900, 61_000, 0].map(visit).concat() } else { Vec::new() };
         Self { has_function, steps: writer.steps, neighbour }
     }
 }
 
 /// Parse, Bind, Describe and Execute of the unnamed statement.
 pub fn unnamed(text: impl AsRef<[u8]>, values: &[String]) -> Vec<Message> {
-    vec![Message::parse("", text), Message::bind("", "", values), Message::describe(b'P', ""), Message::execute("", 0)]
+    vec![
+        Message::parse("", text),
+        Message::bind("", "", values),
+        Message::describe(b'P', ""),
+        Message::execute("", 0),
+    ]
 }
 
 struct Writer {
@@ -134,7 +143,11 @@ impl Writer {
 
     /// Most drivers send these as simple queries.
     fn control(&mut self, text: &str) {
-        if self.driver == Driver::Jdbc || self.dice.one_in(4) { self.statement(text) } else { self.simple(text) }
+        if self.driver == Driver::Jdbc || self.dice.one_in(4) {
+            self.statement(text)
+        } else {
+            self.simple(text)
+        }
     }
 
     fn extended(&mut self, text: &str, values: &[String]) {
@@ -158,7 +171,8 @@ impl Writer {
     }
 
     fn use_statement_again(&mut self) {
-        let is_harmless = |text: &str| text.starts_with("SELECT") && !text.contains('(') || text.ends_with("($1)");
+        let is_harmless =
+            |text: &str| text.starts_with("SELECT") && !text.contains('(') || text.ends_with("($1)");
         let harmless: Vec<_> = self.names.iter().filter(|(text, ..)| is_harmless(text)).cloned().collect();
         if let Some((text, _, values)) = harmless.get(self.dice.below(harmless.len())) {
             let values: Vec<_> = values.iter().map(|_| self.next().to_string()).collect();
@@ -168,7 +182,15 @@ impl Writer {
     }
 
     fn read(&mut self) {
-        let texts = ["SELECT 7", "SELECT 7", sql::COUNT, sql::PROBE, sql::WRITING_VIEW, sql::DIVIDE_BY_ZERO, "SHOW work_mem"];
+        let texts = [
+            "SELECT 7",
+            "SELECT 7",
+            sql::COUNT,
+            sql::PROBE,
+            sql::WRITING_VIEW,
+            sql::DIVIDE_BY_ZERO,
+            "SHOW work_mem",
+        ];
         let text = self.dice.pick(&texts);
         self.statement(text);
     }
@@ -201,7 +223,11 @@ impl Writer {
                 8 => self.control("SET LOCAL work_mem = '2MB'"),
                 9 => {
                     self.control("SAVEPOINT s");
-                    if self.dice.one_in(2) { self.write() } else { self.setting() }
+                    if self.dice.one_in(2) {
+                        self.write()
+                    } else {
+                        self.setting()
+                    }
                     let end = self.dice.pick(&["RELEASE s", "ROLLBACK TO s", "ROLLBACK TO s"]);
                     self.control(end);
                 }
@@ -240,7 +266,8 @@ impl Writer {
             9 => self.simple(&format!("SET work_mem = '{number}MB'; SET application_name = 'a{number}'")),
             10 => self.simple(&format!("SET app.tenant = 't{number}'; SET work_mem = 'bad'")),
             _ => {
-                let reset = self.dice.pick(&["RESET work_mem", "RESET application_name", "RESET ROLE", "RESET ALL"]);
+                let reset =
+                    self.dice.pick(&["RESET work_mem", "RESET application_name", "RESET ROLE", "RESET ALL"]);
                 self.control(reset);
             }
         }
@@ -285,7 +312,11 @@ impl Writer {
     }
 
     fn pool_reset(&mut self) {
-        if self.dice.one_in(2) { self.setting() } else { self.pinning_object() }
+        if self.dice.one_in(2) {
+            self.setting()
+        } else {
+            self.pinning_object()
+        }
         let reset = self.dice.pick(&[sql::ASYNCPG_RESET, sql::NPGSQL_RESET, "DISCARD ALL", "DEALLOCATE ALL"]);
         if reset.contains(';') {
             return self.simple(reset);
@@ -309,8 +340,13 @@ impl Writer {
         if self.dice.one_in(3) {
             return self.statement(sql::COPY_OUT);
         }
-        let padding = " ".repeat(if self.dice.one_in(8) { LARGE } else { 0 });
-        let mut copy: Vec<_> = (0..2).map(|_| Message::new(b'd').bytes(format!("{}{padding}\n", self.next()))).collect();
+        let padding = " ".repeat(if self.dice.one_in(4) { LARGE } else { 0 });
+        let mut copy: Vec<_> =
+            (0..2).map(|_| Message::new(b'd').bytes(format!("{}{padding}\n", self.next()))).collect();
+        // The server fails while the rest of the data is on its way.
+        if self.dice.one_in(4) {
+            copy.insert(0, Message::new(b'd').bytes("bad\n"));
+        }
         copy.push(if self.dice.one_in(5) { Message::new(b'f').text("no") } else { Message::new(b'c') });
         let mut messages = vec![Message::query(sql::COPY_IN)];
         if self.dice.one_in(2) {
@@ -322,11 +358,14 @@ impl Writer {
 
     fn large(&mut self) {
         let value = self.next();
-        match self.dice.below(5) {
+        // What follows a row of this width begins in the proxy's buffer and ends behind it.
+        let nearly_a_buffer = BUFFER - 60 - self.dice.below(40);
+        match self.dice.below(6) {
             0 => self.statement(&sql::large_read(LARGE, 1)),
             1 => self.statement(&sql::large_read(LARGE / 50, 50)),
             2 => self.statement(&sql::large_read(3000, 4)),
             3 => self.statement(&sql::large_insert(value, LARGE)),
+            4 => self.statement(&sql::large_read(nearly_a_buffer, 1)),
             _ => {
                 self.extended(sql::ECHO, &["y".repeat(LARGE)]);
                 self.finish(Message::sync());
@@ -379,7 +418,11 @@ impl Writer {
                 3 if !name.is_empty() => self.simple(&format!("EXECUTE {name}")),
                 4 if !name.is_empty() => self.simple(&format!("DEALLOCATE {name}")),
                 5 => self.simple("SELECT 7"),
-                6 => self.batch.extend([Message::parse("lock", sql::UNLOCK), Message::bind("", "lock", &[]), Message::execute("", 0)]),
+                6 => self.batch.extend([
+                    Message::parse("lock", sql::UNLOCK),
+                    Message::bind("", "lock", &[]),
+                    Message::execute("", 0),
+                ]),
                 _ => {}
             }
             if self.batch.last().is_some_and(|last| !last.ends_request()) {

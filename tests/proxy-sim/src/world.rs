@@ -159,8 +159,16 @@ impl<'a> World<'a> {
             self.stop_if_quiet();
             moves.clear();
             for (index, seat) in self.seats.iter().enumerate() {
-                let all = [Move::ClientActs, Move::ProxyReadsClient, Move::ServerReads, Move::ProxyReadsServer, Move::ClientReads];
-                moves.extend(all.into_iter().filter(|kind| self.is_possible(seat, *kind)).map(|kind| (index, kind)));
+                let all = [
+                    Move::ClientActs,
+                    Move::ProxyReadsClient,
+                    Move::ServerReads,
+                    Move::ProxyReadsServer,
+                    Move::ClientReads,
+                ];
+                moves.extend(
+                    all.into_iter().filter(|kind| self.is_possible(seat, *kind)).map(|kind| (index, kind)),
+                );
             }
             let next = self.next_time();
             // Bytes are fast, but an event that is nearly due can overtake them.
@@ -184,7 +192,9 @@ impl<'a> World<'a> {
     /// Lets the first fault happen whose time has come.
     fn strike(&mut self) -> Result<()> {
         let seat = &self.seats[MAIN];
-        let Some(connection) = seat.connection.as_ref().filter(|connection| connection.health == Health::Alive) else {
+        let Some(connection) =
+            seat.connection.as_ref().filter(|connection| connection.health == Health::Alive)
+        else {
             return Ok(());
         };
         let is_due = |fault: &Fault| {
@@ -207,7 +217,10 @@ impl<'a> World<'a> {
         let may_read = !seat.is_closed && seat.to_client.len() < BUFFER;
         match kind {
             Move::ClientActs => {
-                !seat.is_closed && !seat.script.is_empty() && !seat.client.is_waiting() && self.now >= seat.paused_until
+                !seat.is_closed
+                    && !seat.script.is_empty()
+                    && !seat.client.is_waiting()
+                    && self.now >= seat.paused_until
             }
             Move::ProxyReadsClient => {
                 may_read
@@ -215,11 +228,14 @@ impl<'a> World<'a> {
                     && seat.session.wants_client_bytes()
                     && connection.is_none_or(|connection| connection.to_server.len() < BUFFER)
             }
-            Move::ServerReads => {
-                connection.is_some_and(|connection| connection.health == Health::Alive && !connection.to_server.is_empty())
-            }
+            Move::ServerReads => connection.is_some_and(|connection| {
+                connection.health == Health::Alive && !connection.to_server.is_empty()
+            }),
             Move::ProxyReadsServer => {
-                may_read && connection.is_some_and(|connection| connection.health == Health::Closing || !connection.from_server.is_empty())
+                may_read
+                    && connection.is_some_and(|connection| {
+                        connection.health == Health::Closing || !connection.from_server.is_empty()
+                    })
             }
             Move::ClientReads => !seat.to_client.is_empty(),
         }
@@ -237,8 +253,15 @@ impl<'a> World<'a> {
 
     /// How many bytes may move in one direction before a fault is due.
     fn until_fault(&self, index: usize, position: impl Fn(Trigger) -> Option<usize>) -> usize {
-        let faults = self.faults.iter().filter(|fault| index == MAIN && fault.connection == self.seats[MAIN].earlier_connections);
-        faults.filter_map(|fault| position(fault.trigger)).filter(|left| *left > 0).min().unwrap_or(usize::MAX)
+        let faults = self
+            .faults
+            .iter()
+            .filter(|fault| index == MAIN && fault.connection == self.seats[MAIN].earlier_connections);
+        faults
+            .filter_map(|fault| position(fault.trigger))
+            .filter(|left| *left > 0)
+            .min()
+            .unwrap_or(usize::MAX)
     }
 
     fn make(&mut self, index: usize, kind: Move) -> Result<()> {
@@ -253,7 +276,9 @@ impl<'a> World<'a> {
             Move::ServerReads => {
                 let connection = self.seats[index].connection.as_ref().context("no connection")?;
                 let (available, read) = (connection.to_server.len(), connection.read_by_server);
-                let limit = self.until_fault(index, |trigger| if let Trigger::ToServer(at) = trigger { at.checked_sub(read) } else { None });
+                let limit = self.until_fault(index, |trigger| {
+                    if let Trigger::ToServer(at) = trigger { at.checked_sub(read) } else { None }
+                });
                 let count = self.chunk(available).min(limit);
                 let connection = self.seats[index].connection.as_mut().context("no connection")?;
                 connection.serve(count, &mut self.store);
@@ -295,7 +320,9 @@ impl<'a> World<'a> {
             self.log(format_args!("seat {index} finds its server connection closed"));
             return self.step(index, Input::ServerClosed);
         }
-        let limit = self.until_fault(index, |trigger| if let Trigger::FromServer(at) = trigger { at.checked_sub(read) } else { None });
+        let limit = self.until_fault(index, |trigger| {
+            if let Trigger::FromServer(at) = trigger { at.checked_sub(read) } else { None }
+        });
         let count = self.chunk(available).min(limit);
         let connection = self.seats[index].connection.as_mut().context("no connection")?;
         let bytes: Vec<_> = connection.from_server.drain(..count).collect();
@@ -339,7 +366,10 @@ impl<'a> World<'a> {
         for index in 0..self.seats.len() {
             let seat = &self.seats[index];
             let waits = !seat.is_closed && seat.client.is_waiting();
-            ensure!(!waits || self.now < seat.progress_at + PATIENCE, "the client has waited for {PATIENCE:?}");
+            ensure!(
+                !waits || self.now < seat.progress_at + PATIENCE,
+                "the client has waited for {PATIENCE:?}"
+            );
             if seat.session.deadline().is_some_and(|deadline| deadline <= self.now) {
                 self.step(index, Input::Wake)?;
             }
@@ -366,18 +396,31 @@ impl<'a> World<'a> {
             })
             .with_context(|| format!("seat {index}"))?;
             let is_cut_off = errors.last().is_some_and(|error| error == CLOSED);
-            ensure!(is_cut_off || !seat.client.has_half_a_message(), "the client is left with half a message");
+            ensure!(
+                is_cut_off || !seat.client.has_half_a_message(),
+                "the client is left with half a message"
+            );
             if let Some(connection) = seat.connection.as_ref().filter(|connection| connection.is_idle()) {
                 let version = connection.backend.parameters().pop().context("no parameters")?;
-                let told = seat.client.answers.iter().rfind(|answer| answer.tag == b'S' && answer.body.starts_with(&version.0));
+                let told = seat
+                    .client
+                    .answers
+                    .iter()
+                    .rfind(|answer| answer.tag == b'S' && answer.body.starts_with(&version.0));
                 let wanted = Message::new(b'S').text(&version.0).text(&version.1);
-                ensure!(seat.earlier_connections == 0 || told == Some(&wanted), "the client was not told {wanted}");
+                ensure!(
+                    seat.earlier_connections == 0 || told == Some(&wanted),
+                    "the client was not told {wanted}"
+                );
             }
         }
         let seat = self.seats.swap_remove(MAIN);
         ensure!(seat.is_closed || !seat.was_terminated, "the session has outlived its termination");
         ensure!(seat.is_closed || !seat.has_left, "the session has outlived its client");
-        ensure!(seat.is_closed || !self.is_draining || seat.observer.is_in_block(), "the session has outlived the drain");
+        ensure!(
+            seat.is_closed || !self.is_draining || seat.observer.is_in_block(),
+            "the session has outlived the drain"
+        );
         Ok(Outcome {
             errors,
             closed_at: self.closed_at,
@@ -385,7 +428,9 @@ impl<'a> World<'a> {
             ledger: self.store.ledger,
             occurrences: self.occurrences,
             sizes_to_server: seat.sizes_to_server,
-            sizes_from_server: std::iter::from_fn(|| self.from_server.pop()).map(|message| message.size()).collect(),
+            sizes_from_server: std::iter::from_fn(|| self.from_server.pop())
+                .map(|message| message.size())
+                .collect(),
         })
     }
 }

@@ -57,8 +57,10 @@ impl Story {
     fn expect(&self, errors: &[&str], ledger: &[u32]) -> Outcome {
         let pause = Step::Pause(Duration::from_millis(500));
         let mut workload = Workload { steps: self.before.clone(), ..Workload::default() };
-        let prefix = Case { workload: &workload, faults: Vec::new(), seed: 0, rules: Rules::default() }.run().unwrap();
-        let (sent, received): (usize, usize) = (prefix.sizes_to_server.iter().sum(), prefix.sizes_from_server.iter().sum());
+        let prefix =
+            Case { workload: &workload, faults: Vec::new(), seed: 0, rules: Rules::default() }.run().unwrap();
+        let (sent, received): (usize, usize) =
+            (prefix.sizes_to_server.iter().sum(), prefix.sizes_from_server.iter().sum());
         let trigger = match self.moment {
             Moment::Answered => Trigger::Answers(prefix.answers.len()),
             Moment::Idle => Trigger::FromServer(received),
@@ -67,10 +69,12 @@ impl Story {
         };
         workload.steps.extend([pause].into_iter().chain(self.after.clone()));
         let triggers = [trigger, Trigger::Execution].into_iter().zip(&self.mishaps).enumerate();
-        let faults: Vec<_> = triggers.map(|(connection, (trigger, &mishap))| Fault { connection, trigger, mishap }).collect();
+        let faults: Vec<_> =
+            triggers.map(|(connection, (trigger, &mishap))| Fault { connection, trigger, mishap }).collect();
         let outcomes = (0..8).map(|seed| {
             let case = Case { workload: &workload, faults: faults.clone(), seed, rules: Rules::default() };
-            let outcome = case.run().ok().filter(|outcome| outcome.errors == errors && outcome.ledger == ledger);
+            let outcome =
+                case.run().ok().filter(|outcome| outcome.errors == errors && outcome.ledger == ledger);
             assert!(outcome.is_some(), "{}\nexpected {errors:?} and the rows {ledger:?}", case.transcript());
             outcome.unwrap()
         });
@@ -94,7 +98,12 @@ const ANSWERING: Moment = Moment::Answering(1);
 
 #[test]
 fn an_idle_session_continues_with_its_settings_role_and_statements() {
-    let before = ["SET work_mem = '9MB'", &sql::set_config("app.tenant", "t"), "PREPARE q AS SELECT 5", "SET ROLE auditor"];
+    let before = [
+        "SET work_mem = '9MB'",
+        &sql::set_config("app.tenant", "t"),
+        "PREPARE q AS SELECT 5",
+        "SET ROLE auditor",
+    ];
     for mishap in [Mishap::Crash, Mishap::Silence, Mishap::FastStop, Mishap::Switchover] {
         let story = story(&before, Moment::Idle, &["SELECT 1"]).with(&[mishap]);
         let late = vec![Step::Pause(Duration::from_secs(3)), Step::query("EXECUTE q"), Step::query(PROBE)];
@@ -210,12 +219,15 @@ fn waiting_ends_with_57p03_at_the_hold_timeout() {
 #[test]
 fn a_session_that_is_terminated_on_its_run_is_not_carried() {
     story(&[], Moment::Idle, &["SELECT 7"]).with(&[Mishap::Terminate]).expect(&["57P01"], &[]);
-    story(&["BEGIN", &insert(1)], Moment::Sending, &["COMMIT"]).with(&[Mishap::Terminate]).expect(&["08007"], &[]);
+    story(&["BEGIN", &insert(1)], Moment::Sending, &["COMMIT"])
+        .with(&[Mishap::Terminate])
+        .expect(&["08007"], &[]);
 }
 
 #[test]
 fn a_session_whose_state_cannot_be_carried_gets_57p01() {
-    for text in [sql::CREATE_TEMP, sql::LOCK, sql::DECLARE, "LISTEN news", sql::LOAD, &sql::set_computed("h")] {
+    for text in [sql::CREATE_TEMP, sql::LOCK, sql::DECLARE, "LISTEN news", sql::LOAD, &sql::set_computed("h")]
+    {
         story(&[text], Moment::Idle, &[PROBE]).expect(&["57P01"], &[]);
     }
     story(&["BEGIN", "SET work_mem = '9MB'"], Moment::Idle, &[PROBE]).expect(&["57P01"], &[]);
@@ -224,22 +236,30 @@ fn a_session_whose_state_cannot_be_carried_gets_57p01() {
 
 #[test]
 fn a_session_that_called_a_new_function_gets_57p01() {
-    let before = vec![Step::query("SELECT 1"), Step::Migrate(Migration::CreateFunction), Step::query("SELECT enter('e')")];
+    let before = vec![
+        Step::query("SELECT 1"),
+        Step::Migrate(Migration::CreateFunction),
+        Step::query("SELECT enter('e')"),
+    ];
     Story { before, ..story(&[], Moment::Idle, &[PROBE]) }.expect(&["57P01"], &[]);
-    let outcome = story(&[sql::CREATE_FUNCTION, "SELECT enter('e')"], Moment::Idle, &[PROBE]).expect_carried(&[], &[]);
+    let outcome =
+        story(&[sql::CREATE_FUNCTION, "SELECT enter('e')"], Moment::Idle, &[PROBE]).expect_carried(&[], &[]);
     assert!(last_row(&outcome).contains("|e|"));
 }
 
 #[test]
 fn a_refused_login_or_a_failed_restore_gets_57p01() {
     for mishap in [Mishap::RefusedLogin, Mishap::AlteredSetting] {
-        story(&[&sql::set_config("work_mem", "9MB")], Moment::Idle, &[PROBE]).with(&[mishap]).expect(&["57P01"], &[]);
+        story(&[&sql::set_config("work_mem", "9MB")], Moment::Idle, &[PROBE])
+            .with(&[mishap])
+            .expect(&["57P01"], &[]);
     }
 }
 
 #[test]
 fn a_statement_whose_columns_have_changed_gets_0a000() {
-    let before = vec![Step::send([Message::parse("s", sql::SHAPE), Message::describe(b'S', "s"), Message::sync()])];
+    let before =
+        vec![Step::send([Message::parse("s", sql::SHAPE), Message::describe(b'S', "s"), Message::sync()])];
     let run = Step::send([Message::bind("", "s", &[]), Message::execute("", 0), Message::sync()]);
     let after = vec![Step::Migrate(Migration::AddColumn), run];
     let outcome = Story { before, after, ..story(&[], Moment::Idle, &[]) }.expect_carried(&[], &[]);
@@ -248,7 +268,9 @@ fn a_statement_whose_columns_have_changed_gets_0a000() {
 
 #[test]
 fn a_switchover_lets_a_short_transaction_finish() {
-    story(&["BEGIN", &insert(1)], Moment::Idle, &[&insert(2), "COMMIT"]).with(&[Mishap::Switchover]).expect(&[], &[1, 2]);
+    story(&["BEGIN", &insert(1)], Moment::Idle, &[&insert(2), "COMMIT"])
+        .with(&[Mishap::Switchover])
+        .expect(&[], &[1, 2]);
 }
 
 #[test]
@@ -258,7 +280,9 @@ fn a_drain_ends_the_session_after_its_transaction() {
 
 #[test]
 fn a_held_request_that_is_cancelled_gets_57014() {
-    story(&[], Moment::Sending, &["SELECT 7", &insert(1)]).with(&[Mishap::CancelWhileHeld]).expect_carried(&["57014"], &[1]);
+    story(&[], Moment::Sending, &["SELECT 7", &insert(1)])
+        .with(&[Mishap::CancelWhileHeld])
+        .expect_carried(&["57014"], &[1]);
 }
 
 #[test]
@@ -267,7 +291,25 @@ fn the_resets_of_pools_do_not_cost_a_session_its_survival() {
         let before = ["SET work_mem = '9MB'", sql::LOCK, sql::DECLARE, "LISTEN news", reset];
         let outcome = story(&before, Moment::Answered, &[PROBE]).expect_carried(&[], &[]);
         assert_eq!(last_row(&outcome), "4MB|sim||||none|f|f|f|f|f|");
-        let outcome = story(&["SET work_mem = '9MB'", reset], ANSWERING, &[reset, PROBE]).expect_carried(&[], &[]);
+        let outcome =
+            story(&["SET work_mem = '9MB'", reset], ANSWERING, &[reset, PROBE]).expect_carried(&[], &[]);
         assert!(!outcome.occurrences.contains(&Occurrence::Census));
     }
+}
+
+#[test]
+fn a_cancelled_census_is_repeated_after_the_next_request() {
+    let steps = queries(&[&sql::set_config("app.tenant", "t"), "SELECT 7", "SELECT 7", PROBE]);
+    // Each of these statements has four answers.
+    let faults = [(4, Mishap::LateCancel), (12, Mishap::Crash)].map(|(answers, mishap)| Fault {
+        connection: 0,
+        trigger: Trigger::Answers(answers),
+        mishap,
+    });
+    let workload = Workload { steps, ..Workload::default() };
+    let outcome =
+        Case { workload: &workload, faults: faults.into(), seed: 0, rules: Rules::default() }.run().unwrap();
+    let count = |wanted| outcome.occurrences.iter().filter(|occurrence| **occurrence == wanted).count();
+    assert_eq!((count(Occurrence::Census), count(Occurrence::Carried)), (2, 1));
+    assert!(last_row(&outcome).contains("|t|"));
 }

@@ -42,7 +42,7 @@ pub(super) fn tidy() -> Result<Counts> {
 }
 
 /// The test programs that need PostgreSQL servers or an API server; other layers run them.
-const NEED_SERVERS: [&str; 4] = ["servers", "faithful", "api_server", "repository"];
+const NEED_SERVERS: [&str; 5] = ["servers", "faithful", "proxy_faithful", "api_server", "repository"];
 
 pub(super) fn unit() -> Result<Counts> {
     let mut counts = Counts::default();
@@ -57,16 +57,16 @@ pub(super) fn unit() -> Result<Counts> {
     Ok(counts)
 }
 
-/// Runs three checkers: the protocol's simulator, its model checker, and the simulator of the elector. None
-/// may find a violation in the unchanged algorithm. `--mutations` switches off one rule at a time, and then
-/// each checker must find a violation.
+/// Runs four checkers: the protocol's simulator, its model checker, and the simulators of the elector and the
+/// proxy. None may find a violation in the unchanged algorithm. `--mutations` switches off one rule at a time,
+/// and then each checker must find a violation.
 pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     if let Some(repetitions) = repetitions {
         return repeat_sim(repetitions);
     }
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().to_string();
     println!("fresh seeds begin at {fresh}; whichever fails is printed with the command that replays it");
-    let runs: [&[&str]; 9] = [
+    let runs: [&[&str]; 12] = [
         &["--seeds", SEEDS],
         &["--asynchronous", "--seeds", ASYNCHRONOUS_SEEDS],
         &["--seeds", FRESH_SEEDS, "--from", &fresh],
@@ -76,6 +76,9 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
         &["--exhaustive", "--mutations"],
         &["--elector", "--seeds", SEEDS],
         &["--elector", "--mutations"],
+        &["--proxy", "--seeds", "300"],
+        &["--proxy", "--every-byte", "--seeds", "6"],
+        &["--proxy", "--mutations"],
     ];
     let mut counts = Counts::default();
     for run in runs {
@@ -137,6 +140,7 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
     let chosen: Vec<&str> = names.iter().map(String::as_str).collect();
     let facts = compile_test(&["--test", "servers"])?;
     let backups = compile_test(&["--test", "repository"])?;
+    let proxy = compile_test(&["--test", "proxy_faithful"])?;
     for servers in servers::ensure(|major| only.is_none_or(|only| only == major))? {
         println!("== PostgreSQL {}", servers.major);
         let started = Instant::now();
@@ -150,6 +154,9 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
         counts += counts::run_tests(tests)?;
         if whole || !chosen.is_empty() {
             counts += counts::run_tests(super::backup::command(&backups, &servers, &chosen)?)?;
+            let mut sessions = proxy.command_inside(&servers)?;
+            sessions.args(&chosen).envs(all.then_some(("MATRIARCH_EVERY_STEP", "1")));
+            counts += counts::run_tests(sessions)?;
         }
         if whole && chosen.is_empty() {
             counts += counts::run_tests(differential::command(&servers, &[])?)?;

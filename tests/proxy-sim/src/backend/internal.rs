@@ -87,7 +87,12 @@ impl Backend {
         }
         rows.push(row(["role", self.now.setting("session_authorization"), self.now.setting("role")]));
         for (name, prepared) in self.prepared.iter().filter(|(name, _)| !name.is_empty()) {
-            rows.push(prepared.source.as_ref().map_or(row(["parse", name, ""]), |source| row(["prepare", name, source])));
+            rows.push(
+                prepared
+                    .source
+                    .as_ref()
+                    .map_or(row(["parse", name, ""]), |source| row(["prepare", name, source])),
+            );
         }
         let holdings = [
             ("temporary", self.now.temporary_table),
@@ -95,7 +100,9 @@ impl Backend {
             ("cursor", self.now.held_cursor),
             ("channel", self.listening),
         ];
-        rows.extend(holdings.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| row(["holds", name, ""])));
+        rows.extend(
+            holdings.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| row(["holds", name, ""])),
+        );
         rows
     }
 }

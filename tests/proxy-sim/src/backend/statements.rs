@@ -1,7 +1,7 @@
 //! What each statement of the vocabulary does.
 
 use super::state::Prepared;
-use super::{Backend, Failure, Store};
+use super::{Backend, Failure, Internal, Store};
 use crate::protocol::Message;
 use crate::sql::Sql;
 
@@ -46,7 +46,8 @@ impl Backend {
             | Sql::UnlockAll => 1,
             _ => return None,
         };
-        let column = |so_far: Message, _| so_far.text("c").long(0).short(0).long(25).bytes([0xff; 6]).short(0);
+        let column =
+            |so_far: Message, _| so_far.text("c").long(0).short(0).long(25).bytes([0xff; 6]).short(0);
         Some((0..columns).fold(Message::new(b'T').short(columns), column))
     }
 
@@ -58,6 +59,9 @@ impl Backend {
         is_one_of_several: bool,
         store: &mut Store,
     ) -> Result<(Rows, String), Failure> {
+        if *sql == Sql::Internal(Internal::Census) {
+            self.is_uncounted = self.cancelled;
+        }
         if !sql.begins_or_ends_block() && !is_one_of_several && std::mem::take(&mut self.cancelled) {
             return Err("57014");
         }
@@ -160,9 +164,16 @@ impl Backend {
         }))
     }
 
-    fn perform_utility(&mut self, sql: &Sql, in_block: bool, store: &mut Store) -> Result<&'static str, Failure> {
+    fn perform_utility(
+        &mut self,
+        sql: &Sql,
+        in_block: bool,
+        store: &mut Store,
+    ) -> Result<&'static str, Failure> {
         Ok(match sql {
-            Sql::CommitInside(_) if in_block => return Err(if self.now.read_only { "25006" } else { "2D000" }),
+            Sql::CommitInside(_) if in_block => {
+                return Err(if self.now.read_only { "25006" } else { "2D000" });
+            }
             Sql::DeferredViolation | Sql::CopyIn | Sql::CreateFunction | Sql::CreateTemp | Sql::DropTemp
                 if self.now.read_only =>
             {
@@ -306,8 +317,13 @@ impl Backend {
     /// The row of the view `state`.
     fn probe(&self) -> String {
         let settings = ["work_mem", "application_name", "app.tenant", "app.entered", "app.hidden", "role"];
-        let objects =
-            [self.now.temporary_table, self.advisory_locks > 0, self.now.held_cursor, self.listening, self.loaded];
+        let objects = [
+            self.now.temporary_table,
+            self.advisory_locks > 0,
+            self.now.held_cursor,
+            self.listening,
+            self.loaded,
+        ];
         let from_sql = self.prepared.iter().filter(|(_, prepared)| prepared.source.is_some());
         let names = from_sql.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(",");
         let settings = settings.map(|name| self.now.setting(name)).join("|");

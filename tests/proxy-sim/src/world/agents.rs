@@ -21,8 +21,15 @@ pub(super) enum Event {
     StopFails(u64),
     /// The wait for a quiet proxy ends.
     StopIsDue(u64),
-    LoginEnds { seat: usize, run: RunId, attempt: u64 },
-    ConfirmationArrives { seat: usize, run: RunId },
+    LoginEnds {
+        seat: usize,
+        run: RunId,
+        attempt: u64,
+    },
+    ConfirmationArrives {
+        seat: usize,
+        run: RunId,
+    },
     Cancel,
 }
 
@@ -61,7 +68,8 @@ impl World<'_> {
             Mishap::Switchover | Mishap::FailedStop => {
                 self.publish(Phase::Stopping);
                 (self.cluster.is_stopping, self.cluster.awaits_quiet) = (true, mishap == Mishap::Switchover);
-                let end = if mishap == Mishap::Switchover { Event::StopIsDue(run) } else { Event::StopFails(run) };
+                let end =
+                    if mishap == Mishap::Switchover { Event::StopIsDue(run) } else { Event::StopFails(run) };
                 self.schedule(QUIET_WAIT, end);
             }
             Mishap::Terminate | Mishap::Reset => {
@@ -85,6 +93,15 @@ impl World<'_> {
                 self.allow_all("57P01");
             }
             Mishap::Cancel => self.handle(Event::Cancel)?,
+            Mishap::LateCancel => {
+                let seat = &mut self.seats[MAIN];
+                seat.allowed.insert("57014");
+                // The proxy cancels nothing on a connection that it is still restoring.
+                if let Some(connection) = seat.connection.as_mut().filter(|_| seat.earlier_connections == 0) {
+                    connection.cancel();
+                }
+                self.function_may_appear |= self.store.has_function;
+            }
             Mishap::CancelWhileHeld => {
                 self.suffer(Mishap::Crash)?;
                 let delay = Duration::from_millis(101) + self.dice.millis(100);
@@ -94,7 +111,6 @@ impl World<'_> {
             }
             Mishap::Drain => {
                 self.is_draining = true;
-                self.seats[MAIN].allowed.insert("57P01");
                 self.step(MAIN, Input::Drain)?;
             }
             Mishap::ClientLeaves => {
@@ -126,7 +142,10 @@ impl World<'_> {
     /// Stops a run that waits for the proxy, if the proxy has heard of that and is quiet.
     pub(super) fn stop_if_quiet(&mut self) {
         let has_heard = self.primary == Primary { run: RunId(self.cluster.run), phase: Phase::Stopping };
-        if self.cluster.awaits_quiet && has_heard && self.seats.iter().all(|seat| seat.is_closed || seat.session.is_quiet()) {
+        if self.cluster.awaits_quiet
+            && has_heard
+            && self.seats.iter().all(|seat| seat.is_closed || seat.session.is_quiet())
+        {
             self.log(format_args!("!! the proxy is quiet"));
             self.seats.iter_mut().for_each(|seat| seat.was_quiet = seat.connection.is_some());
             self.end_run(Connection::terminate);
@@ -170,7 +189,9 @@ impl World<'_> {
                 self.publish(Phase::Open);
             }
             Event::StopIsDue(run) if self.is_serving(RunId(run)) => self.end_run(Connection::terminate),
-            Event::LoginEnds { seat, run, attempt } if self.seats[seat].attempt == attempt && self.is_serving(run) => {
+            Event::LoginEnds { seat, run, attempt }
+                if self.seats[seat].attempt == attempt && self.is_serving(run) =>
+            {
                 if self.cluster.refuses_logins {
                     return self.step(seat, Input::AttachRefused("the password has changed"));
                 }
@@ -191,7 +212,8 @@ impl World<'_> {
                 let seat = &mut self.seats[MAIN];
                 seat.allowed.insert("57014");
                 // A held block fails, and has no savepoint to return to.
-                seat.allowed.extend((seat.connection.is_none() && seat.observer.is_in_block()).then_some("40001"));
+                seat.allowed
+                    .extend((seat.connection.is_none() && seat.observer.is_in_block()).then_some("40001"));
                 self.step(MAIN, Input::Cancel)?;
             }
             Event::StopFails(_) | Event::StopIsDue(_) | Event::LoginEnds { .. } => {}
@@ -204,7 +226,10 @@ impl World<'_> {
         let (delay, seat) = (self.dice.millis(10), &mut self.seats[index]);
         match action {
             Action::Attach(run) => {
-                anyhow::ensure!(seat.connection.is_none(), "the session attaches although it has a connection");
+                anyhow::ensure!(
+                    seat.connection.is_none(),
+                    "the session attaches although it has a connection"
+                );
                 seat.attempt += 1;
                 let attempt = seat.attempt;
                 self.schedule(delay, Event::LoginEnds { seat: index, run, attempt });
@@ -212,9 +237,8 @@ impl World<'_> {
             Action::Detach => seat.attempt += 1,
             Action::Confirm(run) => self.schedule(delay, Event::ConfirmationArrives { seat: index, run }),
             Action::CancelOnServer => {
-                // An idle backend ignores the signal.
-                if let Some(connection) = seat.connection.as_mut().filter(|connection| !connection.to_server.is_empty()) {
-                    connection.backend.cancel();
+                if let Some(connection) = &mut seat.connection {
+                    connection.cancel();
                 }
             }
             Action::WakeDatabase => {
@@ -224,8 +248,15 @@ impl World<'_> {
             }
             Action::Close => {
                 (seat.is_closed, seat.attempt) = (true, seat.attempt + 1);
-                if let Some(mut connection) = seat.connection.take().filter(|connection| connection.health == Health::Alive) {
+                if let Some(mut connection) =
+                    seat.connection.take().filter(|connection| connection.health == Health::Alive)
+                {
                     connection.serve(connection.to_server.len(), &mut self.store);
+                }
+                let is_between_transactions =
+                    !seat.observer.is_in_block() && !seat.observer.has_statement_in_flight();
+                if index == MAIN && self.is_draining && is_between_transactions {
+                    seat.allowed.insert("57P01");
                 }
                 if index == MAIN {
                     self.closed_at = Some(self.now);

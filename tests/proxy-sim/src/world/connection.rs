@@ -66,6 +66,13 @@ impl Connection {
         }
     }
 
+    /// An idle backend ignores the signal.
+    pub(super) fn cancel(&mut self) {
+        if !self.to_server.is_empty() {
+            self.backend.cancel();
+        }
+    }
+
     pub(super) fn cut(&mut self, health: Health) {
         if self.health == Health::Alive {
             self.from_server.clear();

@@ -109,12 +109,17 @@ impl<'a> Seat<'a> {
             self.intake = 0;
         }
         self.check_memory()?;
-        if let Some(connection) = self.connection.as_ref().filter(|connection| connection.health == Health::Alive) {
+        if let Some(connection) =
+            self.connection.as_ref().filter(|connection| connection.health == Health::Alive)
+        {
             if connection.is_idle() {
                 self.observer.settle(connection.backend.is_pinned());
             }
             let is_busy = connection.backend.in_block() || self.observer.has_statement_in_flight();
-            ensure!(!is_busy || !self.session.is_quiet() || output.actions.contains(&Action::Close), "the session is quiet in a transaction");
+            ensure!(
+                !is_busy || !self.session.is_quiet() || output.actions.contains(&Action::Close),
+                "the session is quiet in a transaction"
+            );
         }
         Ok(output.actions)
     }
@@ -170,14 +175,18 @@ impl<'a> Seat<'a> {
         self.sent_to_server.push(bytes);
         while let Some(message) = self.sent_to_server.pop() {
             // Of the proxy's own statements, Parse and Bind say everything.
-            if matches!(message.tag, b'P' | b'B') || !message.body.windows(NAME.len()).any(|part| part == NAME) {
+            if matches!(message.tag, b'P' | b'B')
+                || !message.body.windows(NAME.len()).any(|part| part == NAME)
+            {
                 log(format_args!("  server <- {message}"));
             }
             if self.earlier_connections == 0 {
                 self.sizes_to_server.push(message.size());
             }
             let begins = !self.observer.is_in_block() && !self.observer.has_statement_in_flight();
-            let Some(times) = self.observer.follow_to_server(&message, &self.client.acts, situation.has_function) else {
+            let Some(times) =
+                self.observer.follow_to_server(&message, &self.client.acts, situation.has_function)
+            else {
                 continue;
             };
             self.has_executed = true;

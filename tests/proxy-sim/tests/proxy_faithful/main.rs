@@ -29,7 +29,11 @@ fn observe(server: &mut impl Server, workload: &Workload, failovers: &[Failover]
     let (mut relay, mut parameters) = (Relay::new(server), BTreeMap::new());
     let mut lines = Vec::new();
     for (step, failover) in workload.steps.iter().zip(failovers) {
-        let answers: Vec<_> = relay.follow(step, *failover).iter().filter_map(|answer| essence(answer, &mut parameters)).collect();
+        let answers: Vec<_> = relay
+            .follow(step, *failover)
+            .iter()
+            .filter_map(|answer| essence(answer, &mut parameters))
+            .collect();
         lines.push(format!("{failover:?} {step} -> {}", answers.join(" ")));
     }
     (lines, relay.carried)
@@ -59,7 +63,8 @@ fn essence(answer: &Message, parameters: &mut BTreeMap<String, String>) -> Optio
 fn proxy_sessions_get_the_same_from_the_model_and_from_a_real_server() {
     let mut real = Real::start();
     real.administer(sql::SCHEMA);
-    let workloads = if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { MANY_WORKLOADS } else { WORKLOADS };
+    let workloads =
+        if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { MANY_WORKLOADS } else { WORKLOADS };
     let (mut carried, mut differences) = (0, Vec::new());
     for seed in 1..=workloads {
         let (workload, mut dice) = (Workload::generate(seed), Dice::new(seed));
@@ -79,7 +84,8 @@ fn proxy_sessions_get_the_same_from_the_model_and_from_a_real_server() {
         seen.push(format!("ledger {:?}", real.administer("SELECT n FROM ledger ORDER BY n")));
         if let Some(index) = modelled.iter().zip(&seen).position(|(modelled, seen)| modelled != seen) {
             let before = seen[..index].join("\n");
-            differences.push(format!("seed {seed}:\n{before}\nmodel: {}\nreal:  {}", modelled[index], seen[index]));
+            differences
+                .push(format!("seed {seed}:\n{before}\nmodel: {}\nreal:  {}", modelled[index], seen[index]));
         }
         real.administer(
             "DELETE FROM ledger; DROP FUNCTION IF EXISTS enter; DROP TABLE shape; \

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use proxy_sim::client::{Client, Step};
 use proxy_sim::protocol::{Framer, Message};
-use session::{Action, Config, Database, Input, Login, Occurrence, Output, Phase, Primary, Rules, RunId, Session};
+use session::{
+    Action, Config, Database, Input, Login, Occurrence, Output, Phase, Primary, Rules, RunId, Session,
+};
 
 use crate::server::Server;
 
@@ -35,7 +37,8 @@ pub(crate) struct Relay<'a, S> {
 
 impl<'a, S: Server> Relay<'a, S> {
     pub(crate) fn new(server: &'a mut S) -> Self {
-        let (run, config) = (RunId(1), Config { hold_timeout: Duration::from_secs(30), rules: Rules::default() });
+        let (run, config) =
+            (RunId(1), Config { hold_timeout: Duration::from_secs(30), rules: Rules::default() });
         let login = Login { run, parameters: server.connect() };
         let mut relay = Self {
             server,

@@ -74,7 +74,11 @@ impl Socket {
         let mut socket = Self { stream, chunks };
         let version = Message::new(0).short(3).short(0);
         let mut bytes = Vec::new();
-        startup.iter().fold(version, |so_far, (name, value)| so_far.text(name).text(value)).text("").write_to(&mut bytes);
+        startup
+            .iter()
+            .fold(version, |so_far, (name, value)| so_far.text(name).text(value))
+            .text("")
+            .write_to(&mut bytes);
         // The startup message has no tag.
         let answers = socket.exchange(&bytes[1..]);
         let parameters = answers.iter().filter(|answer| answer.tag == b'S').map(|answer| {
@@ -117,7 +121,8 @@ pub(crate) struct Real {
 }
 
 fn program(name: &str) -> Command {
-    let directories = std::env::var_os("MATRIARCH_POSTGRES").expect("run this with `cargo xtask test postgres`");
+    let directories =
+        std::env::var_os("MATRIARCH_POSTGRES").expect("run this with `cargo xtask test postgres`");
     Command::new(std::env::split_paths(&directories).next().unwrap().join(name))
 }
 
@@ -134,9 +139,19 @@ impl Real {
     pub(crate) fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let (home, data) = (directory.path(), directory.path().join("data"));
-        succeed(program("initdb").args(["-U", "app", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"]).arg(&data));
+        succeed(
+            program("initdb")
+                .args(["-U", "app", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"])
+                .arg(&data),
+        );
         let options = format!("-c listen_addresses= -c fsync=off -k {}", home.display());
-        succeed(program("pg_ctl").args(["start", "-t", "300", "-o", &options, "-l"]).arg(home.join("log")).arg("-D").arg(&data));
+        succeed(
+            program("pg_ctl")
+                .args(["start", "-t", "300", "-o", &options, "-l"])
+                .arg(home.join("log"))
+                .arg("-D")
+                .arg(&data),
+        );
         let startup = vec![("user", "app"), ("database", "postgres"), ("application_name", "sim")];
         let (admin, _) = Socket::log_in(&socket_in(home), &startup);
         Self { directory, admin, connection: None, startup }
@@ -157,7 +172,10 @@ impl Real {
 
 impl Drop for Real {
     fn drop(&mut self) {
-        let _ = program("pg_ctl").args(["stop", "-m", "immediate", "-D"]).arg(self.directory.path().join("data")).output();
+        let _ = program("pg_ctl")
+            .args(["stop", "-m", "immediate", "-D"])
+            .arg(self.directory.path().join("data"))
+            .output();
     }
 }
 

@@ -36,7 +36,8 @@ impl Trial {
             (answers, relay.carried)
         };
         let ((direct, _), (carried, count)) = (run(Failover::No), run(Failover::Before));
-        let difference = direct.iter().zip(&carried).find(|(direct, carried)| direct != carried || direct.tag == b'E');
+        let difference =
+            direct.iter().zip(&carried).find(|(direct, carried)| direct != carried || direct.tag == b'E');
         let failure = match difference {
             Some((direct, carried)) => format!("one connection gets {direct}, a carried session {carried}"),
             None if count == 0 || direct.len() != carried.len() => "it was not carried".to_owned(),
@@ -73,20 +74,63 @@ fn settings(trial: &mut Trial) {
             "SELECT current_setting('app.empty'), current_setting('app.quote')",
         ]);
     trial.expect_carried(&["SET TIME ZONE INTERVAL '-03:30' HOUR TO MINUTE", CENSUS, SETTINGS]);
-    trial.expect_carried(&["SET default_transaction_read_only = on", "SET work_mem = '5MB'", CENSUS, SETTINGS]);
-    trial.expect_carried(&["SET standard_conforming_strings = on", "SET temp_buffers = '9MB'", CENSUS, SETTINGS]);
+    trial.expect_carried(&[
+        "SET default_transaction_read_only = on",
+        "SET work_mem = '5MB'",
+        CENSUS,
+        SETTINGS,
+    ]);
+    trial.expect_carried(&[
+        "SET standard_conforming_strings = on",
+        "SET temp_buffers = '9MB'",
+        CENSUS,
+        SETTINGS,
+    ]);
     trial.expect_carried(&["SELECT setseed(0.5)", "SET seed = 0.25", CENSUS, SETTINGS]);
-    trial.expect_carried(&["SET plpgsql.print_strict_params = on", CENSUS, "SHOW plpgsql.print_strict_params"]);
-    trial.expect_carried(&["BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE", "SET work_mem = '6MB'", "COMMIT", SETTINGS]);
+    trial.expect_carried(&[
+        "SET plpgsql.print_strict_params = on",
+        CENSUS,
+        "SHOW plpgsql.print_strict_params",
+    ]);
+    trial.expect_carried(&[
+        "BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE",
+        "SET work_mem = '6MB'",
+        "COMMIT",
+        SETTINGS,
+    ]);
     trial.expect_carried(&["BEGIN", "SET transaction_isolation = 'serializable'", "COMMIT", SETTINGS]);
     trial.expect_carried(&["UPDATE pg_settings SET setting = '7000' WHERE name = 'work_mem'", SETTINGS]);
 }
 
 fn roles(trial: &mut Trial) {
     trial.real.administer("CREATE ROLE clerk LOGIN; CREATE ROLE \"Team A\"; GRANT \"Team A\" TO clerk; CREATE SCHEMA own; CREATE TABLE own.t ()");
-    trial.expect_carried(&["SET ROLE clerk", "SET work_mem = '5MB'", "RESET ALL", ROLES, CENSUS, "RESET ALL", ROLES]);
-    trial.expect_carried(&["SET log_statement = 'ddl'", "SET SESSION AUTHORIZATION clerk", "SET ROLE \"Team A\"", CENSUS, ROLES, "SHOW log_statement", "DISCARD ALL", ROLES]);
-    trial.expect_carried(&["PREPARE p AS TABLE own.t", "SET ROLE clerk", CENSUS, ROLES, "RESET ROLE", "EXECUTE p"]);
+    trial.expect_carried(&[
+        "SET ROLE clerk",
+        "SET work_mem = '5MB'",
+        "RESET ALL",
+        ROLES,
+        CENSUS,
+        "RESET ALL",
+        ROLES,
+    ]);
+    trial.expect_carried(&[
+        "SET log_statement = 'ddl'",
+        "SET SESSION AUTHORIZATION clerk",
+        "SET ROLE \"Team A\"",
+        CENSUS,
+        ROLES,
+        "SHOW log_statement",
+        "DISCARD ALL",
+        ROLES,
+    ]);
+    trial.expect_carried(&[
+        "PREPARE p AS TABLE own.t",
+        "SET ROLE clerk",
+        CENSUS,
+        ROLES,
+        "RESET ROLE",
+        "EXECUTE p",
+    ]);
     // The census of a lesser role would miss these.
     let hidden = trial.real.administer(
         "CREATE TABLE settable AS SELECT name FROM pg_settings WHERE context IN ('user', 'superuser'); \
@@ -95,7 +139,9 @@ fn roles(trial: &mut Trial) {
     assert!(!hidden.is_empty());
     for name in hidden {
         trial.expect_ended(&format!("SET {name} = 'none'; SET ROLE clerk; {CENSUS}"));
-        trial.expect_ended(&format!("SELECT set_config('{name}', 'none', false), set_config('role', 'clerk', false)"));
+        trial.expect_ended(&format!(
+            "SELECT set_config('{name}', 'none', false), set_config('role', 'clerk', false)"
+        ));
     }
     trial.real.startup[0].1 = "clerk";
     trial.expect_carried(&["SET ROLE \"Team A\"", "SET work_mem = '5MB'", CENSUS, ROLES, "SHOW work_mem"]);
@@ -108,7 +154,11 @@ fn objects(trial: &mut Trial) {
     trial.expect_carried(&["CREATE TEMP TABLE t (n serial); DROP TABLE t", "SELECT 1"]);
     trial.expect_carried(&["BEGIN", "CREATE TEMP TABLE t () ON COMMIT DROP", "COMMIT", "SELECT 1"]);
     trial.expect_carried(&["SELECT pg_advisory_xact_lock(1)", "SELECT 1"]);
-    trial.expect_carried(&["SELECT 1; PREPARE \"a;b\" (int, text) AS SELECT $1, $2, ';'; PREPARE c AS VALUES (2)", "EXECUTE \"a;b\" (1, 'x')", "EXECUTE c"]);
+    trial.expect_carried(&[
+        "SELECT 1; PREPARE \"a;b\" (int, text) AS SELECT $1, $2, ';'; PREPARE c AS VALUES (2)",
+        "EXECUTE \"a;b\" (1, 'x')",
+        "EXECUTE c",
+    ]);
     for script in [
         "CREATE TEMP SEQUENCE s",
         "CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql RETURN 1",
@@ -141,8 +191,17 @@ fn encodings(trial: &mut Trial) {
         let with_letter = |text: &str| text.split('?').map(str::as_bytes).collect::<Vec<_>>().join(letter);
         let mut script = vec![format!("SET client_encoding = '{encoding}'").into_bytes()];
         script.extend(
-            ["SET app.tenant = 'a?'", "SHOW app.tenant", "PREPARE p AS SELECT '?'", "SET ROLE \"?\"", CENSUS, "SHOW app.tenant", "EXECUTE p", ROLES]
-                .map(with_letter),
+            [
+                "SET app.tenant = 'a?'",
+                "SHOW app.tenant",
+                "PREPARE p AS SELECT '?'",
+                "SET ROLE \"?\"",
+                CENSUS,
+                "SHOW app.tenant",
+                "EXECUTE p",
+                ROLES,
+            ]
+            .map(with_letter),
         );
         trial.expect_carried(&script);
         trial.real.startup.push(("client_encoding", encoding));
@@ -172,8 +231,20 @@ DO $do$ DECLARE r record; failing text := 'LANGUAGE plpgsql AS $$BEGIN RAISE ''n
 END $do$";
 
 fn hostile_search_path(trial: &mut Trial) {
-    trial.real.administer(&NAMESAKES.replace("QUERIES", &[internal::CENSUS, internal::SET, internal::READ_ONLY, functions::SCAN].concat()));
-    let script = ["SET app.tenant = 'a'", "PREPARE p AS SELECT 1", "SET ROLE \"é\"", "SHOW app.tenant", CENSUS, "EXECUTE p", ROLES, SETTINGS];
+    trial.real.administer(&NAMESAKES.replace(
+        "QUERIES",
+        &[internal::CENSUS, internal::SET, internal::READ_ONLY, functions::SCAN].concat(),
+    ));
+    let script = [
+        "SET app.tenant = 'a'",
+        "PREPARE p AS SELECT 1",
+        "SET ROLE \"é\"",
+        "SHOW app.tenant",
+        CENSUS,
+        "EXECUTE p",
+        ROLES,
+        SETTINGS,
+    ];
     trial.real.administer("GRANT USAGE ON SCHEMA hostile TO PUBLIC");
     trial.expect_carried(&[&["SET search_path = hostile, pg_catalog"], &script[..]].concat());
     trial.real.startup.push(("search_path", "hostile, pg_catalog"));
