@@ -41,6 +41,11 @@ impl Database {
         self.begun
     }
 
+    /// The next session that is free scans instead.
+    pub(crate) fn abandon_scan(&mut self) {
+        self.begun_at = None;
+    }
+
     /// Returns whether the scan found more.
     pub(crate) fn finish_scan(&mut self, number: ScanNumber, run: RunId, scan: Scan) -> bool {
         let found_more = self.findings.add(scan);

@@ -303,6 +303,7 @@ impl Session {
     fn close(&mut self, step: &mut Step<'_>) {
         if !self.is_closed() {
             self.link = Link::Closed;
+            self.drop_exchange(step);
             step.act(Action::Close);
         }
     }

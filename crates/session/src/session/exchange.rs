@@ -88,6 +88,13 @@ impl Session {
         }
     }
 
+    /// Gives up the exchange in flight, because its connection ends.
+    pub(super) fn drop_exchange(&mut self, step: &mut Step<'_>) {
+        if self.exchange.take().is_some_and(|exchange| matches!(exchange.purpose, Purpose::Scan(..))) {
+            step.database.abandon_scan();
+        }
+    }
+
     fn begin_scan(&mut self, run: RunId, step: &mut Step<'_>) {
         self.is_scan_due = false;
         internal::run(&mut step.output.to_server, SCAN.as_bytes(), &[step.database.findings.fingerprint()]);

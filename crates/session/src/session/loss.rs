@@ -96,7 +96,7 @@ impl Session {
                 message::write(&mut last_words, tag, |out| out.extend_from_slice(body));
             }
         }
-        self.exchange = None;
+        self.drop_exchange(step);
         self.server_tail.size = 0;
         self.client_tail.is_passed_on = false;
         self.prepared.leave_server();
