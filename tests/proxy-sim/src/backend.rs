@@ -111,10 +111,10 @@ impl Backend {
         std::mem::take(&mut self.answers)
     }
 
-    /// Answers `message` with an error from outside, instead of running it.
-    pub fn refuse(&mut self, message: &Message, sqlstate: Failure) -> Vec<Message> {
+    /// Answers `message` with an error from outside, instead of running it. It may not have arrived at a server.
+    pub fn refuse(&mut self, message: &Message, sqlstate: Failure, has_arrived: bool) -> Vec<Message> {
         let started_by = self.copying.take().map_or(message.tag, |(tag, _)| tag);
-        if message.tag == b'Q' || (message.tag == b'P' && message.body.first() == Some(&0)) {
+        if message.tag == b'Q' && has_arrived {
             self.prepared.remove("");
         }
         let mut fields = message.reader();

@@ -126,7 +126,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
                 let keeps_block = keeps_block(&direct, &executed, answers.rest)?;
                 direct.lose_transaction(keeps_block);
             }
-            expected = direct.refuse(message, sqlstate);
+            expected = direct.refuse(message, sqlstate, answers.peek().is_some_and(Message::is_from_model));
             ensure!(answers.take(&expected), "got {} instead of {}", list(answers.rest), list(&expected));
         }
         if expected.last().is_some_and(|last| last.tag == b'Z') {

@@ -107,6 +107,11 @@ impl Message {
         self.field(b'C').filter(|_| self.tag == b'E')
     }
 
+    /// Whether [`Self::report`] has made it, and not the proxy.
+    pub fn is_from_model(&self) -> bool {
+        self.field(b'M') == Some("model")
+    }
+
     pub fn is_fatal(&self) -> bool {
         self.tag == b'E' && self.field(b'V') == Some("FATAL")
     }

@@ -205,6 +205,7 @@ impl Observer {
                 self.request.is_answered = true;
                 self.request.has_failed |= tag == b'E';
                 self.dirty |= names_nothing(message);
+                self.wrote |= names_nothing(message);
                 // It may be the answer to a `COMMIT` that was never sent.
                 self.request.ends_block |= message.sqlstate() == Some("40001");
                 self.request.copies |= tag == b'G' && self.current(acts).all(|(_, sent)| sent.tag != b'Q');

@@ -139,7 +139,7 @@ impl<'a> Seat<'a> {
             log(format_args!("  client <- {message}"));
             self.answers_given += 1;
             ensure!(message.is_valid_answer(), "the client got a malformed message: {message:?}");
-            if message.tag == b'E' && message.field(b'M') != Some("model") && std::mem::take(&mut loses) {
+            if message.tag == b'E' && !message.is_from_model() && std::mem::take(&mut loses) {
                 self.note_loss(false, situation);
             }
             self.observer.follow_to_client(&message, &self.client.acts, is_pinned);
