@@ -77,6 +77,8 @@ pub(crate) struct Effects {
     pub may_commit: bool,
     pub is_opaque: bool,
     pub writes: bool,
+    /// Another server may have committed a part of the work, so it must not run again.
+    pub commits_elsewhere: bool,
     pub may_define: bool,
     pub dirties: bool,
     /// There were too many for [`Request::changes`].
@@ -170,8 +172,9 @@ impl Request {
         let mut hides_setting = statement.hides_setting;
         if matches!(statement.kind, Kind::Write | Kind::Opaque) {
             effects.writes = true;
+            let reach = findings.reach(statement);
+            effects.commits_elsewhere |= reach.commits_elsewhere;
             if rules.hold(Rule::FunctionsDirty) {
-                let reach = findings.reach(statement);
                 effects.dirties |= reach.dirties;
                 hides_setting |= reach.hides_setting;
             }

@@ -138,20 +138,22 @@ const VERSION_DEPENDENT: [&str; 6] = [
 pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen: Vec<&str> = names.iter().map(String::as_str).collect();
-    let facts = compile_test(&["--test", "servers"])?;
+    let facts = workspace::tests(&["--test", "servers"])?;
     let backups = compile_test(&["--test", "repository"])?;
     let proxy = compile_test(&["--test", "proxy_faithful"])?;
     for servers in servers::ensure(|major| only.is_none_or(|only| only == major))? {
         println!("== PostgreSQL {}", servers.major);
         let started = Instant::now();
         let whole = all || only.is_some() || images::is_oldest_or_newest(servers.major);
-        let mut tests = facts.command_inside(&servers)?;
-        tests.args(if whole || !chosen.is_empty() { &chosen[..] } else { &VERSION_DEPENDENT[..] });
-        tests.env("RUST_TEST_THREADS", SERVER_TEST_THREADS);
-        if all {
-            tests.env("MATRIARCH_EVERY_STEP", "1");
+        for program in &facts {
+            let mut tests = program.command_inside(&servers)?;
+            tests.args(if whole || !chosen.is_empty() { &chosen[..] } else { &VERSION_DEPENDENT[..] });
+            tests.env("RUST_TEST_THREADS", SERVER_TEST_THREADS);
+            if all {
+                tests.env("MATRIARCH_EVERY_STEP", "1");
+            }
+            counts += counts::run_tests(tests)?;
         }
-        counts += counts::run_tests(tests)?;
         if whole || !chosen.is_empty() {
             counts += counts::run_tests(super::backup::command(&backups, &servers, &chosen)?)?;
             let mut sessions = proxy.command_inside(&servers)?;

@@ -131,7 +131,8 @@ impl Session {
         }
         let request = &self.request;
         let has_run_twice = request.attempt != Attempt::First && request.effects.statements > 0;
-        let can_repeat = self.inbox.can_rewind()
+        let is_repeatable = self.inbox.can_rewind() && !request.effects.commits_elsewhere;
+        let can_repeat = is_repeatable
             && !(request.is_answered && self.holds(Rule::NoAnswerTwice))
             && !(has_run_twice && self.holds(Rule::RunAgainOnce));
         if is_work_lost || !can_repeat {

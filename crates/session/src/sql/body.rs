@@ -70,19 +70,18 @@ fn scan_code(tokens: Lexer<'_>, piece: Piece, found: &mut Statement) -> bool {
         match token {
             Token::Symbol(b';') => in_update = false,
             Token::Symbol(b'(') if calls::is_call(&cursor) => _ = calls::record(&cursor, found),
+            // Other languages put strings in double quotes.
+            Token::Quoted(_) if tokens.syntax.comments => {}
             Token::String(inner) | Token::Quoted(inner) => {
-                // Other languages put strings in double quotes.
-                if matches!(token, Token::String(_)) || !tokens.syntax.comments {
-                    let inner_piece = Piece {
-                        depth: piece.depth + 1,
-                        follows_update: string_in_update && previous == Token::Concatenation,
-                        is_continued: matches!(
-                            cursor.ahead.peek(),
-                            Token::Concatenation | Token::Symbol(b'+' | b'.')
-                        ),
-                    };
-                    string_in_update = scan_string(&inner.decode(), tokens.syntax, inner_piece, found);
-                }
+                let inner_piece = Piece {
+                    depth: piece.depth + 1,
+                    follows_update: string_in_update && previous == Token::Concatenation,
+                    is_continued: matches!(
+                        cursor.ahead.peek(),
+                        Token::Concatenation | Token::Symbol(b'+' | b'.')
+                    ),
+                };
+                string_in_update = scan_string(&inner.decode(), tokens.syntax, inner_piece, found);
             }
             Token::Word(_) => {
                 let may_begin = match previous {

@@ -88,8 +88,10 @@ fn is_local(mut arguments: Lexer<'_>) -> bool {
 
 /// Reads a token, after skipping a cast to one of `types`.
 fn read_behind_cast<'a>(tokens: &mut Lexer<'a>, types: &[&str]) -> Token<'a> {
-    match tokens.read() {
-        Token::Cast if tokens.read().is_any(types) => tokens.read(),
-        token => token,
+    let token = tokens.read();
+    if token != Token::Cast {
+        return token;
     }
+    let target = tokens.read();
+    if types.iter().any(|name| target.names(name)) { tokens.read() } else { token }
 }
