@@ -11,6 +11,9 @@ use super::{Kind, Statement, calls};
 /// Each level of strings in strings costs one more pass over the text.
 const MAX_DEPTH: usize = 5;
 
+/// The keywords in front of the message of `RAISE`.
+const BEFORE_MESSAGE: [&str; 7] = ["raise", "debug", "log", "info", "notice", "warning", "exception"];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Language {
     /// SQL or PL/pgSQL.
@@ -70,6 +73,8 @@ fn scan_code(tokens: Lexer<'_>, piece: Piece, found: &mut Statement) -> bool {
         match token {
             Token::Symbol(b';') => in_update = false,
             Token::Symbol(b'(') if calls::is_call(&cursor) => _ = calls::record(&cursor, found),
+            // The `%` in a message such as 'Set % rows' is no computed name.
+            Token::String(_) if previous.is_any(&BEFORE_MESSAGE) => {}
             // Other languages put strings in double quotes.
             Token::Quoted(_) if tokens.syntax.comments => {}
             Token::String(inner) | Token::Quoted(inner) => {

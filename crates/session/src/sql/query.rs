@@ -8,7 +8,7 @@ use super::{Change, Kind, Statement};
 
 const MODIFYING: [&str; 4] = ["insert", "update", "delete", "merge"];
 
-/// Returns `None` if the statement is neither a query, nor a change of rows, nor `EXECUTE`.
+/// Returns `None` if the statement is neither a query, nor a change of rows, `EXECUTE` or `NOTIFY`.
 pub(super) fn classify(tokens: Lexer<'_>, found: &mut Statement) -> Option<Kind> {
     let mut cursor = Cursor::new(tokens);
     while cursor.advance() && cursor.token == Token::Symbol(b'(') {}
@@ -18,6 +18,9 @@ pub(super) fn classify(tokens: Lexer<'_>, found: &mut Statement) -> Option<Kind>
     if first.is("select") && only_unlocks_all(cursor.ahead) && cursor.previous == Token::End {
         found.changes.push(Change::UnlockAll);
         return Some(Kind::Control);
+    } else if first.is("notify") {
+        // It does what `pg_notify` does, and as an opaque statement it would cost a census each time.
+        return Some(Kind::Write);
     } else if first.is("execute") {
         cursor.advance();
         found.uses_prepared.extend(cursor.token.identifier().map(|name| name.to_vec()));

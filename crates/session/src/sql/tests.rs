@@ -63,6 +63,7 @@ fn writes() {
             "select 1 from t for update",
             "select (select 1 from t for no key update)",
             "select random()",
+            "NOTIFY news, 'today'",
             "select txid_current()",
             "select table_to_xml('t', true, true, '')",
             "select pg_advisory_xact_lock(1)",
@@ -289,7 +290,8 @@ fn bodies() {
         "begin update t set a = 1; insert into t values (1) on conflict do update set role = 2; end",
         "begin set local app.a = 1; set constraints all immediate; perform set_config(a, b, true); end",
         "declare temp int; load int; begin load := 1; temp := 2; end -- set a = 1",
-        "begin raise 'Set the value first, it''s empty'; if a = 'set' or a = 'load' then end if; end",
+        "begin raise notice 'Set % rows', n; raise 'Load % failed', n; end",
+        "begin return 'Set the value first, it''s empty'; if a = 'set' or a = 'load' then end if; end",
         "begin q := 'update ' || t; q := q || ' set ' || c || ' = 1'; execute 'set local ' || a; end",
         "begin execute format('alter table %I set schema a', t); return (select 1 from pg_settings); end",
     ] {
