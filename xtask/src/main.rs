@@ -12,6 +12,7 @@ mod demo;
 mod deploy;
 mod differential;
 mod end_to_end;
+mod fuzz;
 mod golang;
 mod images;
 mod packages;
@@ -23,6 +24,7 @@ mod sim;
 mod task;
 mod test;
 mod tidy;
+mod vocabulary;
 mod workspace;
 
 use std::process::ExitCode;

@@ -5,7 +5,10 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Parser;
 
-use crate::{bench, crd, demo, deploy, differential, images, release, rig, rights, servers, sim, test, tidy};
+use crate::{
+    bench, crd, demo, deploy, differential, fuzz, images, release, rig, rights, servers, sim, test, tidy,
+    vocabulary,
+};
 
 /// Builds, tests, benchmarks and demonstrates Matriarch.
 #[derive(Parser)]
@@ -35,6 +38,10 @@ pub(crate) enum Xtask {
     Sim(sim::Arguments),
     /// Compare the simulator's model of PostgreSQL with real servers.
     Differential(differential::Arguments),
+    /// Fuzz the code of the proxy that reads what clients send.
+    Fuzz(fuzz::Arguments),
+    /// Write the proxy's lists of PostgreSQL's built-in functions and keywords.
+    Vocabulary,
     /// Run a program in the root file system of one major version of PostgreSQL.
     #[command(hide = true)]
     Servers(servers::Arguments),
@@ -55,6 +62,8 @@ impl Xtask {
             Self::Rights(arguments) => rights::run(&arguments),
             Self::Sim(arguments) => sim::run(&arguments),
             Self::Differential(arguments) => differential::run(&arguments),
+            Self::Fuzz(arguments) => fuzz::run(&arguments),
+            Self::Vocabulary => vocabulary::run(),
             Self::Servers(arguments) => servers::run(&arguments),
         }
     }
