@@ -4,7 +4,7 @@
 mod archive;
 pub(crate) mod clock;
 mod debian;
-mod drivers;
+pub(crate) mod drivers;
 pub(crate) mod earlier;
 mod patroni;
 pub(crate) mod pgbackrest;
@@ -12,7 +12,7 @@ mod product;
 mod sbom;
 mod stores;
 pub(crate) mod template;
-mod wheels;
+pub(crate) mod wheels;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -23,6 +23,7 @@ use anyhow::{Context, Result, anyhow};
 use crate::cache::{Cache, Key};
 use crate::{command, packages, rig};
 use archive::Config;
+pub(crate) use debian::DEFAULT_MAJOR;
 use product::PRODUCTS;
 pub(crate) use product::programs;
 

@@ -40,7 +40,7 @@ const LEFT_OUT: [&str; 4] = ["./dev/*", "*/libLLVM*", "*/llvmjit*", "./var/lib/a
 /// The root file system with the server programs of one major version.
 pub(crate) struct ServerRoot {
     pub(crate) major: u8,
-    root: PathBuf,
+    pub(crate) root: PathBuf,
 }
 
 /// Returns the root file system of each wanted major version, oldest first. Building the missing images and
@@ -95,7 +95,7 @@ fn provide_backup_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
 }
 
 /// Unpacks the only layer of an image into `root`.
-fn unpack(major: u8, archive: &Path, root: &Path) -> Result<()> {
+pub(crate) fn unpack(major: u8, archive: &Path, root: &Path) -> Result<()> {
     fs::create_dir_all(root).with_context(|| format!("creating {}", root.display()))?;
     let mut outer = Command::new("tar");
     outer.args(["--extract", "--to-stdout", "--wildcards", "*/layer.tar", "--file"]).arg(archive);

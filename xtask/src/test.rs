@@ -8,6 +8,7 @@ mod chart;
 mod counts;
 mod environments;
 mod layers;
+mod suites;
 
 use std::process::ExitCode;
 use std::thread;
@@ -30,10 +31,10 @@ pub(crate) struct Arguments {
     layer: Option<Layer>,
     /// For `e2e`, `operator` and `postgres`: run only tests whose name contains one of these. For
     /// `environments`: Kubernetes versions, such as 1.34. For `agent`: `full`, `proxy` or `backups`, then
-    /// parts of the names of its tests.
+    /// parts of the names of its tests; or `suites`, then `pgx`, `asyncpg` or `psycopg2`.
     names: Vec<String>,
     /// Run the long form: all scenarios of `e2e`; `postgres` and `agent` on every major version, with a crash
-    /// after every step; `operator` with a crash after every write.
+    /// after every step and the drivers' own suites; `operator` with a crash after every write.
     #[arg(long)]
     all: bool,
     /// For `postgres` and `agent`: only this major version of PostgreSQL.

@@ -10,7 +10,7 @@ use crate::{command, packages};
 pub(super) const PYTHON: &str = "3.13";
 
 /// Installs the wheels listed in `requirements` into `library`. Each must be pinned by version and hash.
-pub(super) fn install(label: &str, requirements: &Path, library: &Path) -> Result<()> {
+pub(crate) fn install(label: &str, requirements: &Path, library: &Path) -> Result<()> {
     let pip = || command::command("python3", ["-m", "pip"]);
     if command::output(pip().arg("--version")).is_err() {
         packages::install(&["python3-pip"])?;

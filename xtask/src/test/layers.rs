@@ -182,9 +182,15 @@ const AGENT_MAJOR: u8 = 17;
 pub(super) fn agent(all: bool, only: Option<u8>, names: &[String]) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen = |major| only.map_or(all || major == AGENT_MAJOR, |only| only == major);
-    let is_run = |name: &String| ["full", "proxy", "backups"].contains(&name.as_str());
-    anyhow::ensure!(names.first().is_none_or(is_run), "the first name must be full, proxy or backups");
+    let is_run = |name: &String| ["full", "proxy", "backups", "suites"].contains(&name.as_str());
+    anyhow::ensure!(
+        names.first().is_none_or(is_run),
+        "the first name must be full, proxy, backups or suites"
+    );
     let program = workspace::program("matriarch-agent-tests", "dev")?;
+    if let Some(("suites", suites)) = names.split_first().map(|(first, rest)| (first.as_str(), rest)) {
+        return super::suites::run(program.get_program(), suites);
+    }
     for servers in servers::ensure(chosen)? {
         println!("== PostgreSQL {}", servers.major);
         for run in [None, Some("full"), Some("proxy"), Some("backups")] {
@@ -200,6 +206,9 @@ pub(super) fn agent(all: bool, only: Option<u8>, names: &[String]) -> Result<Cou
             }
             counts += counts::run_tests(tests)?;
         }
+    }
+    if all && names.is_empty() && chosen(images::DEFAULT_MAJOR) {
+        counts += super::suites::run(program.get_program(), &[])?;
     }
     Ok(counts)
 }

@@ -1,0 +1,37 @@
+#!/bin/sh
+# run.sh SUITE ROUTE: runs a driver's own tests, `direct` or through the `proxy`, and lists their outcomes.
+# `cargo xtask test agent suites` starts it beside a new cluster, in namespaces that reach nothing else.
+set -eu
+export PGPORT="$TEST_PORT" PGUSER="$TEST_SUPERUSER" PGPASSWORD="$TEST_PASSWORD" PGDATABASE="$TEST_DATABASE"
+export HOME=/tmp USER=postgres LANG=C.UTF-8 PYTHONPATH=/opt/suites/packages:/opt/drivers/python/packages
+if [ "$2" = proxy ]; then export PGHOST="$PROXY_HOST"; else export PGHOST="$DIRECT_HOST"; fi
+cp -R "/opt/suites/$1" /tmp/suite
+cd /tmp/suite
+exec 2>&1
+
+# The status of a suite says nothing here, because some of its tests fail on both routes.
+case $1 in
+pgx)
+  psql --quiet --set ON_ERROR_STOP=1 --file testsetup/postgresql_setup.sql
+  login="host=$PGHOST port=$PGPORT user=$PGUSER password=$PGPASSWORD dbname=$PGDATABASE"
+  export PGX_TEST_DATABASE="$login sslmode=disable" PGX_TEST_TCP_CONN_STRING="$login sslmode=disable"
+  export PGX_TEST_SCRAM_PASSWORD_CONN_STRING="$login sslmode=disable"
+  export PGX_TEST_TLS_CONN_STRING="$login sslmode=require" PGX_TEST_SCRAM_PLUS_CONN_STRING="$login sslmode=require"
+  unset PGHOST PGPORT PGUSER PGPASSWORD PGDATABASE
+  for program in programs/*.test; do
+    package=$(basename "$program" .test)
+    echo "package $package"
+    (if [ -d "$package" ]; then cd "$package"; fi; "/tmp/suite/$program" -test.v -test.parallel=4 -test.timeout=20m) || true
+  done
+  ;;
+asyncpg)
+  # Some of its tests name this database.
+  export PGDATABASE=postgres
+  timeout 1200 python3 -m unittest discover --verbose --buffer --start-directory tests --top-level-directory . || true
+  ;;
+psycopg2)
+  psql --quiet --command 'CREATE EXTENSION hstore'
+  PSYCOPG2_TESTDB=$PGDATABASE timeout 1200 python3 -m unittest --verbose --buffer tests.test_suite || true
+  ;;
+esac
+grep -E 'WARN|ERROR|panicked' "$PROXY_LOG" || true

@@ -1,0 +1,105 @@
+//! Runs the test suites of pgx, asyncpg and psycopg2 directly and through the proxy, and compares the outcomes.
+//! `tests/suites/differences.txt` must explain each test whose outcomes differ.
+
+mod outcomes;
+mod root;
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+
+use super::counts::Counts;
+use crate::cache::Cache;
+use crate::servers::ServerRoot;
+use crate::{checkout, command};
+use outcomes::{Outcome, Outcomes};
+
+const SUITES: [&str; 3] = ["pgx", "asyncpg", "psycopg2"];
+
+/// With fewer passed tests on the direct route, the setup is broken, and equal outcomes would prove nothing.
+const MIN_PASSED: usize = 200;
+
+/// Runs the suites in `names`, or all. `program` is that of `tests/agent`.
+pub(super) fn run(program: &OsStr, names: &[String]) -> Result<Counts> {
+    ensure!(names.iter().all(|name| SUITES.contains(&name.as_str())), "the suites are {}", SUITES.join(", "));
+    let cache = Cache::open()?;
+    let root = root::ensure(&cache)?;
+    let explanations = read("differences.txt")?;
+    let mut counts = Counts::default();
+    for suite in SUITES.into_iter().filter(|suite| names.is_empty() || names.iter().any(|name| name == suite))
+    {
+        let explained = explained_tests(&explanations, suite);
+        let compare = || -> Result<BTreeSet<String>> {
+            let direct = run_suite(&cache, &root, program, suite, "direct")?;
+            let proxied = run_suite(&cache, &root, program, suite, "proxy")?;
+            ensure!(count(&direct, Outcome::Passed) >= MIN_PASSED, "{suite} does not work without the proxy");
+            let mut different = outcomes::differences(&direct, &proxied);
+            for test in explained.iter().filter(|test| !different.remove(**test)) {
+                println!("{suite}: {test} is explained, but did not differ this time");
+            }
+            Ok(different)
+        };
+        let mut unexplained = compare()?;
+        if !unexplained.is_empty() {
+            // Many of these tests have short timeouts, and fail now and then on a busy machine.
+            println!("{suite}: running again, to see whether these still differ: {unexplained:?}");
+            unexplained = &unexplained & &compare()?;
+        }
+        counts += if unexplained.is_empty() {
+            Counts::passed()
+        } else {
+            Counts::failed(format!(
+                "{suite} differs through the proxy, without an explanation: {unexplained:#?}"
+            ))
+        };
+    }
+    Ok(counts)
+}
+
+/// Runs one suite beside a new cluster, and keeps its output.
+fn run_suite(
+    cache: &Cache,
+    root: &ServerRoot,
+    program: &OsStr,
+    suite: &str,
+    route: &str,
+) -> Result<Outcomes> {
+    let mut runner = root.runner()?;
+    runner.arg(program).args(["with-proxy", "--set=max_prepared_transactions=10", "--set=jit=off", "--"]);
+    let output = command::output(runner.args(["sh", "-c", &read("run.sh")?, "run.sh", suite, route]))?;
+    let log = cache.path(format!("suites/{suite}-{route}.log"));
+    fs::write(&log, &output).with_context(|| format!("writing {}", log.display()))?;
+    let found = if suite == "pgx" { outcomes::of_go(&output) } else { outcomes::of_unittest(&output) };
+    let [passed, failed, skipped] =
+        [Outcome::Passed, Outcome::Failed, Outcome::Skipped].map(|outcome| count(&found, outcome));
+    println!("{suite}, {route}: {passed} passed, {failed} failed, {skipped} skipped; see {}", log.display());
+    Ok(found)
+}
+
+fn count(outcomes: &Outcomes, wanted: Outcome) -> usize {
+    outcomes.values().filter(|outcome| **outcome == wanted).count()
+}
+
+fn read(file: &str) -> Result<String> {
+    let path = checkout::root().join("tests/suites").join(file);
+    fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
+}
+
+/// The tests of `suite` in the paragraphs that begin with a reason.
+fn explained_tests<'a>(explanations: &'a str, suite: &str) -> Vec<&'a str> {
+    let lines =
+        explanations.split("\n\n").filter(|paragraph| paragraph.starts_with('#')).flat_map(str::lines);
+    lines.filter_map(|line| line.strip_prefix(suite)?.strip_prefix(' ')).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_without_a_reason_is_not_explained() {
+        assert_eq!(explained_tests("# Why.\npgx a\nasyncpg b\n\npgx c\n", "pgx"), ["a"]);
+    }
+}

@@ -1,0 +1,74 @@
+//! Adds the drivers' test suites to the root file system of the image that has PostgreSQL, Python and the drivers.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::cache::{Cache, Key};
+use crate::images::{DEFAULT_MAJOR, drivers, wheels};
+use crate::servers::ServerRoot;
+use crate::{checkout, command, packages};
+
+/// The packages of pgx that talk to a server.
+const GO_PACKAGES: [&str; 5] = [".", "./pgconn", "./pgtype", "./pgxpool", "./stdlib"];
+
+pub(super) fn ensure(cache: &Cache) -> Result<ServerRoot> {
+    packages::ensure_installed()?;
+    // The name of the archive also covers the versions of pgx and asyncpg.
+    let archive = drivers::ensure(cache)?;
+    let key = Key::new("suites 1").with(archive.as_os_str().as_encoded_bytes());
+    let key = key.with(super::read("wheels.txt")?).with(super::read("sources.txt")?);
+    let root = cache.ensure("suites", "root", &key, "", |root| {
+        crate::servers::unpack(DEFAULT_MAJOR, &archive, root)?;
+        let (lists, home) = (checkout::root().join("tests/suites"), root.join("opt/suites"));
+        wheels::install(
+            "fetch what the Python suites need",
+            &lists.join("wheels.txt"),
+            &home.join("packages"),
+        )?;
+        add_python_tests(&lists.join("sources.txt"), &home)?;
+        add_pgx(&home.join("pgx"))?;
+        command::output(command::command("chmod", ["-R", "u+w,a+rX"]).arg(&home)).map(drop)
+    })?;
+    Ok(ServerRoot { major: DEFAULT_MAJOR, root })
+}
+
+/// Takes only the folder `tests` of each source package, so that the tests import the compiled wheel.
+fn add_python_tests(requirements: &Path, home: &Path) -> Result<()> {
+    // pip reads a source package's metadata, for which psycopg2 runs `pg_config`.
+    packages::provide("pg_config", "libpq-dev")?;
+    let downloads = tempfile::tempdir().context("making a directory for source packages")?;
+    let mut download =
+        command::command("python3", ["-m", "pip", "download", "--no-deps", "--require-hashes"]);
+    download.args(["--no-binary=asyncpg,psycopg2", "--dest"]).arg(downloads.path());
+    download.arg("--requirement").arg(requirements);
+    command::run("fetch the sources of asyncpg and psycopg2", download)?;
+    for entry in fs::read_dir(downloads.path()).context("listing the source packages")? {
+        let entry = entry.context("listing the source packages")?;
+        let target = home.join(entry.file_name().to_string_lossy().split('-').next().unwrap_or_default());
+        fs::create_dir(&target).with_context(|| format!("creating {}", target.display()))?;
+        let mut tar = command::command("tar", ["--extract", "--strip-components=1", "--wildcards", "--file"]);
+        command::output(tar.arg(entry.path()).arg("--directory").arg(target).arg("*/tests"))?;
+    }
+    Ok(())
+}
+
+/// Copies the module in the version of `tests/drivers`, for the files that its tests read, and compiles the tests.
+fn add_pgx(target: &Path) -> Result<()> {
+    let go = |directory: &Path| {
+        let mut go = Command::new("go");
+        go.current_dir(directory).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly -buildvcs=false");
+        go
+    };
+    let mut download = go(&checkout::root().join("tests/drivers/go"));
+    let answer = command::output(download.args(["mod", "download", "-json", "github.com/jackc/pgx/v5"]))?;
+    let answer: serde_json::Value =
+        serde_json::from_str(&answer).context("reading what go mod download says")?;
+    let module = Path::new(answer["Dir"].as_str().context("go mod download names no directory")?);
+    command::output(Command::new("cp").arg("-R").arg(module).arg(target))?;
+    let mut build = go(module);
+    build.args(["test", "-c", "-vet=off", "-trimpath", "-o"]).arg(target.join("programs/")).args(GO_PACKAGES);
+    command::run("build the tests of pgx", build)
+}
