@@ -27,6 +27,11 @@ impl Database {
         self.begun_at.is_none_or(|begun| now.saturating_sub(begun) >= SCAN_INTERVAL)
     }
 
+    /// Whether the last scan was abandoned.
+    pub(crate) fn lacks_scan(&self) -> bool {
+        self.begun_at.is_none()
+    }
+
     pub(crate) fn was_scanned_on(&self, run: RunId) -> bool {
         self.finished_on == Some(run)
     }

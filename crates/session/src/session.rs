@@ -199,7 +199,7 @@ impl Session {
     pub fn is_quiet(&self) -> bool {
         match self.link {
             Link::Attached(_) if self.holds(Rule::QuietBetweenTransactions) => {
-                self.is_between_transactions() && self.exchange.is_none()
+                self.is_between_transactions() && self.exchange.is_none() && !self.is_inside_request()
             }
             _ => true,
         }
@@ -293,6 +293,11 @@ impl Session {
             failure.send(Severity::Fatal, step.output);
         }
         self.close(step);
+    }
+
+    /// Whether the server has half a message. A `COPY` can fail before the rest has come.
+    fn is_inside_request(&self) -> bool {
+        self.client_tail.size > 0 && self.client_tail.is_passed_on
     }
 
     /// Whether the client has half a message, so that nothing else can be sent to it.

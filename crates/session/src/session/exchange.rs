@@ -35,9 +35,7 @@ impl Exchange {
 impl Session {
     /// Begins the exchange that is due, if the connection is free for it.
     pub(super) fn keep_state_known(&mut self, step: &mut Step<'_>) {
-        // A `COPY` can fail while one of its messages is half sent.
-        let is_inside_message = self.client_tail.size > 0 && self.client_tail.is_passed_on;
-        if self.exchange.is_some() || self.request.is_open || is_inside_message {
+        if self.exchange.is_some() || self.request.is_open || self.is_inside_request() {
             return;
         }
         match self.link {
@@ -57,7 +55,7 @@ impl Session {
                 let is_unscanned = !step.database.was_scanned_on(run) && self.holds(Rule::ScanNewRun);
                 if let Some(obstacle) = self.obstacle() {
                     self.end(&Failure::NotCarried(obstacle), step);
-                } else if self.last_write.is_some() && is_unscanned {
+                } else if self.last_write.is_some() && is_unscanned || step.database.lacks_scan() {
                     self.begin_scan(run, step);
                 } else if self.state.is_as_at_login() {
                     self.finish_restore(step);
