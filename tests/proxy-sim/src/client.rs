@@ -73,8 +73,9 @@ impl Client {
         self.open_requests > 0 || (self.open_messages > 0 && !self.skipped)
     }
 
-    pub fn has_half_a_message(&self) -> bool {
-        !self.framer.partial().is_empty()
+    /// The start of a message whose rest has not come.
+    pub fn half_message(&self) -> &[u8] {
+        self.framer.partial()
     }
 
     pub fn send(&mut self, messages: &[Message], copy: &[Message]) {

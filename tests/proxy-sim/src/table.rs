@@ -220,7 +220,7 @@ impl Observer {
         }
     }
 
-    /// The errors that the client may get because the connection has ended. It may always get none.
+    /// Returns [`Self::outcomes`], and expects a request without an answer to be sent anew.
     pub fn lose_connection(&mut self, acts: &[Act], circumstances: Circumstances) -> Outcomes {
         let outcomes = self.outcomes(acts, circumstances);
         let request = &mut self.request;
@@ -233,7 +233,8 @@ impl Observer {
         outcomes
     }
 
-    fn outcomes(&self, acts: &[Act], circumstances: Circumstances) -> Outcomes {
+    /// The errors that the client may get if the connection ends now. It may always get none.
+    pub fn outcomes(&self, acts: &[Act], circumstances: Circumstances) -> Outcomes {
         let request = &self.request;
         if circumstances.has_half_a_message {
             return [CLOSED].into();

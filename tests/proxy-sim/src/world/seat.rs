@@ -124,7 +124,7 @@ impl<'a> Seat<'a> {
         Ok(output.actions)
     }
 
-    /// If the step `loses` its connection, notes what was under way before the proxy's own first error.
+    /// If the step `loses` its connection, notes what was under way before each error of the proxy.
     fn follow_to_client(
         &mut self,
         bytes: &[u8],
@@ -139,25 +139,29 @@ impl<'a> Seat<'a> {
             log(format_args!("  client <- {message}"));
             self.answers_given += 1;
             ensure!(message.is_valid_answer(), "the client got a malformed message: {message:?}");
-            if message.tag == b'E' && !message.is_from_model() && std::mem::take(&mut loses) {
-                self.note_loss(false, situation);
+            if loses && message.tag == b'E' && !message.is_from_model() {
+                let circumstances = self.circumstances(false, situation);
+                self.allowed.extend(self.observer.outcomes(&self.client.acts, circumstances));
+                loses = !message.is_fatal() && message.sqlstate() != Some("08007");
             }
             self.observer.follow_to_client(&message, &self.client.acts, is_pinned);
         }
+        let partial = self.sent_to_client.partial();
         if loses {
-            self.note_loss(!self.sent_to_client.partial().is_empty(), situation);
+            let circumstances = self.circumstances(!partial.is_empty(), situation);
+            self.allowed.extend(self.observer.lose_connection(&self.client.acts, circumstances));
+            self.was_quiet = false;
         }
         Ok(())
     }
 
-    fn note_loss(&mut self, has_half_a_message: bool, situation: Situation) {
-        let circumstances = Circumstances {
+    fn circumstances(&self, has_half_a_message: bool, situation: Situation) -> Circumstances {
+        Circumstances {
             has_half_a_message,
             run_goes_on: self.was_terminated,
-            was_quiet: std::mem::take(&mut self.was_quiet),
+            was_quiet: self.was_quiet,
             function_may_appear: situation.function_may_appear,
-        };
-        self.allowed.extend(self.observer.lose_connection(&self.client.acts, circumstances));
+        }
     }
 
     fn follow_to_server(
