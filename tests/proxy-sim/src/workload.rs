@@ -220,7 +220,7 @@ impl Writer {
                 0..=3 => self.write(),
                 4..=6 => self.read(),
                 7 => self.setting(),
-                8 => self.control("SET LOCAL work_mem = '2MB'"),
+                8 => self.control("SET LOCAL application_name = 'local'"),
                 9 => {
                     self.control("SAVEPOINT s");
                     if self.dice.one_in(2) {
@@ -306,8 +306,14 @@ impl Writer {
         }
         self.read();
         self.statement(&format!("EXECUTE {name}"));
-        if self.dice.one_in(3) {
-            self.control(&format!("DEALLOCATE {name}"));
+        match self.dice.below(8) {
+            0 | 1 => self.control(&format!("DEALLOCATE {name}")),
+            2 => self.simple(&format!("DEALLOCATE {name}; SET work_mem = 'bad'")),
+            3 => {
+                self.batch.push(Message::close(b'S', &name));
+                self.finish(Message::sync());
+            }
+            _ => {}
         }
     }
 
@@ -360,12 +366,13 @@ impl Writer {
         let value = self.next();
         // What follows a row of this width begins in the proxy's buffer and ends behind it.
         let nearly_a_buffer = BUFFER - 60 - self.dice.below(40);
-        match self.dice.below(6) {
+        match self.dice.below(7) {
             0 => self.statement(&sql::large_read(LARGE, 1)),
             1 => self.statement(&sql::large_read(LARGE / 50, 50)),
             2 => self.statement(&sql::large_read(3000, 4)),
             3 => self.statement(&sql::large_insert(value, LARGE)),
             4 => self.statement(&sql::large_read(nearly_a_buffer, 1)),
+            5 => self.statement(&format!("SELECT 7{}", " ".repeat(LARGE / 2))),
             _ => {
                 self.extended(sql::ECHO, &["y".repeat(LARGE)]);
                 self.finish(Message::sync());
@@ -377,7 +384,7 @@ impl Writer {
     fn several(&mut self) {
         let (first, second) = (sql::insert(self.next()), sql::insert(self.next()));
         let setting = format!("SET app.tenant = 't{}'", self.next());
-        let texts: &[&str] = match self.dice.below(8) {
+        let texts: &[&str] = match self.dice.below(11) {
             0 => &[&first, &second],
             1 => &["SELECT 7", &first],
             2 => &["BEGIN", &first, "COMMIT"],
@@ -385,11 +392,22 @@ impl Writer {
             4 => &[&setting, "SELECT 7"],
             5 => &[&setting, sql::DIVIDE_BY_ZERO, &first],
             6 => &["BEGIN", &setting, "ROLLBACK"],
+            7 => &[&setting, "BEGIN", &first, "COMMIT"],
+            8 => &[sql::WRITING_VIEW, "BEGIN", &first],
+            9 => &["RESET ALL", &setting, "ROLLBACK"],
             _ => &["SELECT 7", sql::COUNT],
         };
         if self.driver == Driver::Simple {
-            return self.simple(&texts.join("; "));
+            self.simple(&texts.join("; "));
+        } else {
+            self.extended_together(texts);
         }
+        if texts.contains(&"BEGIN") {
+            self.simple("ROLLBACK");
+        }
+    }
+
+    fn extended_together(&mut self, texts: &[&str]) {
         let flushes = self.dice.one_in(3);
         for text in texts {
             self.extended(text, &[]);
@@ -399,9 +417,6 @@ impl Writer {
             }
         }
         self.finish(Message::sync());
-        if texts[0] == "BEGIN" {
-            self.simple("ROLLBACK");
-        }
     }
 
     /// A statement that is parsed in one request and used in later ones.

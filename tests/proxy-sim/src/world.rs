@@ -396,10 +396,9 @@ impl<'a> World<'a> {
             })
             .with_context(|| format!("seat {index}"))?;
             let is_cut_off = errors.last().is_some_and(|error| error == CLOSED);
-            ensure!(
-                is_cut_off || !seat.client.has_half_a_message(),
-                "the client is left with half a message"
-            );
+            let half = seat.client.half_message();
+            ensure!(is_cut_off || half.is_empty(), "the client is left with half a message");
+            ensure!(!half.windows(6).any(|part| part == b"SFATAL"), "an error is inside another message");
             if let Some(connection) = seat.connection.as_ref().filter(|connection| connection.is_idle()) {
                 let version = connection.backend.parameters().pop().context("no parameters")?;
                 let told = seat

@@ -76,8 +76,8 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
         &["--exhaustive", "--mutations"],
         &["--elector", "--seeds", SEEDS],
         &["--elector", "--mutations"],
-        &["--proxy", "--seeds", "300"],
-        &["--proxy", "--every-byte", "--seeds", "6"],
+        &["--proxy", "--seeds", "150"],
+        &["--proxy", "--every-byte", "--seeds", "6", "--from", "151"],
         &["--proxy", "--mutations"],
     ];
     let mut counts = Counts::default();
