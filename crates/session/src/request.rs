@@ -132,7 +132,7 @@ impl Request {
 
     /// Whether the next `ReadyForQuery` is not the last, because the proxy has added a Sync.
     pub(crate) fn has_sync_behind_query(&self) -> bool {
-        self.unanswered.len() == 2 && matches!(self.unanswered.front(), Some(Unanswered::Query))
+        self.unanswered.len() > 1 && matches!(self.unanswered.front(), Some(Unanswered::Query))
     }
 
     /// The newest Parse of this name that is not answered yet.

@@ -238,8 +238,11 @@ impl Session {
         // The proxy's Sync or Flush must follow the client's message.
         message::write(&mut step.output.to_server, tag, |out| out.extend_from_slice(body));
         if needs_sync {
+            // Behind a Query, that Sync leaves the transaction half ended, unless a Parse has taken it up again.
+            message::parse(&mut step.output.to_server, internal::NAME, b"", NO_TYPES);
+            message::close(&mut step.output.to_server, Target::Statement, internal::NAME);
             message::sync(&mut step.output.to_server);
-            self.request.unanswered.push_back(Unanswered::Sync);
+            self.request.unanswered.extend([Unanswered::Own, Unanswered::Own, Unanswered::Sync]);
         } else {
             self.pause(step);
         }
