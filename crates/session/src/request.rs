@@ -173,7 +173,7 @@ impl Request {
         if matches!(statement.kind, Kind::Write | Kind::Opaque) {
             effects.writes = true;
             let reach = findings.reach(statement);
-            effects.commits_elsewhere |= reach.commits_elsewhere;
+            effects.commits_elsewhere |= reach.commits_elsewhere && rules.hold(Rule::NotAgainWithDblink);
             if rules.hold(Rule::FunctionsDirty) {
                 effects.dirties |= reach.dirties;
                 hides_setting |= reach.hides_setting;

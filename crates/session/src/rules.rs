@@ -84,6 +84,8 @@ pub enum Rule {
     DrainBetweenTransactions,
     /// The client is not read while enough of its bytes wait.
     LimitClientBytes,
+    /// In a database with `dblink`, no write runs again.
+    NotAgainWithDblink,
 }
 
 /// Which rules hold: all of them, unless a simulator switched some off.

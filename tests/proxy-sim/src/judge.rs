@@ -84,6 +84,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
     let may_resume =
         client.answers.iter().any(|answer| answer.sqlstate().is_some_and(|code| SURVIVABLE.contains(&code)));
     let (mut errors, mut uses_unknown_name) = (Vec::new(), false);
+    let (mut has_executed, mut was_refused) = (false, false);
     for (index, act) in client.acts.iter().enumerate() {
         let message = match act {
             Act::Sent(message) => message,
@@ -96,6 +97,15 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
         let acknowledged = store.ledger.len();
         let mut expected = direct.answer(message, &mut store);
         uses_unknown_name |= expected.iter().any(names_nothing);
+        has_executed |= matches!(message.tag, b'Q' | b'E');
+        // A request without a statement may already show that the block is lost.
+        if !has_executed
+            && evidence.allowed.contains("40001")
+            && expected == [ready("T")]
+            && answers.peek() == Some(&ready("E"))
+        {
+            expected = vec![ready("E")];
+        }
         if !answers.take(&expected) {
             let error = answers.peek().filter(|error| !error.is_fatal()).and_then(Message::sqlstate);
             let Some((sqlstate, before)) =
@@ -119,6 +129,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
                 evidence.allowed
             );
             errors.push(sqlstate.to_owned());
+            was_refused = true;
             let executed;
             (direct, store, executed) = before;
             if sqlstate == "40001" {
@@ -130,7 +141,11 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
             ensure!(answers.take(&expected), "got {} instead of {}", list(answers.rest), list(&expected));
         }
         if expected.last().is_some_and(|last| last.tag == b'Z') {
-            uses_unknown_name = false;
+            (uses_unknown_name, has_executed) = (false, false);
+            // Until it has a server again, the proxy does not know what a lost `SET LOCAL` had hidden.
+            if std::mem::take(&mut was_refused) {
+                continue;
+            }
             for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version")
             {
                 let (name, value) = (text(name), text(value));
@@ -147,6 +162,10 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
     }
     judge_ledger(evidence, &store.ledger, store.ledger.len(), "")?;
     Ok(errors)
+}
+
+fn ready(status: &str) -> Message {
+    Message::new(b'Z').bytes(status)
 }
 
 /// Whether the client is in a failed block after a 40001 for these statements.

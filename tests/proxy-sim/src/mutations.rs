@@ -52,7 +52,8 @@ rules![
     FollowResets,
     QuietBetweenTransactions,
     DrainBetweenTransactions,
-    LimitClientBytes
+    LimitClientBytes,
+    NotAgainWithDblink
 ];
 
 pub fn without(name: &str) -> Result<Rules> {

@@ -261,7 +261,8 @@ impl Sql {
             | Self::Enter(_)
             | Self::Execute(_)
             | Self::Lock
-            | Self::Unlock => Class::Write,
+            | Self::Unlock
+            | Self::Notify => Class::Write,
             Self::CommitInside(_)
             | Self::CopyIn
             | Self::CopyOut
@@ -272,7 +273,6 @@ impl Sql {
             | Self::DropTemp
             | Self::Declare
             | Self::Listen
-            | Self::Notify
             | Self::Load
             | Self::Internal(_) => Class::Opaque,
             _ => Class::Control,

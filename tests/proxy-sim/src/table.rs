@@ -62,6 +62,7 @@ struct Request {
     may_commit: bool,
     view_may_commit: bool,
     sets: bool,
+    writes: bool,
     is_answered: bool,
     has_failed: bool,
     /// An earlier connection has got a statement of this request.
@@ -101,6 +102,7 @@ pub struct Circumstances {
     pub was_quiet: bool,
     /// A scan may find a function that the session has called unseen.
     pub function_may_appear: bool,
+    pub has_dblink: bool,
 }
 
 impl Observer {
@@ -110,6 +112,10 @@ impl Observer {
 
     pub fn has_statement_in_flight(&self) -> bool {
         self.request.statements > 0 && !self.request.is_cut_off
+    }
+
+    pub fn has_sent_write(&self) -> bool {
+        self.request.writes
     }
 
     /// Whether a read may have committed through a view, which the proxy cannot know.
@@ -168,6 +174,7 @@ impl Observer {
                 || (class == Class::Write && has_function);
             self.unknown |= matches!(sql, Sql::Load | Sql::SetConfig { computed: true, .. });
             self.wrote |= class >= Class::Write;
+            request.writes |= class >= Class::Write;
             match sql {
                 Sql::Begin { .. } => (request.in_block, request.begins) = (true, true),
                 Sql::Commit { chain: false } | Sql::Rollback => {
@@ -193,8 +200,8 @@ impl Observer {
                 self.block_has_work =
                     self.in_block && (self.block_has_work || other_statements > 0 || request.has_failed);
                 self.block_has_failed = message.body == b"E";
-                // Only a census tells what a failed `SET` has left.
-                self.dirty |= request.sets && request.has_failed;
+                // Only a census tells what is left of a `SET` whose transaction may not have committed.
+                self.dirty |= request.sets && (request.has_failed || request.ends_block);
                 if !was_in_block && !self.dirty && !request.has_failed {
                     self.pinned = is_pinned;
                 }
@@ -250,8 +257,10 @@ impl Observer {
             return outcomes;
         }
         let is_large = self.current(acts).map(|(_, message)| message.size()).sum::<usize>() > BUFFER;
-        let cannot_repeat =
-            request.is_answered || is_large || (request.is_repeated && request.statements > 0);
+        let cannot_repeat = request.is_answered
+            || is_large
+            || (request.writes && circumstances.has_dblink)
+            || (request.is_repeated && request.statements > 0);
         let is_dirty = self.dirty || (request.sets && cannot_repeat);
         let stays_in_block = self.in_block && !request.ends_block;
         allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);

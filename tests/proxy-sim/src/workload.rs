@@ -30,6 +30,8 @@ pub enum Driver {
 pub struct Workload {
     /// Whether the database has a function that changes a setting from the start.
     pub has_function: bool,
+    /// Any write may then have committed on another server.
+    pub has_dblink: bool,
     pub steps: Vec<Step>,
     /// Another session of the same database, which only reads. It may take the scans.
     pub neighbour: Vec<Step>,
@@ -59,7 +61,8 @@ impl Workload {
         let visit = |pause| [Step::query("SELECT 7"), Step::Pause(Duration::from_millis(pause))];
         let neighbour =
             if writer.dice.one_in(4) { [50, 900, 61_000, 0].map(visit).concat() } else { Vec::new() };
-        Self { has_function, steps: writer.steps, neighbour }
+        let has_dblink = neighbour.is_empty() && writer.dice.one_in(5);
+        Self { has_function, has_dblink, steps: writer.steps, neighbour }
     }
 }
 

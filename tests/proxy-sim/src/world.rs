@@ -126,7 +126,11 @@ impl<'a> World<'a> {
             now: Duration::ZERO,
             seats,
             database: Database::default(),
-            store: Store { has_function: workload.has_function, ..Store::default() },
+            store: Store {
+                has_function: workload.has_function,
+                has_dblink: workload.has_dblink,
+                ..Store::default()
+            },
             cluster: Cluster::new(),
             primary,
             events: Vec::new(),
@@ -343,6 +347,7 @@ impl<'a> World<'a> {
             phase: self.primary.phase,
             has_function: self.store.has_function,
             function_may_appear: self.function_may_appear,
+            has_dblink: self.store.has_dblink,
         };
         let transcript = &mut self.transcript;
         let mut log = |line: Arguments<'_>| {

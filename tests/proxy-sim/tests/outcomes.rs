@@ -313,3 +313,19 @@ fn a_cancelled_census_is_repeated_after_the_next_request() {
     assert_eq!((count(Occurrence::Census), count(Occurrence::Carried)), (2, 1));
     assert!(last_row(&outcome).contains("|t|"));
 }
+
+#[test]
+fn with_dblink_no_write_runs_again() {
+    let workload = Workload {
+        has_dblink: true,
+        steps: queries(&["BEGIN", &insert(1), "COMMIT"]),
+        ..Workload::default()
+    };
+    let baseline =
+        Case { workload: &workload, faults: Vec::new(), seed: 0, rules: Rules::default() }.run().unwrap();
+    let before_commit = baseline.sizes_to_server.iter().sum::<usize>() - Message::query("COMMIT").size();
+    let faults =
+        vec![Fault { connection: 0, trigger: Trigger::ToServer(before_commit), mishap: Mishap::Crash }];
+    let outcome = Case { workload: &workload, faults, seed: 0, rules: Rules::default() }.run().unwrap();
+    assert_eq!((outcome.errors, outcome.ledger), (vec!["40001".to_owned()], Vec::new()));
+}

@@ -55,6 +55,7 @@ impl Backend {
             Internal::Scan => {
                 let fingerprint = if store.has_function { "enter" } else { "none" };
                 let mut rows = vec![row(["fingerprint", "", "", "", fingerprint])];
+                rows.extend(store.has_dblink.then(|| row(["dblink", "", "", "", ""])));
                 if store.has_function && value(0) != fingerprint {
                     rows.insert(0, row(["counted", &hex("enter"), &hex("sql"), "0", &hex(FUNCTION_BODY)]));
                 }

@@ -10,6 +10,7 @@ pub struct Store {
     /// The committed rows of the table `ledger`, in order.
     pub ledger: Vec<u32>,
     pub has_function: bool,
+    pub has_dblink: bool,
     pub added_columns: usize,
     /// The server accepts `set_config` for `work_mem` and keeps its own value, as a check hook can.
     pub alters_setting: bool,

@@ -100,7 +100,10 @@ impl World<'_> {
                 if let Some(connection) = seat.connection.as_mut().filter(|_| seat.earlier_connections == 0) {
                     connection.cancel();
                 }
+                // It may have hit the first scan.
                 self.function_may_appear |= self.store.has_function;
+                self.store.has_dblink = false;
+                seat.allowed.extend(["40001", "08006"].into_iter().filter(|_| self.case.workload.has_dblink));
             }
             Mishap::CancelWhileHeld => {
                 self.suffer(Mishap::Crash)?;

@@ -20,6 +20,7 @@ pub(super) struct Situation {
     pub(super) now: Duration,
     pub(super) phase: Phase,
     pub(super) has_function: bool,
+    pub(super) has_dblink: bool,
     pub(super) function_may_appear: bool,
 }
 
@@ -161,6 +162,7 @@ impl<'a> Seat<'a> {
             run_goes_on: self.was_terminated,
             was_quiet: self.was_quiet,
             function_may_appear: situation.function_may_appear,
+            has_dblink: situation.has_dblink,
         }
     }
 
@@ -194,6 +196,10 @@ impl<'a> Seat<'a> {
                 continue;
             };
             self.has_executed = true;
+            ensure!(
+                times <= 1 || !situation.has_dblink || !self.observer.has_sent_write(),
+                "{message} runs again although the database has dblink"
+            );
             ensure!(times <= 2, "{message} runs for the third time");
             // A Bind has begun the transaction of an Execute.
             ensure!(

@@ -138,7 +138,7 @@ fn roles(trial: &mut Trial) {
     );
     assert!(!hidden.is_empty());
     for name in hidden {
-        trial.expect_ended(&format!("SET {name} = 'none'; SET ROLE clerk; {CENSUS}"));
+        trial.expect_ended(&format!("SET {name} = 'none'; SET ROLE clerk"));
         trial.expect_ended(&format!(
             "SELECT set_config('{name}', 'none', false), set_config('role', 'clerk', false)"
         ));
