@@ -37,7 +37,7 @@ pub struct Findings {
 pub struct Reach {
     pub dirties: bool,
     pub hides_setting: bool,
-    /// The database has `dblink`, whose transactions on other servers outlast a rollback.
+    /// The database has `dblink` or a foreign table, whose work on other servers can outlast a rollback.
     pub commits_elsewhere: bool,
 }
 

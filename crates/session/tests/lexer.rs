@@ -90,6 +90,8 @@ fn long_repetitions_are_classified() {
             assert_ne!(classify(text.as_bytes(), USUAL).kind, Kind::Control);
         }
     }
+    let foreign = format!("do $${}\n{}$$ language other", "'a'--".repeat(40_000), " ".repeat(200_000));
+    assert!(!classify(foreign.as_bytes(), USUAL).hides_setting);
     let opening: String =
         (0..10_000).flat_map(|depth| ["$a".to_owned(), depth.to_string(), "$ ".to_owned()]).collect();
     assert!(classify(format!("do $${opening} set $$").as_bytes(), USUAL).hides_setting);

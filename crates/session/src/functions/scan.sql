@@ -57,8 +57,10 @@ SELECT kind, name, language, part, body FROM (
       body, (part OPERATOR(pg_catalog.*) 262144) OPERATOR(pg_catalog.+) 1, 262144), 'hex') AS body
   FROM suspect, pg_catalog.generate_series(0, LEAST(pg_catalog.length(body) OPERATOR(pg_catalog./) 262144, 16)) part
   UNION ALL
+  -- A foreign table has the same consequence.
   SELECT 'dblink', NULL, NULL, NULL, NULL, NULL, NULL
-  FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'dblink'
+  WHERE EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'dblink')
+    OR EXISTS (SELECT FROM pg_catalog.pg_foreign_table)
   UNION ALL
   SELECT 'fingerprint', NULL, NULL, NULL, NULL, NULL, pg_catalog.string_agg(mark, ' ' ORDER BY mark) FROM bucket
 ) found ORDER BY is_counted, oid, part

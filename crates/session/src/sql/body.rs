@@ -11,9 +11,6 @@ use super::{Kind, Statement, calls};
 /// Each level of strings in strings costs one more pass over the text.
 const MAX_DEPTH: usize = 5;
 
-/// The keywords in front of the message of `RAISE`.
-const BEFORE_MESSAGE: [&str; 7] = ["raise", "debug", "log", "info", "notice", "warning", "exception"];
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Language {
     /// SQL or PL/pgSQL.
@@ -67,26 +64,31 @@ fn scan_code(tokens: Lexer<'_>, piece: Piece, found: &mut Statement) -> bool {
     let is_cut = piece.depth > 0
         && (piece.is_continued || tokens.rest.last().is_some_and(|last| matches!(last, b' ' | b'.')));
     let mut cursor = Cursor::new(tokens);
-    let (mut in_update, mut string_in_update) = (piece.follows_update, false);
+    let (mut in_update, mut in_message) = (piece.follows_update, false);
+    // Whether the last string, and any string so far, ended inside a statement with a `SET` clause.
+    let (mut last_in_update, mut any_in_update) = (false, false);
     while cursor.advance() {
         let (previous, token) = (cursor.previous, cursor.token);
         match token {
-            Token::Symbol(b';') => in_update = false,
+            Token::Symbol(b';') => (in_update, in_message) = (false, false),
             Token::Symbol(b'(') if calls::is_call(&cursor) => _ = calls::record(&cursor, found),
             // The `%` in a message such as 'Set % rows' is no computed name.
-            Token::String(_) if previous.is_any(&BEFORE_MESSAGE) => {}
+            Token::String(_) if in_message => {}
             // Other languages put strings in double quotes.
             Token::Quoted(_) if tokens.syntax.comments => {}
             Token::String(inner) | Token::Quoted(inner) => {
+                let is_appended = matches!(previous, Token::Concatenation | Token::Symbol(b','));
                 let inner_piece = Piece {
                     depth: piece.depth + 1,
-                    follows_update: string_in_update && previous == Token::Concatenation,
+                    follows_update: (last_in_update && previous == Token::Concatenation)
+                        || (any_in_update && is_appended && inner.raw.starts_with(b" ")),
                     is_continued: matches!(
                         cursor.ahead.peek(),
                         Token::Concatenation | Token::Symbol(b'+' | b'.')
                     ),
                 };
-                string_in_update = scan_string(&inner.decode(), tokens.syntax, inner_piece, found);
+                last_in_update = scan_string(&inner.decode(), tokens.syntax, inner_piece, found);
+                any_in_update |= last_in_update;
             }
             Token::Word(_) => {
                 let may_begin = match previous {
@@ -100,6 +102,7 @@ fn scan_code(tokens: Lexer<'_>, piece: Piece, found: &mut Statement) -> bool {
                 };
                 if may_begin {
                     scan_statement(token, cursor.ahead, is_cut, found);
+                    in_message |= tokens.syntax.comments && token.is_any(&["raise", "assert"]);
                 }
                 in_update |= token.is_any(&["update", "alter"]);
             }
@@ -141,9 +144,19 @@ fn scan_statement(verb: Token<'_>, mut rest: Lexer<'_>, is_cut: bool, found: &mu
         let mut name = rest;
         if !name.accept(&["local"]) || name.peek() == Token::Symbol(b'.') {
             name.accept(&["session"]);
-            let is_special = name.peek().is_any(&["role", "authorization", "schema", "names", "transaction"]);
+            let is_special = name.peek().is_any(&[
+                "role",
+                "authorization",
+                "schema",
+                "names",
+                "constraints",
+                "transaction",
+            ]);
             if !is_special && is_computed(token_behind_name(name)) {
-                return found.make_state_unknown();
+                // Whatever is reset, the census knows the names that have a value.
+                found.hides_setting |= verb.is("set");
+                found.dirties = true;
+                return;
             }
         }
         if let Some(Target::Session(setting)) = control::read_target(&mut rest, verb.is("reset")) {

@@ -228,7 +228,7 @@ impl<'a> Lexer<'a> {
                     after.get(1..).unwrap_or_default()
                 }
                 [_, next, after @ ..] if *next == quote => after,
-                _ => match found.strip_prefix(b"'").and_then(continuation) {
+                _ => match found.strip_prefix(b"'").filter(|_| self.syntax.comments).and_then(continuation) {
                     Some(after) => after,
                     None => break Some(self.rest.len() - found.len()),
                 },

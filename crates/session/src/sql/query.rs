@@ -86,6 +86,18 @@ fn names_temporary_table(mut tokens: Lexer<'_>) -> bool {
         && !second.is_any(&["values", "select", "default", "as"])
 }
 
+/// Whether the tokens behind a parenthesis are the columns and the start of a query of `WITH`.
+fn begins_common_table(mut tokens: Lexer<'_>) -> bool {
+    while tokens.read().is_name() && tokens.accept_symbol(b',') {}
+    if !tokens.accept_symbol(b')') || !tokens.accept(&["as"]) {
+        return false;
+    }
+    let _ = tokens.accept(&["materialized"]) || tokens.accept(&["not", "materialized"]);
+    // A function in `FROM` can be followed by `AS (values int)`.
+    tokens.accept_symbol(b'(')
+        && (tokens.accept(&["select"]) || (tokens.accept(&["values"]) && tokens.accept_symbol(b'(')))
+}
+
 /// Whether the name in front of the cursor's parenthesis is a table, alias, type or keyword, and no function.
 fn is_grammar(cursor: &Cursor<'_>, modifies: bool) -> bool {
     /// Keywords that could name a function, with the keywords behind which they do not.
@@ -103,6 +115,8 @@ fn is_grammar(cursor: &Cursor<'_>, modifies: bool) -> bool {
         || name.is("operator")
         || PHRASES.iter().any(|(first, second)| before.is_any(first) && name.is_any(second))
         || (name.is_any(&["rollup", "cube"]) && before.is("by") && cursor.two_before_name.is("group"))
+        || (before.is("ordinality") && cursor.two_before_name.is("with"))
+        || (before == Token::Symbol(b',') && begins_common_table(cursor.ahead))
         // In a write, a mistake here could only hide an extension's function with one of these names.
         || (modifies && name.is_any(&["conflict", "set", "insert"]))
         // An argument can be a subquery only in parentheses of its own.

@@ -32,6 +32,7 @@ fn reads() {
             " ; SELECT abalance FROM pgbench_accounts WHERE aid = $1;; -- done",
             "((select 1) union (values (2))) order by (1) fetch first (1) rows only",
             "table t",
+            "with a(x) as (select 1), b(y, z) as (values (1, 2)) select * from unnest(c) with ordinality t(x, n)",
             "select update, delete, t.into, 1 as into, 2 as for from t where insert = 1",
             "with recursive x (update_count) as not materialized (select update, t.delete from t) table x",
             "select count(*) filter (where a in (1)) over (partition by (b)), pg_catalog.lower(\"upper\"(c)) from t",
@@ -84,6 +85,7 @@ fn a_function_that_is_not_built_in_makes_a_write() {
         ("select f /* */ ((select 1))", &["f"]),
         ("select * from xmltable('a' passing b columns c text path f(1))", &["f"]),
         ("select U&\"!0066\" uescape '!' (1)", &["f"]),
+        ("select * from t, f(a) as (values int)", &["f"]),
         ("select a[1:f(2)]", &["f"]),
     ] {
         assert_all(&Statement { calls: names(called), ..Statement::plain(Kind::Write) }, &[text]);
@@ -290,6 +292,8 @@ fn bodies() {
         "begin update t set a = 1; insert into t values (1) on conflict do update set role = 2; end",
         "begin set local app.a = 1; set constraints all immediate; perform set_config(a, b, true); end",
         "declare temp int; load int; begin load := 1; temp := 2; end -- set a = 1",
+        "begin raise using message = 'Load ' || n; execute format('set constraints %I deferred', c); end",
+        "begin q := concat('update ', t, ' '); if a = 'x' then q := concat(q, ' set ', c); end if; end",
         "begin raise notice 'Set % rows', n; raise 'Load % failed', n; end",
         "begin return 'Set the value first, it''s empty'; if a = 'set' or a = 'load' then end if; end",
         "begin q := 'update ' || t; q := q || ' set ' || c || ' = 1'; execute 'set local ' || a; end",
@@ -308,6 +312,7 @@ fn bodies() {
         "begin execute 'declare c cursor with hold for select 1'; end",
         "update pg_settings set setting = 1",
         "begin reset all; end",
+        "begin return 'Reset complete.'; end",
     ] {
         assert_eq!(effects(body), (true, Vec::new(), false), "{body}");
     }
@@ -324,7 +329,8 @@ fn bodies() {
         "begin execute 'set \"app.' || b || '\" = 1'; end",
         "begin execute format('set app.%I = 1', a); end",
         "begin execute format('select set_config(''app.%s'', '''', false)', a); end",
-        "begin load 'a'; end",
+        "begin raise 'a'; load 'a'; end",
+        "begin execute 'update t set a = 1'; execute format('set %I = 1', a); end",
         "begin execute 'load ' || a; end",
     ] {
         assert!(effects(body).2, "{body}");

@@ -137,10 +137,17 @@ fn an_extension_counts_for_a_body_that_is_older() {
 }
 
 #[test]
-fn any_write_may_commit_through_dblink() {
+fn any_write_may_commit_through_dblink_or_a_foreign_table() {
     let mut database = Database::create("links");
-    assert!(database.scan_after("CREATE EXTENSION dblink"));
-    assert_eq!(database.reach(WRITE), Reach { commits_elsewhere: true, ..CLEAN });
+    for ddl in [
+        "CREATE EXTENSION dblink",
+        "DROP EXTENSION dblink; CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w; \
+         CREATE FOREIGN TABLE f () SERVER s",
+    ] {
+        database.findings = Findings::default();
+        assert!(database.scan_after(ddl));
+        assert_eq!(database.reach(WRITE), Reach { commits_elsewhere: true, ..CLEAN });
+    }
 }
 
 #[test]
