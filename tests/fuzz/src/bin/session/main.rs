@@ -138,7 +138,6 @@ fn write_client(script: &mut Unstructured<'_>, out: &mut Vec<u8>) -> Result<()> 
     }
     fn text(script: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         Ok(match script.arbitrary::<u8>()? {
-            255 => vec![b' '; limits::BUFFER],
             224.. => bytes(script)?.to_vec(),
             choice => TEXTS[usize::from(choice) % TEXTS.len()].into(),
         })
@@ -158,7 +157,8 @@ fn write_client(script: &mut Unstructured<'_>, out: &mut Vec<u8>) -> Result<()> 
         8 => message::flush(out),
         9 | 10 => message::sync(out),
         11 => {
-            message::bind(out, b"", name, &[]);
+            let length = if script.arbitrary::<u8>()? == 200 { limits::BUFFER } else { 0 };
+            message::bind(out, b"", name, &[&vec![0; length]]);
             message::execute(out, b"");
         }
         12 => {

@@ -141,9 +141,12 @@ impl Server {
     }
 
     fn execute(&mut self, tag: u8, text: &[u8], variant: u8, out: &mut Vec<u8>) -> Option<()> {
-        let mut command = text.trim_ascii().to_ascii_uppercase();
+        let mut command = text[..text.len().min(24)].trim_ascii().to_ascii_uppercase();
         match &command[..] {
-            b"" => return Some(write(out, b'I', b"")),
+            b"" => {
+                write(out, b'I', b"");
+                return Some(());
+            }
             b"COMMIT" | b"ROLLBACK" => (self.in_block, self.has_failed) = (false, false),
             b"ROLLBACK TO A" => self.has_failed = false,
             _ if self.has_failed => return None,
