@@ -7,6 +7,7 @@ mod clients;
 mod failover;
 mod fixture;
 mod logins;
+mod protocol;
 mod subscriber;
 mod switchover;
 pub(crate) mod with_proxy;
@@ -31,6 +32,10 @@ const TESTS: &[(&str, Test)] = &[
     ("switchover", |it| Box::pin(switchover::short_transactions_see_no_error(it))),
     ("port-and-slices", |it| Box::pin(agent_port::port_and_slices_follow_the_proxies(it))),
     ("logins", |it| Box::pin(logins::the_clients_address_is_judged(it))),
+    ("protocol", |it| Box::pin(protocol::the_proxy_speaks_like_postgresql(it))),
+    ("protocol-limits", |it| Box::pin(protocol::limits::refusals_harm_no_other_session(it))),
+    ("protocol-hold", |it| Box::pin(protocol::cancel::requests_and_logins_wait_for_a_primary(it))),
+    ("protocol-guards", |it| Box::pin(protocol::guards::only_the_announced_primary_is_used(it))),
 ];
 /// These run only with `--all`, or when they are chosen by name.
 const LONG_TESTS: &[(&str, Test)] = &[("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it)))];
