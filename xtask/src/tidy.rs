@@ -38,13 +38,14 @@ const IMPURE: [&str; 9] = [
 ];
 /// Crates, with the dependencies that they must not have outside tests. `kube` is not forbidden for `api`,
 /// which needs its CRD derive macro.
-const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
+const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 8] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),
     ("crates/kubernetes", &["postgres", "tokio-postgres"]),
     ("crates/api", &["tokio", "kubernetes", "postgres", "ha"]),
     ("crates/pki", &["kube", "tokio", "kubernetes", "postgres", "api"]),
     ("crates/wire", &["kube", "k8s-openapi", "kubernetes", "postgres", "agent", "operator"]),
+    ("crates/proxy", &["kube", "k8s-openapi", "kubernetes", "api", "postgres", "agent", "operator"]),
     ("crates/operator", &["agent"]),
 ];
 

@@ -136,7 +136,9 @@ async fn log_in(
         let target = hold.open_target().await?;
         match hold.attempt(&target, proxy.servers.log_in(&target, &credentials)).await {
             Some(Ok(server)) => return Ok(Box::new(Admission { slot, credentials, server })),
-            Some(Err(error)) if error.may_pass(&target) => hold.obstacle = Some(telemetry::report(&error)),
+            Some(Err(error)) if proxy.servers.may_pass(&error, &target) => {
+                hold.obstacle = Some(telemetry::report(&error))
+            }
             Some(Err(LoginError::Refused(error))) => return Err(Refusal::ByServer(error)),
             Some(Err(error)) => return Err(Refusal::Unsupported("28000", error.to_string())),
             None => hold.obstacle = Some("PostgreSQL did not answer".to_owned()),

@@ -75,14 +75,14 @@ impl LoginError {
     }
 
     /// Whether another attempt can succeed without anybody's correction.
-    pub(crate) fn may_pass(&self, target: &Target) -> bool {
+    fn may_pass(&self, has_just_changed: bool) -> bool {
         match self {
             Self::Io(_) | Self::OtherRun | Self::Protocol => true,
             Self::Method | Self::Unproved => false,
             Self::Refused(_) => match self.sqlstate() {
                 // The server is starting, stopping or has crashed, and an event will follow.
                 Some(b"57P01" | b"57P02" | b"57P03") => true,
-                Some(b"28000") => target.since.elapsed() < RELOAD_TIME,
+                Some(b"28000") => has_just_changed,
                 _ => false,
             },
         }
@@ -124,6 +124,12 @@ impl Servers {
         outcome
     }
 
+    /// Whether `error`, which an attempt with `target` has just had, is worth another attempt.
+    pub(crate) fn may_pass(&self, error: &LoginError, target: &Target) -> bool {
+        error
+            .may_pass(target.since.elapsed() < RELOAD_TIME || self.agents.primary() != Some(target.primary()))
+    }
+
     /// Logs a session in to `run`, and tries again while that can help. The error is the reason for the client.
     pub(crate) async fn attach(&self, run: RunId, credentials: &Credentials) -> Result<LoggedIn, String> {
         let mut pause = RETRY_PAUSE;
@@ -133,13 +139,32 @@ impl Servers {
             match timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials)).await {
                 Ok(Ok(server)) => return Ok(server),
                 // A connection slot can become free while the request is held.
-                Ok(Err(error)) if !error.may_pass(&target) && error.sqlstate() != Some(b"53300") => {
+                Ok(Err(error)) if !self.may_pass(&error, &target) && error.sqlstate() != Some(b"53300") => {
                     return Err(error.to_string());
                 }
                 _ => drop(turn),
             }
             sleep(pause).await;
             pause = MAX_RETRY_PAUSE.min(pause * 2);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_final_unless_the_server_is_changing_its_state() {
+        for (sqlstate, when_settled, after_a_change) in
+            [("57P03", true, true), ("28000", false, true), ("28P01", false, false), ("3D000", false, false)]
+        {
+            let error = LoginError::Refused(format!("SFATAL\0C{sqlstate}\0\0").into_bytes());
+            assert_eq!(
+                (error.may_pass(false), error.may_pass(true)),
+                (when_settled, after_a_change),
+                "{sqlstate}"
+            );
         }
     }
 }

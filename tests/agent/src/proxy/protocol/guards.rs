@@ -33,6 +33,10 @@ enum Fault {
     OtherCluster,
     /// Only the first connection falls silent.
     Silence,
+    /// The first connection ends instead of a challenge, so the login has to ask again.
+    LostChallenge,
+    /// The connection ends when the client has sent its proof.
+    LostKeys,
 }
 
 pub(in crate::proxy) async fn only_the_announced_primary_is_used(cluster: &ProxiedCluster) -> Result<()> {
@@ -46,6 +50,8 @@ pub(in crate::proxy) async fn only_the_announced_primary_is_used(cluster: &Proxi
         (Fault::ServerKey, "28000", "did not prove"),
         (Fault::OtherCluster, "00000", ""),
         (Fault::Silence, "00000", ""),
+        (Fault::LostChallenge, "00000", ""),
+        (Fault::LostKeys, "57P03", "during authentication"),
     ]);
     let tests = tests.map(|(number, (fault, code, text))| async move {
         log_in_despite(cluster, number, fault, code, text).await.with_context(|| format!("{fault:?}"))
@@ -95,7 +101,7 @@ async fn log_in_despite(
         let mut client = RawClient::connect(cluster, proxy.address, Security::Plain).await?;
         let answers = client.log_in(V3_0, &[]).await?;
         let is_expected = answers.sqlstate() == code && answers.error_text().contains(text);
-        ensure!(is_expected || answers.sqlstate() == "57P03", "{answers:?}");
+        ensure!(is_expected || answers.error_text().contains("holdTimeout"), "{answers:?}");
         Ok(is_expected)
     })
     .await
@@ -111,7 +117,8 @@ async fn relay(
     loop {
         let (socket, _) = listener.accept().await?;
         connections.send_modify(|count| *count += 1);
-        let is_silent = fault == Fault::Silence && *connections.borrow() == 1;
+        let is_first = *connections.borrow() == 1;
+        let is_silent = fault == Fault::Silence && is_first;
         let serve = async {
             let (mut from_proxy, mut to_proxy) = tokio::io::split(acceptor.accept(socket).await?);
             let agent =
@@ -122,6 +129,17 @@ async fn relay(
                 loop {
                     let message =
                         serde_json::from_slice(wire::frame::read(&mut from_agent, &mut buffer).await?)?;
+                    match (&message, fault, is_first) {
+                        (
+                            FromAgent::Reply { reply: Reply::Challenge { .. }, .. },
+                            Fault::LostChallenge,
+                            true,
+                        )
+                        | (FromAgent::Reply { reply: Reply::Admitted { .. }, .. }, Fault::LostKeys, _) => {
+                            return Ok(());
+                        }
+                        _ => {}
+                    }
                     if !(std::mem::replace(&mut has_sent, true) && is_silent) {
                         to_proxy.write_all(&wire::frame::encode(&altered(message, fault))?).await?;
                         to_proxy.flush().await?;
