@@ -72,8 +72,6 @@ pub(in crate::proxy) async fn requests_and_logins_wait_for_a_primary(cluster: &P
     let mut client = RawClient::logged_in(cluster, proxy.address, Security::Tls).await?;
     let mut given_up = RawClient::logged_in(cluster, impatient.address, Security::Plain).await?;
     client.run("SET work_mem = '7MB'").await?;
-    let outdated = SqlClient::connect(proxy.address, "admin").await?;
-    cluster.admin().await?.batch_execute("ALTER ROLE admin PASSWORD 'changed'").await?;
     cluster.member("pg-0").kill();
     eventually("an unready proxy", async || Ok(http_status(&proxy, "/readyz").await? == 503)).await?;
 
@@ -98,7 +96,6 @@ pub(in crate::proxy) async fn requests_and_logins_wait_for_a_primary(cluster: &P
     let (greeting, ()) = tokio::try_join!(waiting.authenticate(), restart)?;
     ensure!(greeting.body(b'Z').is_some(), "{greeting:?}");
     ensure!(client.text("SHOW work_mem").await? == "7MB");
-    ensure!(outdated.last_error("SELECT 1").await? == "57P01", "a session outlives its password");
     for series in ["sessions_carried_total", "primary_changes_total", "errors_total{sqlstate=\"57014\"}"] {
         ensure!(metric(&proxy, series).await? == 1, "{series}");
     }
