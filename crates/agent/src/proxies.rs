@@ -10,6 +10,7 @@ mod heard;
 mod pending_logins;
 mod port;
 mod queries;
+mod refusals;
 mod role;
 
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +45,10 @@ pub(crate) struct Transition<'a>(&'a Proxies);
 
 impl Drop for Transition<'_> {
     fn drop(&mut self) {
+        if matches!(self.0.role.borrow().transition, Some(Phase::Stopping(_))) {
+            // After a failed stop the server may still be shutting down, so only a new probe opens it again.
+            self.0.server.facts.update(|facts| facts.primary_started = None);
+        }
         self.0.update_role(|role| role.transition = None);
     }
 }

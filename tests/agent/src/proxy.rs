@@ -38,7 +38,10 @@ const TESTS: &[(&str, Test)] = &[
     ("protocol-guards", |it| Box::pin(protocol::guards::only_the_announced_primary_is_used(it))),
 ];
 /// These run only with `--all`, or when they are chosen by name.
-const LONG_TESTS: &[(&str, Test)] = &[("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it)))];
+const LONG_TESTS: &[(&str, Test)] = &[
+    ("dead-node", |it| Box::pin(agent_port::a_new_leader_removes_a_dead_proxy(it))),
+    ("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it))),
+];
 /// The tests mostly wait, so several run at once.
 const AT_ONCE: usize = 3;
 /// The first test runs its cluster in the loopback network `127.1.<number>.0/24`, the others in the next ones.

@@ -21,7 +21,7 @@ use crate::clock;
 
 /// A proxy sends five messages per second, so this much silence means that the connection is dead.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many requests of one proxy may wait for the database. The proxy repeats further ones later.
+/// How many logins of one proxy may wait for the database. The proxy repeats further ones later.
 const MAX_WAITING: usize = 256;
 
 pub(super) async fn serve(
@@ -64,9 +64,9 @@ pub(super) async fn serve(
                     None
                 }
                 Some(FromProxy::Request { id, request: Request::FinishLogin { login, client_final } }) => {
-                    Some(FromAgent::Reply { id, reply: logins.finish(login, &client_final, clock::now()) })
+                    Some(FromAgent::Reply { id, reply: logins.finish(login, &client_final, &queries.refusals, clock::now()) })
                 }
-                Some(FromProxy::Request { id, .. }) if waiting.len() >= MAX_WAITING => {
+                Some(FromProxy::Request { id, request }) if waiting.len() >= limit_for(&request) => {
                     Some(FromAgent::Reply { id, reply: Reply::Unavailable })
                 }
                 Some(FromProxy::Request { id, request }) => {
@@ -85,6 +85,11 @@ pub(super) async fn serve(
             timeout(IO_TIMEOUT, write).await??;
         }
     }
+}
+
+/// Logins, which anybody can cause, leave room for confirmations.
+fn limit_for(request: &Request) -> usize {
+    if matches!(request, Request::ConfirmRun(_)) { 2 * MAX_WAITING } else { MAX_WAITING }
 }
 
 /// `None` for a message that only a newer agent understands.

@@ -6,9 +6,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ha::Instant;
-use postgres::roles::proxied_login::{PendingLogin, Refusal};
+use postgres::roles::proxied_login::PendingLogin;
 use session::scram::ClientFinal;
 use wire::proxy::{Key, Reply};
+
+use super::refusals::{RefusalLog, malformed};
 
 const MAX_LOGINS: usize = 1024;
 /// The default of PostgreSQL's `authentication_timeout`.
@@ -34,7 +36,7 @@ impl PendingLogins {
         Reply::Challenge { server_first }
     }
 
-    pub(super) fn finish(&mut self, id: u64, client_final: &str, now: Instant) -> Reply {
+    pub(super) fn finish(&mut self, id: u64, client_final: &str, log: &RefusalLog, now: Instant) -> Reply {
         let found = self.0.iter().rposition(|(known, at, _)| *known == id && now.since(*at) < MAX_AGE);
         let Some((_, _, BegunLogin { login, client })) = found.and_then(|index| self.0.remove(index)) else {
             let message = format!(
@@ -56,18 +58,7 @@ impl PendingLogins {
                 client_key: Key(admission.client_key),
                 server_key: Key(admission.server_key),
             },
-            Err(refusal) => refuse(client, refusal, None),
+            Err(refusal) => log.refuse(client, refusal, None),
         }
     }
-}
-
-pub(super) fn malformed(error: session::scram::Error) -> Refusal {
-    Refusal::new(error.sqlstate(), error.to_string())
-}
-
-/// Also logs the refusal, because PostgreSQL never sees this login.
-pub(super) fn refuse(client: IpAddr, refusal: Refusal, hint: Option<String>) -> Reply {
-    let Refusal { sqlstate, message, .. } = refusal;
-    tracing::info!(%client, sqlstate, why = message, "refused a login through the proxy");
-    Reply::Refused { sqlstate: sqlstate.to_owned(), message, hint }
 }

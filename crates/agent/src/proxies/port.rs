@@ -95,6 +95,7 @@ impl ProxyPort {
             self.proxies.heard.send_modify(|heard| heard.listening_since = Some(clock::now()));
             tracing::info!(port, "listening for proxies");
             let queries = Arc::new(Queries::new(self.proxies.clone(), self.cluster_config.clone()));
+            tokio::spawn(Arc::clone(&queries).close_idle_sessions());
             let (strangers, known) =
                 (ConnectionLimit::new(MAX_UNAUTHENTICATED), ConnectionLimit::new(MAX_AUTHENTICATED));
             let mut number = 0;

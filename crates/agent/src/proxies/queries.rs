@@ -2,6 +2,7 @@
 //!
 //! An answer is given only if the same run was open before and after its query.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use postgres::Session;
@@ -11,12 +12,14 @@ use tokio::sync::Mutex;
 use wire::proxy::{Reply, Request, Run};
 
 use super::Proxies;
-use super::pending_logins::{BegunLogin, malformed, refuse};
+use super::pending_logins::BegunLogin;
+use super::refusals::{RefusalLog, malformed};
 use crate::configuration::cluster_config::ClusterConfigWatch;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for its turn, before the proxy is told to ask again.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest name of a role or database, in bytes.
 const MAX_NAME: usize = 63;
 
@@ -28,6 +31,9 @@ pub(super) enum Answer {
 pub(super) struct Queries {
     proxies: Proxies,
     cluster_config: ClusterConfigWatch,
+    pub(super) refusals: RefusalLog,
+    /// Logins queue here first, so that a confirmation waits for one login at most.
+    login_turn: Mutex<()>,
     state: Mutex<QueryState>,
 }
 
@@ -38,23 +44,48 @@ struct QueryState {
     session: Option<Session>,
     logins: Option<Logins>,
     is_failing: bool,
+    was_used: bool,
 }
 
 impl Queries {
     pub(super) fn new(proxies: Proxies, cluster_config: ClusterConfigWatch) -> Self {
-        Self { proxies, cluster_config, state: Mutex::default() }
+        Self {
+            proxies,
+            cluster_config,
+            refusals: RefusalLog::default(),
+            login_turn: Mutex::default(),
+            state: Mutex::default(),
+        }
     }
 
     pub(super) async fn answer(&self, request: Request) -> Answer {
         self.try_answer(request).await.unwrap_or(Answer::Reply(Reply::Unavailable))
     }
 
+    /// Closes the session whenever it is idle, because it may occupy one of the few connections that are
+    /// reserved for superusers. Never returns.
+    pub(super) async fn close_idle_sessions(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(IDLE_TIMEOUT).await;
+            let mut state = self.state.lock().await;
+            if !std::mem::take(&mut state.was_used) {
+                state.session = None;
+            }
+        }
+    }
+
     async fn try_answer(&self, request: Request) -> Option<Answer> {
-        let mut state = tokio::time::timeout(QUEUE_TIMEOUT, self.state.lock()).await.ok()?;
+        let is_login = matches!(request, Request::BeginLogin { .. });
+        let turn = async {
+            let login_turn = if is_login { Some(self.login_turn.lock().await) } else { None };
+            (login_turn, self.state.lock().await)
+        };
+        let (_login_turn, mut state) = tokio::time::timeout(QUEUE_TIMEOUT, turn).await.ok()?;
         let run = self.open_run()?;
         if state.run != Some(run) {
             *state = QueryState { run: Some(run), ..QueryState::default() };
         }
+        state.was_used = true;
         let answer = self.query(&mut state, run, request).await;
         // Log only the first failure in a row, because proxies keep asking.
         if let (Err(error), false) = (&answer, std::mem::replace(&mut state.is_failing, answer.is_err())) {
@@ -107,7 +138,7 @@ impl Queries {
                         let service = self.cluster_config.settings()?.services.write.clone();
                         let hint = (refusal.needs_direct_connection)
                             .then(|| format!("Connect to the Service {service}, which bypasses the proxy."));
-                        Ok(Some(Answer::Reply(refuse(client, refusal, hint))))
+                        Ok(Some(Answer::Reply(self.refusals.refuse(client, refusal, hint))))
                     }
                     Err(error) => Err(error.into()),
                 }

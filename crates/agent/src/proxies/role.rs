@@ -63,6 +63,11 @@ impl ServerState {
 
 impl Role {
     pub(super) fn event(&self, proxies: Vec<SocketAddr>) -> Option<RoleEvent> {
+        // A leader that claims no open run makes the proxies hold requests, which the server may be able to
+        // answer. Silence changes nothing for them.
+        if self.term.is_some() && self.server == ServerState::Unknown {
+            return None;
+        }
         let (member, members) = (self.member.clone(), self.members.clone());
         Some(RoleEvent {
             cluster_uid: self.cluster_uid.clone()?,
@@ -80,9 +85,7 @@ impl Role {
     fn leader(&self) -> Option<Leader> {
         let Term { epoch, timeline } = self.term?;
         let (run, phase) = match self.server {
-            // Say nothing, because `Closed` would make the proxies hold requests that the server could answer.
-            ServerState::Unknown => return None,
-            ServerState::NoPrimary => (None, Phase::Closed),
+            ServerState::NoPrimary | ServerState::Unknown => (None, Phase::Closed),
             ServerState::Primary(run, Gate::Closed) => (Some(run), Phase::Closed),
             ServerState::Primary(run, Gate::Open) => (Some(run), self.transition.unwrap_or(Phase::Open)),
         };
@@ -123,8 +126,8 @@ mod tests {
             (ServerState::Primary(run, Gate::Open), stopping, stopping),
             (ServerState::Primary(run, Gate::Open), None, Some(Phase::Open)),
         ] {
-            let role = Role { term, server, transition, ..Role::default() };
-            assert_eq!(role.leader().map(|leader| leader.phase), phase, "{role:?}");
+            let role = Role { cluster_uid: Some("uid".into()), term, server, transition, ..Role::default() };
+            assert_eq!(role.event(Vec::new()).map(|event| event.leader.unwrap().phase), phase, "{role:?}");
             assert_eq!(role.open_run().is_some(), phase == Some(Phase::Open), "{role:?}");
         }
     }

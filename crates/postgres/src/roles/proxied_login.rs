@@ -6,12 +6,16 @@
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
 
 use parameters::hba::client::{Access, Client, access};
 
 use crate::scram::Verifier;
 use crate::scram::exchange::{Admission, Decoy, Exchange};
 use crate::session::{Session, SqlError, column};
+
+/// The agent takes back a `pg_hba.conf` with errors at once, so logins wait this long before they are refused.
+const TIME_TO_CORRECT: Duration = Duration::from_secs(2);
 
 const WHAT: &str = "read a role's right to log in";
 
@@ -80,6 +84,8 @@ pub struct Logins {
     mock_nonce: Vec<u8>,
     /// The last `pg_hba.conf` in which the server found no error.
     valid_rules: Option<String>,
+    /// Since when every look at the file has found errors.
+    invalid_since: Option<Instant>,
 }
 
 /// A login that waits for the client's proof.
@@ -93,7 +99,7 @@ pub struct PendingLogin {
 impl Logins {
     /// `mock_nonce` comes from [`crate::command::controldata::read_mock_nonce`].
     pub fn new(mock_nonce: Vec<u8>) -> Self {
-        Self { mock_nonce, valid_rules: None }
+        Self { mock_nonce, valid_rules: None, invalid_since: None }
     }
 
     pub async fn begin(
@@ -142,10 +148,15 @@ impl Logins {
         let text = tokio::fs::read_to_string(path).await?;
         if self.valid_rules.as_ref() != Some(&text) {
             let has_errors: bool = session.value("find errors in pg_hba.conf", HAS_ERRORS, &[]).await?;
+            if has_errors && self.invalid_since.get_or_insert_with(Instant::now).elapsed() > TIME_TO_CORRECT {
+                let message = "pg_hba.conf has errors, so the proxy cannot tell who may log in".to_owned();
+                return Err(Refusal { sqlstate: "57P03", message, needs_direct_connection: true }.into());
+            }
             if has_errors || tokio::fs::read_to_string(path).await? != text {
                 return Err(LoginError::RulesNotInForce);
             }
         }
+        self.invalid_since = None;
         Ok(self.valid_rules.insert(text))
     }
 }

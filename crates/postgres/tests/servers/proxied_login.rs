@@ -191,6 +191,11 @@ each_major!(a_line_of_pg_hba_admits_the_same_clients_through_the_proxy_as_direct
         ["host all all all md5", "host all bob all nonsense"].map(|line| HbaLine::new(line).unwrap()).into();
     both.member.settings.write_hba(&both.member.layout).await.unwrap();
     assert!(matches!(both.proxied(client(1, "ann", "staff"), false).await, Err(LoginError::RulesNotInForce)));
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert_eq!(
+        both.proxied(client(1, "ann", "staff"), false).await.unwrap().1.unwrap_err().sqlstate,
+        "57P03"
+    );
 });
 
 each_major!(a_role_gets_the_same_challenge_and_answer_through_the_proxy_as_directly, async |lab| {

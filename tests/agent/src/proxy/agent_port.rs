@@ -1,6 +1,6 @@
 //! Tests what an agent does for proxies, with stand-ins instead of real ones.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use api::names::{self, ports};
@@ -16,7 +16,9 @@ use crate::objects::{CLUSTER, CLUSTER_UID, NAMESPACE};
 use crate::test_cluster::until;
 
 const SLICE: &str = "pg-pgproxy-ipv4";
-const NOT_QUIET: &str = "a proxy still has open transactions";
+/// How long an agent lets proxies connect before it writes their slice.
+const TIME_TO_CONNECT: Duration = Duration::from_secs(2);
+pub(super) const NOT_QUIET: &str = "a proxy still has open transactions";
 const START_TIME: &str = "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
 
 fn is_open(leader: &Leader) -> bool {
@@ -38,8 +40,8 @@ pub(super) async fn events_follow_the_leader(cluster: &ProxiedCluster) -> Result
     // A restarted agent says nothing about its server until it knows that the same run is open.
     cluster.member("pg-0").kill_agent();
     let mut first = Subscriber::connect(cluster, "pg-0", 1).await?;
-    let again = first.leader(|_| true).await?;
-    ensure!(again == opened, "{again:?} after {opened:?}");
+    let again = first.next_event().await.and_then(|event| event.leader);
+    ensure!(again.as_ref() == Some(&opened), "{again:?} after {opened:?}");
 
     cluster.wait_for_roles("the standby", "pg-0", Some("pg-1")).await?;
     let mut second = Subscriber::connect(cluster, "pg-1", 1).await?;
@@ -110,19 +112,23 @@ pub(super) async fn port_and_slices_follow_the_proxies(cluster: &ProxiedCluster)
     let version = || {
         cluster.api.get("endpointslices", SLICE).unwrap_or_default()["metadata"]["resourceVersion"].clone()
     };
-    let before = version();
+    let (before, turned_on) = (version(), Instant::now());
     cluster.change_settings(&json!({"proxy": {"service": names::proxy(CLUSTER)}}));
     let one = Subscriber::connect(cluster, "pg-0", 1).await?;
     tokio::time::sleep(2 * wire::proxy::STATE_INTERVAL).await;
     let two = Subscriber::connect(cluster, "pg-0", 2).await?;
-    ensure!(version() == before, "the slice was written before all proxies could connect");
+    let (after, took) = (version(), turned_on.elapsed());
+    ensure!(
+        after == before || took >= TIME_TO_CONNECT,
+        "the slice was written before all proxies could connect"
+    );
 
     // A silent proxy leaves the Service. The last one stays, even when it terminates.
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     one.state.send_replace(None);
     wait_for_slice(cluster, &[2]).await?;
     two.change_state(|state| state.serving = false);
-    tokio::time::sleep(PROXY_QUIET_TIMEOUT).await;
+    tokio::time::sleep(TIME_TO_CONNECT).await;
     ensure!(endpoints(cluster) == [2], "the slice was emptied");
     let _three = Subscriber::connect(cluster, "pg-0", 3).await?;
     wait_for_slice(cluster, &[3]).await?;
@@ -132,6 +138,25 @@ pub(super) async fn port_and_slices_follow_the_proxies(cluster: &ProxiedCluster)
         cluster.member("pg-0").log(true).matches("the agent runs").count() == 1,
         "the agent was restarted"
     );
+    Ok(())
+}
+
+/// The leader dies together with a proxy, whose connection to the standby stays open and silent.
+pub(super) async fn a_new_leader_removes_a_dead_proxy(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    cluster.member("pg-1").start();
+    cluster.wait_for_roles("the standby", "pg-0", Some("pg-1")).await?;
+    let dead = Subscriber::connect(cluster, "pg-1", 1).await?;
+    let mut others = Vec::new();
+    for (member, number) in [("pg-1", 2), ("pg-0", 1), ("pg-0", 2)] {
+        others.push(Subscriber::connect(cluster, member, number).await?);
+    }
+    wait_for_slice(cluster, &[1, 2]).await?;
+    let died = Instant::now();
+    dead.state.send_replace(None);
+    cluster.kill_leader();
+    wait_for_slice(cluster, &[2]).await?;
+    println!("dead-node: the dead proxy left its Service after {} ms", died.elapsed().as_millis());
     Ok(())
 }
 

@@ -21,7 +21,9 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
     let admin = cluster.admin().await?;
     let roles = format!("CREATE ROLE reader ROLE app; CREATE ROLE mover LOGIN PASSWORD '{PASSWORD}'");
     admin.batch_execute(&roles).await?;
-    SqlClient::connect(cluster.direct()?, "app").await?.batch_execute(TABLES).await?;
+    let owner = SqlClient::connect(cluster.direct()?, "app").await?;
+    owner.batch_execute(TABLES).await?;
+    owner.batch_execute("BEGIN; LOCK locked").await?;
 
     let mut psql = cluster.psql(cluster.proxy(0).address, "sslmode=verify-full channel_binding=require")?;
     let server = "SELECT host(inet_server_addr()) || ' ' || current_setting('lock_timeout')";
@@ -31,7 +33,7 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
         session(cluster, &["SET work_mem = '7MB'", "SET app.tenant = 'a'", "SET ROLE reader"]).await?;
     carried.batch_execute("PREPARE twice (int) AS SELECT 2 * $1").await?;
     let parsed = carried.prepare("SELECT 3 * $1::int").await?;
-    let in_block = session(cluster, &["BEGIN", "INSERT INTO rows VALUES (1)", "LOCK locked"]).await?;
+    let in_block = session(cluster, &["BEGIN", "INSERT INTO rows VALUES (1)"]).await?;
     let mut doomed = Vec::new();
     for sql in ["CREATE TEMP TABLE scratch ()", "SELECT pg_advisory_lock(1)", "LISTEN news"] {
         doomed.push((sql, session(cluster, &[sql]).await?));

@@ -9,7 +9,7 @@ use tokio_postgres::Config;
 use wire::proxy::{Phase, Reply, Request};
 
 use super::clients::{SqlClient, sqlstate};
-use super::fixture::{PASSWORD, ProxiedCluster};
+use super::fixture::{PASSWORD, ProxiedCluster, eventually};
 use super::subscriber::Subscriber;
 
 pub(super) async fn the_clients_address_is_judged(cluster: &ProxiedCluster) -> Result<()> {
@@ -63,10 +63,12 @@ pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Resu
     let (mut begun, mut deferred) = (Vec::new(), 0);
     while begun.len() < MORE_THAN_THE_LIMIT {
         (0..AT_ONCE).try_for_each(|_| proxy.send(begin("app")))?;
-        for _ in 0..AT_ONCE {
+        proxy.send(Request::ConfirmRun(run))?;
+        for _ in 0..=AT_ONCE {
             match proxy.next_reply().await? {
                 (id, Reply::Challenge { .. }) => begun.push(id),
-                (_, Reply::Unavailable) => deferred += 1,
+                (id, Reply::Unavailable) if id != proxy.last_id => deferred += 1,
+                (id, Reply::Confirmed) if id == proxy.last_id => {}
                 other => anyhow::bail!("{other:?}"),
             }
         }
@@ -84,6 +86,8 @@ pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Resu
         let reply = proxy.ask(request).await?;
         ensure!(matches!(&reply, Reply::Refused { sqlstate, .. } if sqlstate == expected), "{reply:?}");
     }
-    ensure!(proxy.ask(Request::ConfirmRun(run)).await? == Reply::Confirmed);
-    Ok(())
+    ensure!(matches!(proxy.ask(begin("app")).await?, Reply::Challenge { .. }));
+    let admin = cluster.admin().await?;
+    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'WITH RECURSIVE account%'";
+    eventually("the end of the idle session", async || Ok(admin.text(sessions).await? == "0")).await
 }

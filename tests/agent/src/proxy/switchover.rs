@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
+use super::agent_port::NOT_QUIET;
 use super::clients::SqlClient;
 use super::fixture::{ProxiedCluster, eventually};
 use crate::test_cluster::until;
@@ -47,8 +48,11 @@ pub(super) async fn short_transactions_see_no_error(cluster: &ProxiedCluster) ->
     tokio::try_join!(futures::future::try_join_all(clients), switch)?;
     let (rows, acknowledged) = (reader.text("SELECT count(*) FROM rows").await?, load.acknowledged.get());
     ensure!(rows == acknowledged.to_string(), "{rows} rows for {acknowledged} commits");
-    let (proxied, direct) = (load.longest_wait.get(), direct.take_longest_pause());
-    println!("switchover: the longest pause was {proxied:.0?} through the proxy, and {direct:.0?} directly");
+    for member in &cluster.members {
+        ensure!(!member.log(true).contains(NOT_QUIET), "{} has waited in vain for the proxy", member.name);
+    }
+    let (proxied, direct) = (load.longest_wait.get().as_millis(), direct.take_longest_pause().as_millis());
+    println!("switchover: the longest pause was {proxied} ms through the proxy, and {direct} ms directly");
     Ok(())
 }
 

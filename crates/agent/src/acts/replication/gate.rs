@@ -38,7 +38,7 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         context.promise.update(move |promise| promise.led = Some(led)).await?;
     }
     postgres::tablespaces::refuse(&context.server.layout).await?;
-    let mut opening = Some(context.proxies.begin_opening());
+    let mut opening = Opening { context, proxies_wait: Some(context.proxies.begin_opening()) };
     // From here on clients may connect.
     context.server.facts.update(|facts| facts.gate = Gate::Open);
     let opened = reload_with_open_gate(context, &settings, &mut opening).await;
@@ -47,6 +47,21 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         context.server.facts.update(|facts| facts.gate = Gate::Closed);
     }
     opened
+}
+
+/// Reports the gate as closed if the act fails or is cancelled before it has requested the reload.
+struct Opening<'a> {
+    context: &'a Context,
+    /// `None` after the reload.
+    proxies_wait: Option<Transition<'a>>,
+}
+
+impl Drop for Opening<'_> {
+    fn drop(&mut self) {
+        if self.proxies_wait.is_some() {
+            self.context.server.facts.update(|facts| facts.gate = Gate::Closed);
+        }
+    }
 }
 
 /// Opens the gate of a standby to readers, after the write Service has stopped pointing to this pod.
@@ -94,12 +109,12 @@ impl Drop for ReconfigureOnDrop<'_> {
 async fn reload_with_open_gate(
     context: &Context,
     settings: &ServerSettings,
-    opening: &mut Option<Transition<'_>>,
+    opening: &mut Opening<'_>,
 ) -> anyhow::Result<()> {
     settings.write_hba(&context.server.layout).await?;
     context.server.postmaster.reload()?;
     // Tell the proxies now, because the main loop can be 200 ms late.
-    *opening = None;
+    opening.proxies_wait = None;
     tokio::time::sleep(VERIFY_DELAY).await;
     let session = context.server.session().await?;
     Ok(postgres::gate::open(&context.server.layout, &session, settings, SQL_TIMEOUT).await?)
