@@ -11,7 +11,7 @@ use ha::{
 use crate::api_server::AgentRequest;
 use crate::dice::MS;
 use crate::event::Event;
-use crate::member::{LongAct, Member, Pending, PostgresState, ShortAct};
+use crate::member::{Agent, LongAct, Member, Pending, PostgresState, ShortAct};
 use crate::world::World;
 
 impl World {
@@ -62,9 +62,16 @@ impl World {
         let Some(member) = self.members.get_mut(m) else { return };
         let down = member.pod.as_ref().is_some_and(|pod| matches!(pod.state, PostgresState::Down));
         let short = ShortAct::Server(action.kind());
-        if member.agent_mut(life).is_none_or(|agent| agent.doing.contains(&short)) {
+        let is_kill = action == ServerAction::Stop { mode: StopMode::Immediate };
+        if member.agent_mut(life).is_none_or(|agent| agent.doing.contains(&short) && !is_kill) {
             return;
         }
+        // Only an immediate stop preempts a clean stop that waits for proxies.
+        let waits = |agent: &Agent| agent.doing.contains(&ShortAct::Server(ServerActionKind::Stop));
+        if member.agent().is_some_and(waits) && !is_kill {
+            return;
+        }
+        let has_proxied_clients = self.proxy_wait > 0 && member.has_open_gate();
         self.say(|| format!("pg-{m} does {action:?}"));
         match action {
             ServerAction::Initialise => {
@@ -85,6 +92,10 @@ impl World {
             | ServerAction::Provision
             | ServerAction::OpenGate
             | ServerAction::Follow { .. } => self.begin_short(m, life, action, quick, slow),
+            // The primary keeps serving while it waits, and then stops whatever has been decided since.
+            ServerAction::Stop { mode: StopMode::Fast } if has_proxied_clients => {
+                self.begin_short(m, life, action, self.proxy_wait, slow);
+            }
             ServerAction::Stop { mode: StopMode::Fast } => {
                 if !down {
                     self.set_busy(m, life, LongAct::Stop);
@@ -356,11 +367,16 @@ impl World {
                     self.attach(m, upstream);
                 }
             }
+            ServerAction::Stop { .. } => {
+                if agent.doing.remove(&short) {
+                    agent.busy = Some(LongAct::Stop);
+                    self.stop_fast(m);
+                }
+            }
             // These actions finish at once or through their own events.
             ServerAction::WipeUnrecorded
             | ServerAction::StartStandby
             | ServerAction::StartPrimary { .. }
-            | ServerAction::Stop { .. }
             | ServerAction::Promote { .. } => {}
         }
         self.wake_agent(m);

@@ -69,6 +69,9 @@ struct Arguments {
     /// `maxLag`, and that the cluster recovers (A1, A2, A3).
     #[arg(long)]
     asynchronous: bool,
+    /// Let session proxies delay every clean stop of a primary.
+    #[arg(long)]
+    proxies: bool,
     /// Inject these kinds of faults much more often.
     #[arg(long, value_delimiter = ',', value_parser = FAULTS.map(|(name, ..)| name))]
     focus: Vec<String>,
@@ -86,7 +89,9 @@ struct Arguments {
 impl Arguments {
     fn command_for(&self, seed: u64) -> String {
         let mut command = format!("cargo xtask sim --seed {seed}");
-        for (flag, given) in [("--calm", self.calm), ("--asynchronous", self.asynchronous)] {
+        for (flag, given) in
+            [("--calm", self.calm), ("--asynchronous", self.asynchronous), ("--proxies", self.proxies)]
+        {
             if given {
                 command.extend([" ", flag]);
             }
@@ -115,7 +120,12 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
     if arguments.mutations {
         return mutations(&arguments);
     }
-    let mut kind = SeedKind { faults: !arguments.calm, asynchronous: arguments.asynchronous, focus: &[] };
+    let mut kind = SeedKind {
+        faults: !arguments.calm,
+        asynchronous: arguments.asynchronous,
+        proxies: arguments.proxies,
+        focus: &[],
+    };
     let (mut rules, mut world_rules) = (Rules::default(), WorldRules::default());
     for name in arguments.mutation.iter().rev() {
         let mutation = Mutation::named(name).with_context(|| {

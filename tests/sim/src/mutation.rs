@@ -70,7 +70,7 @@ impl Mutation {
     }
 
     pub fn kind(&self) -> SeedKind {
-        SeedKind { faults: true, asynchronous: self.asynchronous, focus: self.focus }
+        SeedKind { faults: true, asynchronous: self.asynchronous, proxies: false, focus: self.focus }
     }
 
     const fn focused(self, focus: &'static [&'static str]) -> Self {

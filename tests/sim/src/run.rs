@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 
 use ha::{DurabilityMode, Rules};
 
-use crate::dice::SECOND;
+use crate::dice::{Dice, SECOND};
 use crate::event::Event;
 use crate::faults;
 use crate::invariants::asynchronous::max_lag;
@@ -60,13 +60,15 @@ pub struct SeedOutcome {
 pub struct SeedKind {
     pub faults: bool,
     pub asynchronous: bool,
+    /// Whether session proxies delay every clean stop of a primary.
+    pub proxies: bool,
     /// Faults that are made much more frequent. If any are listed, an even seed gets only these faults.
     pub focus: &'static [&'static str],
 }
 
 impl Default for SeedKind {
     fn default() -> Self {
-        Self { faults: true, asynchronous: false, focus: &[] }
+        Self { faults: true, asynchronous: false, proxies: false, focus: &[] }
     }
 }
 
@@ -102,6 +104,12 @@ pub fn digest(seed: u64, kind: SeedKind) -> u64 {
     digest.finish()
 }
 
+/// In half of the worlds with proxies, a transaction outlasts the wait.
+fn proxy_wait(dice: &mut Dice) -> u64 {
+    let longest = u64::try_from(ha::PROXY_QUIET_TIMEOUT.as_nanos()).unwrap_or(u64::MAX);
+    dice.between(1, 2 * longest).min(longest)
+}
+
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
     let mut world = World::new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
@@ -122,6 +130,9 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
             member.settings.mode = DurabilityMode::Async;
             member.settings.max_lag_bytes = lag;
         }
+    }
+    if kind.proxies {
+        world.proxy_wait = proxy_wait(&mut world.dice);
     }
     world.start_operator();
     world.queue.push(FAULT_PHASE, Event::Calm);

@@ -223,6 +223,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.api.hidden = Some(Hidden::Missing);
             world.api.place = None;
         }
+        ["proxies", "never", "quiet"] => world.proxy_wait = ha::PROXY_QUIET_TIMEOUT.as_nanos().try_into()?,
         ["operator"] => world.start_operator(),
         ["record", "edited"] => world.api.hidden = Some(Hidden::Tampered),
         ["record", "restored", "epoch", epoch] => {

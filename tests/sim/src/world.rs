@@ -105,6 +105,8 @@ pub struct World {
     pub sparse: bool,
     /// Faults that will be injected when a certain event happens, such as a step of a promotion.
     pub(crate) triggers: BTreeMap<Moment, Trigger>,
+    /// How long session proxies delay the clean stop of a serving primary. Zero in a world without proxies.
+    pub(crate) proxy_wait: u64,
     pub(crate) ids: u64,
 }
 
@@ -204,6 +206,7 @@ impl World {
             digest: None,
             sparse: false,
             triggers: BTreeMap::new(),
+            proxy_wait: 0,
             ids: 0,
             dice,
         };

@@ -9,13 +9,13 @@ use sim::{SeedKind, run::digest};
 
 const SEEDS: u64 = 2;
 const KINDS: [(SeedKind, &[&str]); 3] = [
-    (SeedKind { faults: true, asynchronous: false, focus: &[] }, &[]),
+    (SeedKind { faults: true, asynchronous: false, proxies: false, focus: &[] }, &[]),
     (
-        SeedKind { faults: true, asynchronous: false, focus: &["promotion", "change"] },
+        SeedKind { faults: true, asynchronous: false, proxies: false, focus: &["promotion", "change"] },
         &["--focus", "promotion,change"],
     ),
     (
-        SeedKind { faults: true, asynchronous: true, focus: &["renewal"] },
+        SeedKind { faults: true, asynchronous: true, proxies: false, focus: &["renewal"] },
         &["--asynchronous", "--focus", "renewal"],
     ),
 ];

@@ -18,6 +18,7 @@ use crate::{command, differential, end_to_end, images, servers, tidy};
 const SEEDS: &str = "2000";
 
 const ASYNCHRONOUS_SEEDS: &str = "1000";
+const PROXY_SEEDS: &str = "100";
 /// The layer `sim` also runs this many new seeds each time, so that CI covers more seeds over time. These
 /// seeds run with both synchronous and asynchronous replication.
 const FRESH_SEEDS: &str = "100";
@@ -66,11 +67,13 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     }
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().to_string();
     println!("fresh seeds begin at {fresh}; whichever fails is printed with the command that replays it");
-    let runs: [&[&str]; 12] = [
+    let runs: [&[&str]; 14] = [
         &["--seeds", SEEDS],
         &["--asynchronous", "--seeds", ASYNCHRONOUS_SEEDS],
         &["--seeds", FRESH_SEEDS, "--from", &fresh],
         &["--asynchronous", "--seeds", FRESH_SEEDS, "--from", &fresh],
+        &["--proxies", "--seeds", PROXY_SEEDS],
+        &["--proxies", "--asynchronous", "--seeds", PROXY_SEEDS],
         &["--mutations", "--check"],
         &["--exhaustive"],
         &["--exhaustive", "--mutations"],
