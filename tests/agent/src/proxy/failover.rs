@@ -50,7 +50,7 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
     eventually("the end of a terminated session", async || Ok(terminated.is_closed())).await?;
     ensure!(terminated.last_error("SELECT 1").await? == "57P01");
 
-    let (reading, writing) = (cluster.client().await?, cluster.client().await?);
+    let (reader, writer) = (cluster.client().await?, cluster.client().await?);
     let committing = session(cluster, &["BEGIN", "INSERT INTO slow_commit VALUES (1)"]).await?;
     let kill = async {
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event IN ('PgSleep', 'relation')";
@@ -58,13 +58,16 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
         cluster.kill_leader();
         Ok(())
     };
-    let (read, write, commit, ()) = tokio::try_join!(
-        reading.text("SELECT x FROM locked"),
-        writing.last_error("INSERT INTO rows SELECT 2 FROM pg_sleep(600)"),
+    let (selected, inserted, committed, ()) = tokio::try_join!(
+        reader.text("SELECT x FROM locked"),
+        writer.last_error("INSERT INTO rows SELECT 2 FROM pg_sleep(600)"),
         committing.last_error("COMMIT"),
         kill,
     )?;
-    ensure!([&read, &write, &commit] == ["7", "08007", "08007"], "{read}, {write}, {commit}");
+    ensure!(
+        [&selected, &inserted, &committed] == ["7", "08007", "08007"],
+        "{selected}, {inserted}, {committed}"
+    );
 
     ensure!(psql.line(server).await? == on("pg-1"));
     ensure!(carried.text(STATE).await? == "reader 7MB a");

@@ -60,13 +60,13 @@ pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Resu
         tls: true,
         client_first_bare: "n=,r=abc".to_owned(),
     };
-    let (mut begun, mut deferred) = (Vec::new(), 0);
-    while begun.len() < MORE_THAN_THE_LIMIT {
+    let (mut challenged, mut deferred) = (Vec::new(), 0);
+    while challenged.len() < MORE_THAN_THE_LIMIT {
         (0..AT_ONCE).try_for_each(|_| proxy.send(begin("app")))?;
         proxy.send(Request::ConfirmRun(run))?;
         for _ in 0..=AT_ONCE {
             match proxy.next_reply().await? {
-                (id, Reply::Challenge { .. }) => begun.push(id),
+                (id, Reply::Challenge { .. }) => challenged.push(id),
                 (id, Reply::Unavailable) if id != proxy.last_id => deferred += 1,
                 (id, Reply::Confirmed) if id == proxy.last_id => {}
                 other => anyhow::bail!("{other:?}"),
@@ -75,7 +75,7 @@ pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Resu
     }
     ensure!(deferred > 0, "the agent queued {AT_ONCE} requests");
     let finish = |login| Request::FinishLogin { login, client_final: "c=biws,r=abc,p=AAAA".to_owned() };
-    let (oldest, newest) = (begun[0], begun[begun.len() - 1]);
+    let (oldest, newest) = (challenged[0], challenged[challenged.len() - 1]);
     for (request, expected) in [
         (finish(oldest), "53300"),
         (finish(newest), "28P01"),
