@@ -18,7 +18,7 @@ use crate::agents::Target;
 use crate::limits::SessionSlot;
 use crate::process::Proxy;
 use crate::relay::Relay;
-use crate::server::{Credentials, LoggedIn, LoginError};
+use crate::server::{Backoff, Credentials, LoggedIn, LoginError};
 use crate::{cancel, stream};
 use connection::Connection;
 use refusal::Refusal;
@@ -127,8 +127,13 @@ async fn log_in(
     if proxy.limits.is_full() {
         return Err(full);
     }
-    let mut hold = Hold { proxy, deadline: Instant::now() + proxy.flags.hold_timeout, obstacle: None };
+    let _awaited_by_drain = Rc::clone(&proxy.begun_logins);
+    let deadline = Instant::now() + proxy.flags.hold_timeout;
+    let mut hold = Hold { proxy, deadline, backoff: Backoff::default(), obstacle: None };
     let (keys, accepted) = authentication::authenticate(&mut hold, connection, &startup).await?;
+    if !proxy.admits_clients.get() {
+        return Err(Refusal::Terminating);
+    }
     let slot = proxy.limits.admit(slot).ok_or(full)?;
     connection.send(&accepted).await?;
     let credentials = Credentials { startup, keys };
@@ -137,7 +142,7 @@ async fn log_in(
         match hold.attempt(&target, proxy.servers.log_in(&target, &credentials)).await {
             Some(Ok(server)) => return Ok(Box::new(Admission { slot, credentials, server })),
             Some(Err(error)) if proxy.servers.may_pass(&error, &target) => {
-                hold.obstacle = Some(telemetry::report(&error))
+                hold.obstacle = Some(telemetry::report(&error));
             }
             Some(Err(LoginError::Refused(error))) => return Err(Refusal::ByServer(error)),
             Some(Err(error)) => return Err(Refusal::Unsupported("28000", error.to_string())),
@@ -172,6 +177,7 @@ fn begin_session(
 struct Hold<'a> {
     proxy: &'a Proxy,
     deadline: Instant,
+    backoff: Backoff,
     /// Why the last attempt failed.
     obstacle: Option<String>,
 }
@@ -195,7 +201,7 @@ impl Hold<'_> {
         if Instant::now() >= self.deadline {
             return Err(Refusal::NoPrimary(self.obstacle.take()));
         }
-        tokio::time::sleep(crate::server::RETRY_PAUSE).await;
+        self.backoff.pause(&self.proxy.agents).await;
         Ok(())
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct Proxy {
     pub(crate) sessions: Sessions,
     pub(crate) buffers: Buffers,
     pub(crate) admits_clients: Cell<bool>,
+    /// Each login holds a reference from its startup message on.
+    pub(crate) begun_logins: Rc<()>,
     /// The sessions count their time from here.
     pub(crate) started: Instant,
 }
@@ -68,6 +70,7 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
         sessions: Sessions::default(),
         buffers: Buffers::default(),
         admits_clients: Cell::new(true),
+        begun_logins: Rc::default(),
         started: Instant::now(),
         flags,
         metrics,
@@ -109,14 +112,14 @@ async fn announce_primaries(proxy: Rc<Proxy>) {
     }
 }
 
-/// Leaves the Service, and returns when the last session has ended.
+/// Leaves the Service, and returns when the last session and the last login have ended.
 async fn drain(proxy: &Proxy) {
     proxy.metrics.terminating.set(1);
     proxy.agents.stop_serving();
     sleep(ROUTE_DELAY).await;
     proxy.admits_clients.set(false);
     // A login that was admitted can become a session at any time, so this looks again and again.
-    while proxy.limits.sessions() > 0 {
+    while proxy.limits.sessions() > 0 || Rc::strong_count(&proxy.begun_logins) > 1 {
         let sessions = proxy.sessions.all();
         let count = u32::try_from(sessions.len()).unwrap_or(u32::MAX).max(1);
         let pause = DRAIN_PAUSE.min(proxy.flags.drain_timeout / 4 / count);

@@ -259,11 +259,17 @@ impl Relay {
     fn cancel_on_server(&mut self) {
         let Server::Attached(server) = &self.server else { return };
         let tls = (server.name.clone(), self.proxy.certificates.current().to_postgres.clone());
-        let (request, canceller) =
-            (cancel::send(server.address, Some(tls), server.key.request()), self.canceller.take());
+        let request = cancel::send(server.address, Some(tls), server.key.request());
+        let canceller = self.canceller.take();
         spawn_local(async move {
-            request.await;
-            drop(canceller);
+            // The request ends with the client's cancel connection, so the limit of logins bounds both.
+            match canceller {
+                Some(mut canceller) => tokio::select! {
+                    _ = request => {}
+                    () = canceller.closed() => {}
+                },
+                None => _ = request.await,
+            }
         });
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod scram;
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,18 +15,19 @@ use session::message::error_field;
 use session::startup::{CancelKey, Startup};
 use session::{Login, RunId};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::agents::{Agents, Target};
 use crate::certificates::Certificates;
 use crate::metrics::Metrics;
 use crate::stream::Stream;
 
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-const MAX_RETRY_PAUSE: Duration = Duration::from_millis(250);
+const MIN_RETRY_PAUSE: Duration = Duration::from_millis(20);
+const MAX_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How many sessions log in to a new primary at once.
 const ATTACHING_AT_ONCE: usize = 16;
-/// After this time, a login that hangs gives its turn to another session.
+/// After this time, a slow login lets another one begin, so that a few cannot hold up all sessions.
+const ATTACH_TURN: Duration = Duration::from_millis(500);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The agent announces an open run when it has signalled PostgreSQL, which then needs a moment to reload.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
@@ -132,20 +134,38 @@ impl Servers {
 
     /// Logs a session in to `run`, and tries again while that can help. The error is the reason for the client.
     pub(crate) async fn attach(&self, run: RunId, credentials: &Credentials) -> Result<LoggedIn, String> {
-        let mut pause = RETRY_PAUSE;
+        let mut backoff = Backoff::default();
         loop {
             let target = self.agents.wait_for_target(|target| target.id == run && target.is_open()).await;
             let turn = self.attaching.acquire().await;
-            match timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials)).await {
+            if self.agents.primary() != Some(target.primary()) {
+                continue;
+            }
+            let mut attempt = pin!(timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials)));
+            let early = timeout(ATTACH_TURN, &mut attempt).await;
+            drop(turn);
+            match if let Ok(outcome) = early { outcome } else { attempt.await } {
                 Ok(Ok(server)) => return Ok(server),
                 // A connection slot can become free while the request is held.
                 Ok(Err(error)) if !self.may_pass(&error, &target) && error.sqlstate() != Some(b"53300") => {
                     return Err(error.to_string());
                 }
-                _ => drop(turn),
+                _ => backoff.pause(&self.agents).await,
             }
-            sleep(pause).await;
-            pause = MAX_RETRY_PAUSE.min(pause * 2);
+        }
+    }
+}
+
+/// The pauses between the attempts of one login.
+#[derive(Default)]
+pub(crate) struct Backoff(Duration);
+
+impl Backoff {
+    /// Each pause is twice as long as the last. News of the primary ends it, and makes the next one short.
+    pub(crate) async fn pause(&mut self, agents: &Agents) {
+        self.0 = (self.0 * 2).clamp(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE);
+        if timeout(self.0, agents.watch_target().changed()).await.is_ok() {
+            self.0 = Duration::ZERO;
         }
     }
 }

@@ -104,7 +104,11 @@ async fn log_in_despite(
         ensure!(is_expected || answers.error_text().contains("holdTimeout"), "{answers:?}");
         Ok(is_expected)
     })
-    .await
+    .await?;
+    let logins = metric(&proxy, "logins_total{result=\"no_primary\"}").await?;
+    let failures = metric(&proxy, "server_login_failures_total").await?;
+    ensure!(failures <= 15 * logins.max(1), "{failures} attempts for {logins} logins within their 2 s");
+    Ok(())
 }
 
 async fn relay(

@@ -13,7 +13,7 @@ use crate::proxy::fixture::{LocalProxy, ProxiedCluster, eventually};
 
 pub(in crate::proxy) async fn refusals_harm_no_other_session(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start_leader().await?;
-    let proxy = cluster.start_proxy(0, &[]).await?;
+    let proxy = cluster.start_proxy(0, &["--login-timeout-ms=600000"]).await?;
     let mut bystander = RawClient::logged_in(cluster, proxy.address, Security::Tls).await?;
     bad_input(cluster).await.context("bad input")?;
     for security in [Security::Plain, Security::Tls] {
@@ -154,6 +154,9 @@ async fn termination(cluster: &ProxiedCluster, mut idle: RawClient) -> Result<()
     let (proxy, admin) = (cluster.proxy(0), cluster.admin().await?);
     let mut working = RawClient::logged_in(cluster, proxy.address, Security::Plain).await?;
     working.run("BEGIN; CREATE TABLE kept (); SAVEPOINT s").await?;
+    let mut late = RawClient::connect(cluster, proxy.address, Security::Plain).await?;
+    late.send(&startup(V3_0, &[])).await?;
+    working.run("SELECT 1").await?;
     terminate(&proxy)?;
     eventually("an unready proxy", async || Ok(http_status(&proxy, "/readyz").await? == 503)).await?;
     ensure!(idle.read_to_end().await?.sqlstate() == "57P01");
@@ -167,6 +170,10 @@ async fn termination(cluster: &ProxiedCluster, mut idle: RawClient) -> Result<()
     working.run("COMMIT").await?;
     ensure!(working.read_to_end().await?.sqlstate() == "57P01");
     ensure!(admin.text("SELECT count(*) FROM kept").await? == "0");
+    drop((idle, working));
+    eventually("no sessions", async || Ok(metric(&proxy, "sessions").await? == 0)).await?;
+    let refusal = late.authenticate().await?;
+    ensure!(refusal.sqlstate() == "57P03", "an unfinished login: {refusal:?}");
     wait_for_exit(&proxy).await?;
 
     let proxy = cluster.start_proxy(1, &["--drain-timeout-ms=100"]).await?;
