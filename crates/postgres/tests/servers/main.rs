@@ -19,6 +19,7 @@ mod passwords;
 mod planned_stop;
 mod planted_files;
 mod proxied_login;
+mod proxy_certificate;
 mod rejecting_standby;
 mod restored;
 mod roles;
