@@ -165,8 +165,7 @@ async fn apply_desired(
         .await
         .map_err(ApplyError::failed_to("ask the cluster that is being restored for its WAL position"))?;
     let proxy_error = results.changes.proxy_error.take();
-    results.proxy_problem =
-        proxy_error.as_ref().filter(|error| !error.is_conflict()).map(ApplyError::message);
+    results.proxy_problem = proxy_error.as_ref().filter(|error| error.is_lasting()).map(ApplyError::message);
     results.changes.storage_error.take().or(proxy_error).map_or(Ok(()), Err)
 }
 

@@ -18,7 +18,7 @@ use kube::ResourceExt as _;
 
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, facts::is_bound, proxy::ObservedProxy},
+    dereference::{ObservedCluster, facts::is_bound},
     ownership::owner_reference,
 };
 
@@ -58,7 +58,7 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
         check_storage_class(observed).and_then(|()| validate_or_keep_template(observed, defaults, &earlier));
     let cluster = cluster.map(|cluster| ValidatedCluster {
         volume_size: observed.new_volume_size(),
-        has_proxy: cluster.has_proxy || observed.objects.proxy.as_ref().is_some_and(ObservedProxy::may_run),
+        has_proxy: cluster.has_proxy || proxy::is_draining(observed),
         ..cluster
     });
     let choices = cluster.as_ref().map_or(earlier.choices.as_ref(), |cluster| Some(&cluster.choices));

@@ -30,6 +30,11 @@ pub struct Services {
 }
 
 impl Services {
+    /// Whether the write or the read Service of `cluster` is called `name`.
+    pub fn has_name(&self, cluster: &str, name: &str) -> bool {
+        self.write_name(cluster) == name || self.read_name(cluster) == name
+    }
+
     /// The name of the Service that routes to the primary.
     pub fn write_name(&self, cluster: &str) -> String {
         self.write.name.clone().unwrap_or_else(|| names::write_service(cluster))

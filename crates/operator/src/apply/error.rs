@@ -86,6 +86,11 @@ impl ApplyError {
         Some((reason, self.message()))
     }
 
+    /// Whether a retry cannot help until a user corrects the spec, a policy or the operator's rights.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.refusal().is_some() || self.call().is_some_and(|call| call.class() == ErrorClass::Denied)
+    }
+
     /// The error with the API server's answer, for a condition.
     pub(super) fn message(&self) -> String {
         self.call().map_or_else(|| self.to_string(), |call| format!("{self}: {}", call.message()))

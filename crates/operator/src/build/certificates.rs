@@ -56,6 +56,9 @@ pub fn build(
     members: &Acknowledgements,
     now: Timestamp,
 ) -> Result<Certificates, CertificateError> {
+    // The Secrets of a proxy that is being removed are no longer written, so no rotation may wait for them.
+    let proxy = cluster.spec.proxy.as_ref().map(|_| existing.proxy.clone()).unwrap_or_default();
+    let existing = &CertificateSecrets { proxy, ..existing.clone() };
     let leaves = leaves(cluster);
     let of_proxy = proxy::leaves(cluster);
     let (proxy_client, proxy_server) = (existing.proxy.client.as_ref(), existing.proxy.server.as_ref());

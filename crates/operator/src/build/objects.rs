@@ -63,7 +63,6 @@ pub fn build_objects(
     }
     backup::allow_secrets(&mut role, cluster);
     let has_policy = cluster.spec.network_policy.enabled;
-    let is_proxy_routed = existing.proxy.as_ref().is_some_and(|proxy| !proxy.routed.is_empty());
     let resized = |claim: &PersistentVolumeClaim| {
         resize::new_request(claim, cluster.spec.storage.size).map(|size| (claim.clone(), size))
     };
@@ -72,7 +71,7 @@ pub fn build_objects(
         role,
         role_binding: rbac::role_binding(cluster),
         superuser: secrets::superuser(cluster, existing.superuser.as_ref()),
-        app: secrets::app(cluster, existing.app.as_ref(), &certificates.bundle, is_proxy_routed),
+        app: secrets::app(cluster, existing.app.as_ref(), &certificates.bundle, existing.proxy.as_ref()),
         certificates,
         headless: services::headless(cluster),
         write: services::write(cluster),

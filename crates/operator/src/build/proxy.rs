@@ -49,10 +49,21 @@ pub fn build(cluster: &ValidatedCluster, observed: &ObservedObjects) -> Option<D
     Some(DesiredProxy {
         service: services::proxy(cluster),
         route: routes::route(&cluster.namespace, &cluster.name, name.clone(), cluster.owner.clone()),
-        service_account: rbac::named_account(cluster, name.clone()),
+        service_account: service_account(cluster),
         disruption_budget: disruption_budget::one_at_a_time(cluster, name, pods),
         deployment: cluster.members_support(Capability::Proxy).then(|| deployment(cluster, proxy, image)),
     })
+}
+
+/// Also has the pull secrets of `spec.podTemplate`. In the proxies' template, a change would replace them.
+fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
+    let mut account = rbac::named_account(cluster, names::proxy(&cluster.name));
+    let of_members =
+        cluster.pod_template.as_ref().and_then(|it| it.spec.as_ref()?.image_pull_secrets.clone());
+    if let Some(secrets) = of_members {
+        account.image_pull_secrets.get_or_insert_default().extend(secrets);
+    }
+    account
 }
 
 fn deployment(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> Deployment {

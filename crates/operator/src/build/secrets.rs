@@ -12,7 +12,7 @@ use k8s_openapi::{ByteString, api::core::v1::Secret};
 use rand::distr::{Alphanumeric, SampleString as _};
 
 use super::metadata;
-use crate::validate::cluster::ValidatedCluster;
+use crate::{dereference::proxy::ObservedProxy, validate::cluster::ValidatedCluster};
 
 /// 32 letters and digits give more than 190 bits, and need no escaping in a URI.
 const PASSWORD_LENGTH: usize = 32;
@@ -71,17 +71,18 @@ const PROXY_HOST: &str = "proxy-host";
 /// Encrypts without verifying the server. To verify it, a program must load the cluster's own CA, `ca.crt`.
 const SSL_MODE: &str = "require";
 
-/// `is_proxy_routed` says whether the session proxy's Service leads to a proxy.
 pub fn app(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,
     authority: &str,
-    is_proxy_routed: bool,
+    observed: Option<&ObservedProxy>,
 ) -> Secret {
     let password = kept_or_new(there);
     let init = &cluster.spec.bootstrap.init;
     let host_of = |service: String| names::service_host(&service, &cluster.namespace);
-    let proxy = cluster.spec.proxy.as_ref();
+    // Passwords must not be sent to the Service of another owner.
+    let proxy = cluster.spec.proxy.as_ref().filter(|_| !observed.is_some_and(|it| it.is_name_taken));
+    let is_proxy_routed = observed.is_some_and(|it| !it.routed.is_empty());
     let at_proxy = proxy.map(|proxy| Destination::proxy(host_of(names::proxy(&cluster.name)), proxy));
     // Applications that use the Secret already are sent to the proxy only once it serves.
     let before = there.and_then(|there| text(there, "host"));

@@ -9,7 +9,7 @@ use api::{
 };
 use k8s_openapi::api::{
     apps::v1::Deployment,
-    core::v1::{Pod, Secret},
+    core::v1::{Pod, Secret, Service},
 };
 use kube::ResourceExt as _;
 use kubernetes::{
@@ -17,7 +17,7 @@ use kubernetes::{
     endpoint_slices::{IpFamily, SliceState, slice_name},
 };
 
-use crate::ownership::is_owned_by;
+use crate::ownership::{has_cluster_label, is_owned_by};
 
 #[derive(Clone, Debug, Default)]
 pub struct ObservedProxy {
@@ -25,6 +25,8 @@ pub struct ObservedProxy {
     pub pods: Vec<Pod>,
     /// The UIDs of the pods that the proxy's Service routes to.
     pub routed: BTreeSet<String>,
+    /// Whether another owner has a Service with the proxy's name.
+    pub is_name_taken: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -54,9 +56,9 @@ pub(super) async fn read(
     slices: &BTreeMap<String, SliceState>,
 ) -> Result<Option<(ObservedProxy, ProxySecrets)>, CallError> {
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    let (proxy, services) = (names::proxy(&name), &cluster.spec.services);
+    let proxy = names::proxy(&name);
     // Without a proxy, a user may give its name to another Service.
-    let is_renamed = [services.write_name(&name), services.read_name(&name)].contains(&proxy);
+    let is_renamed = cluster.spec.services.has_name(&name, &proxy);
     let slices = [IpFamily::V4, IpFamily::V6].map(|family| slices.get(&slice_name(&proxy, family)));
     let slices: Vec<&SliceState> = slices.into_iter().flatten().filter(|_| !is_renamed).collect();
     let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
@@ -66,7 +68,8 @@ pub(super) async fn read(
     }
     let (selector, client, server) =
         (pod_selector(&name), names::proxy_client_secret(&name), names::proxy_server_secret(&name));
-    let (deployment, pods, client, server) = tokio::try_join!(
+    let (service, deployment, pods, client, server) = tokio::try_join!(
+        calls.get::<Service>(&namespace, &proxy),
         read_deployment(calls, cluster),
         calls.list::<Pod>(&namespace, &selector),
         calls.get::<Secret>(&namespace, &client),
@@ -76,7 +79,10 @@ pub(super) async fn read(
         slices.iter().flat_map(|slice| &slice.endpoints).filter_map(|(uid, _)| uid.clone()).collect();
     let is_own = |secret: &Secret| is_owned_by(secret, cluster.metadata.uid.as_deref());
     let secrets = ProxySecrets { client: client.filter(is_own), server: server.filter(is_own) };
-    Ok(Some((ObservedProxy { deployment, pods, routed }, secrets)))
+    let is_name_taken = service.is_some_and(|it| {
+        !is_owned_by(&it, cluster.metadata.uid.as_deref()) && !has_cluster_label(&it, &name)
+    });
+    Ok(Some((ObservedProxy { deployment, pods, routed, is_name_taken }, secrets)))
 }
 
 /// Ignores a Deployment of another owner.

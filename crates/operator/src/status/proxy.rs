@@ -79,8 +79,9 @@ pub(super) fn proxy_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> 
 /// Deployment, which is not watched, cannot create a pod.
 pub(super) fn is_unsettled(observed: &ObservedCluster) -> bool {
     let spec = &observed.cluster.spec;
-    let Some(proxy) = &observed.objects.proxy else { return false };
-    let Some(wanted) = &spec.proxy else { return true };
+    let Some((proxy, wanted)) = observed.objects.proxy.as_ref().zip(spec.proxy.as_ref()) else {
+        return false;
+    };
     let updated = proxy.deployment.as_ref().and_then(|deployment| {
         let status = deployment.status.as_ref()?;
         status.updated_replicas.filter(|_| status.observed_generation == deployment.metadata.generation)
@@ -90,13 +91,18 @@ pub(super) fn is_unsettled(observed: &ObservedCluster) -> bool {
         .status
         .as_ref()
         .is_some_and(|it| it.observed_generation == observed.cluster.metadata.generation);
-    let is_settled =
-        is_applied && updated == Some(wanted.replicas) && proxy.pods.iter().all(|pod| is_serving(proxy, pod));
-    spec.instances > 0 && !is_settled
+    let is_settled = is_applied
+        && updated == Some(wanted.replicas)
+        && proxy.pods.iter().all(|pod| is_serving(proxy, pod) || is_ending(pod));
+    spec.instances > 0 && !spec.paused && !is_settled
+}
+
+fn is_ending(pod: &Pod) -> bool {
+    PodFacts::of(pod).is_none_or(|pod| pod.terminating || pod.finished)
 }
 
 fn is_ready(pod: &Pod) -> bool {
-    PodFacts::of(pod).is_some_and(|pod| pod.ready == Some(true) && !pod.terminating && !pod.finished)
+    !is_ending(pod) && PodFacts::of(pod).is_some_and(|pod| pod.ready == Some(true))
 }
 
 fn is_serving(proxy: &ObservedProxy, pod: &Pod) -> bool {
@@ -112,10 +118,7 @@ fn find_obstacle(observed: &ObservedCluster, proxy: &ObservedProxy) -> Option<St
             "Kubernetes does not create a pod: {why}; correct spec.proxy, or the quota or policy that refuses it"
         ));
     }
-    let is_awaited = |pod: &&Pod| {
-        PodFacts::of(pod).is_some_and(|it| it.ready != Some(true) && !it.terminating && !it.finished)
-    };
-    proxy.pods.iter().filter(is_awaited).find_map(|pod| {
+    proxy.pods.iter().filter(|pod| !is_ending(pod) && !is_ready(pod)).find_map(|pod| {
         let age = Duration::try_from(observed.now.duration_since(pod.creation_timestamp()?.0)).ok()?;
         let obstacle = PodObstacle::find(pod, age, &observed.objects).map(|it| it.why().to_owned());
         let is_cut_off = age >= REPORTED_AFTER && pod_phase(pod) == Some("Running") && observed.facts.writable;

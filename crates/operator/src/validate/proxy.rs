@@ -5,8 +5,10 @@ use api::{
     names::{self, ports},
 };
 use k8s_openapi::api::core::v1::{Container, PodTemplateSpec};
+use kube::ResourceExt as _;
 
 use super::refusal::SpecRefusal;
+use crate::dereference::{ObservedCluster, proxy::ObservedProxy};
 
 pub(super) fn find_refusals(
     cluster: &str,
@@ -17,13 +19,21 @@ pub(super) fn find_refusals(
         return Vec::new();
     }
     let name = names::proxy(cluster);
-    let is_taken = [spec.services.write_name(cluster), spec.services.read_name(cluster)].contains(&name);
+    let is_taken = spec.services.has_name(cluster, &name);
     let pod = pod_template.and_then(|template| template.spec.as_ref());
     let containers =
         pod.into_iter().flat_map(|pod| pod.containers.iter().chain(pod.init_containers.iter().flatten()));
     let sidecars = containers.filter(|container| container.name != names::CONTAINER && has_port(container));
     let sidecars = sidecars.map(|container| SpecRefusal::ProxyPort { container: container.name.clone() });
     sidecars.chain(is_taken.then_some(SpecRefusal::ServiceName { name })).collect()
+}
+
+/// Whether proxies of an earlier spec still need the members. They lose them if the spec has given their
+/// Service's name to another Service, because the leader cannot route one Service in two ways.
+pub(super) fn is_draining(observed: &ObservedCluster) -> bool {
+    let name = observed.cluster.name_any();
+    observed.objects.proxy.as_ref().is_some_and(ObservedProxy::may_run)
+        && !observed.cluster.spec.services.has_name(&name, &names::proxy(&name))
 }
 
 fn has_port(container: &Container) -> bool {

@@ -194,9 +194,9 @@ fn passwords_and_uris_of_the_application() {
         data: Some(secrets::bytes([("password", "p/w".to_owned())])),
         ..Secret::default()
     };
-    let secret = secrets::app(&minimal(), Some(&there), "CA", false);
+    let secret = secrets::app(&minimal(), Some(&there), "CA", None);
     assert_eq!(secret.metadata.resource_version.as_deref(), Some("7"), "the write has a precondition");
-    assert_eq!(secrets::app(&minimal(), None, "CA", false).metadata.resource_version, None);
+    assert_eq!(secrets::app(&minimal(), None, "CA", None).metadata.resource_version, None);
     let text = |key: &str| secrets::text(&secret, key).unwrap();
     assert_eq!(text("host"), "pg-pgwrite.shop.svc");
     let uri = "postgresql://app:p%2Fw@pg-pgwrite.shop.svc:5432/app?sslmode=require";
@@ -220,7 +220,7 @@ fn passwords_and_uris_of_the_application() {
 #[test]
 fn the_application_finds_every_part_under_the_names_that_tools_expect() {
     let there = Secret { data: Some(secrets::bytes([("password", "p/w".to_owned())])), ..Secret::default() };
-    let secret = secrets::app(&minimal(), Some(&there), "CA", false);
+    let secret = secrets::app(&minimal(), Some(&there), "CA", None);
     let text =
         |key: &str| secrets::text(&secret, key).unwrap_or_else(|| panic!("the app Secret has no {key}"));
     for (keys, value) in [

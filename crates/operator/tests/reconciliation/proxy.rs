@@ -67,7 +67,8 @@ fn k12_only_a_proved_agent_image_or_the_proxy_s_own_fields_replace_proxies() {
         (defaults(), Defaults { agent_image: "registry.test/matriarch:2".to_owned(), ..defaults() });
     let before = template(PROXY, &running, &now);
     assert_eq!(template(PROXY, &running, &next), before, "a new operator");
-    let edits = "  proxy: {replicas: 5, default: true}\n  image: registry.test/postgres:17.9\n";
+    let edits = "  proxy: {replicas: 5, default: true}\n  image: registry.test/postgres:17.9\n  imagePullPolicy: Always\n  \
+        podTemplate: {spec: {imagePullSecrets: [{name: mine}]}}";
     assert_eq!(template(edits, &running, &now), before);
     assert_ne!(template("  proxy: {holdTimeout: 5s}", &running, &now), before);
 
@@ -114,6 +115,17 @@ fn a_name_or_port_that_is_in_use_is_refused_only_with_a_proxy() {
 }
 
 #[test]
+fn a_draining_proxy_gives_up_a_name_that_the_write_service_takes() {
+    let draining =
+        ObservedProxy { deployment: deployment(PROXY, &nothing(), &defaults()), ..ObservedProxy::default() };
+    let objects = ObservedObjects { proxy: Some(draining), ..nothing() };
+    for (spec, has_proxy) in [("", true), ("  services: {write: {name: pg-pgproxy}}", false)] {
+        let observed = observed_at(Timestamp::now(), &with_spec(spec), &objects);
+        assert_eq!(validate(&observed, &defaults()).cluster.unwrap().has_proxy, has_proxy);
+    }
+}
+
+#[test]
 fn only_proxies_reach_their_port() {
     let policy = network_policy::build(&accepted(PROXY), &OperatorPods::default());
     let rules = serde_json::to_value(policy.spec.unwrap().ingress).unwrap();
@@ -140,17 +152,18 @@ fn the_ordinary_keys_move_to_a_default_proxy_once_it_serves() {
     let (plain, beside) = (accepted(""), accepted(PROXY));
     let default = accepted("  proxy: {default: true, holdTimeout: 9500ms}");
     let key = |secret: &Secret, key| text(secret, key).unwrap_or_default();
-    let direct = secrets::app(&plain, None, "CA", false);
-    let both = secrets::app(&beside, Some(&direct), "CA", true);
+    let routed = ObservedProxy { routed: ["u".to_owned()].into(), ..ObservedProxy::default() };
+    let direct = secrets::app(&plain, None, "CA", None);
+    let both = secrets::app(&beside, Some(&direct), "CA", Some(&routed));
     assert_eq!(key(&both, "libpq-uri"), key(&direct, "libpq-uri"));
     assert!(
         key(&both, "proxy-libpq-uri")
             .contains("@pg-pgproxy.shop.svc:5432/app?sslmode=require&connect_timeout=32&")
     );
 
-    assert!(!secrets::names_proxy(&secrets::app(&default, Some(&direct), "CA", false)));
-    assert!(secrets::names_proxy(&secrets::app(&default, None, "CA", false)), "nobody uses a new Secret yet");
-    let moved = secrets::app(&default, Some(&direct), "CA", true);
+    assert!(!secrets::names_proxy(&secrets::app(&default, Some(&direct), "CA", None)));
+    assert!(secrets::names_proxy(&secrets::app(&default, None, "CA", None)), "nobody uses a new Secret yet");
+    let moved = secrets::app(&default, Some(&direct), "CA", Some(&routed));
     for (ordinary, of_proxy) in
         [("PGHOST", "proxy-host"), ("DATABASE_URL", "proxy-uri"), ("jdbc-url", "proxy-jdbc-uri")]
     {
@@ -159,8 +172,8 @@ fn the_ordinary_keys_move_to_a_default_proxy_once_it_serves() {
         );
     }
     assert_eq!(key(&moved, "PGCONNECT_TIMEOUT"), "15");
-    assert_eq!(secrets::app(&default, Some(&moved), "CA", false).data, moved.data, "an outage moves nothing");
-    assert_eq!(secrets::app(&plain, Some(&moved), "CA", true).data, direct.data);
+    assert_eq!(secrets::app(&default, Some(&moved), "CA", None).data, moved.data, "an outage moves nothing");
+    assert_eq!(secrets::app(&plain, Some(&moved), "CA", Some(&routed)).data, direct.data);
 
     // The Secret of a PostgresRole is made from this one.
     let address = ClusterAddress::from_app_secret(&moved, default.spec.proxy.as_ref()).unwrap();
@@ -199,7 +212,8 @@ fn the_condition_says_what_is_missing() {
         let pods = vec![parse(json!({"metadata": metadata, "status": pod}))];
         let deployment =
             deployment(PROXY, &nothing(), &defaults()).map(|it| Deployment { status: parse(status), ..it });
-        let proxy = Some(ObservedProxy { deployment, pods, routed: ["u".to_owned()].into() });
+        let proxy =
+            Some(ObservedProxy { deployment, pods, routed: ["u".to_owned()].into(), is_name_taken: false });
         condition(spec, &ObservedObjects { proxy, ..with_data(rolled_out(&accepted(""))) })
     };
     let ready = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});

@@ -169,7 +169,7 @@ fn passwords_stay() {
         let sample = folder.join("secret-app.json");
         let app: Secret = read(&sample);
         let authority = secrets::text(&app, "ca.crt").unwrap();
-        let today = secrets::app(&cluster, Some(&app), &authority, false);
+        let today = secrets::app(&cluster, Some(&app), &authority, None);
         let released = app.data.as_ref().unwrap().keys();
         let same: Vec<String> =
             released.filter(|key| !key.ends_with("uri")).map(|key| format!("/data/{key}")).collect();

@@ -379,6 +379,8 @@ fn k10_proxies_have_time_to_read_a_new_authority_and_then_their_new_certificates
         world.now += SignedDuration::from_hours(1);
     }
     assert_eq!(world.signer(), old, "the proxies' Secret lacks the new authority");
+    assert_eq!(world.published_at(), None, "waiting for it writes nothing");
+    world.reconcile();
     world.reconcile();
     assert_eq!(trusted(&of_proxy(&world, "postgres-ca.crt")).len(), 2);
     world.now += SignedDuration::from_secs(120);

@@ -146,6 +146,7 @@ async fn a_proxy_that_cannot_be_made_is_reported_and_the_members_are_still_manag
     world.edit("pg", json!({"proxy": {}, "instances": 2})).await;
     world.wait_for_condition("pg", READY, "False", &["Service pg-pgproxy belongs to another owner"]).await;
     world.wait_for_object(&world::POD, "pg-1").await;
+    assert_eq!(app_key(&world, "proxy-uri").await, "");
     assert!(world.get(&world::DEPLOYMENT, PROXY).await.is_none());
     world.edit("pg", json!({"proxy": null})).await;
     world.wait_for_condition("pg", READY, "", &[]).await;

@@ -69,6 +69,8 @@ pub(super) struct Authorities {
     /// Members that the rotation does not wait for, although they have not acknowledged the bundle. The user
     /// lists them in the annotation `rotate-ca-without`.
     left_behind: BTreeSet<String>,
+    /// Whether the proxies' Secret lacks the published bundle, so that their time to read it cannot begin.
+    is_proxy_behind: bool,
     pub(super) progress: RotationProgress,
 }
 
@@ -102,7 +104,6 @@ pub(super) fn rotate(
     let published_at = stored.and_then(|secret| annotation(secret, PUBLISHED_AT));
     // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.
     let published_at = published_at.and_then(|at| at.parse::<Timestamp>().ok()).filter(|at| *at <= now);
-    let published_at = published_at.filter(|_| !proxy::lacks_bundle(existing));
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
     // A member is *silent* if it has not acknowledged the bundle. The rotation skips the silent members that
@@ -146,6 +147,7 @@ pub(super) fn rotate(
         bundle: before,
         trusted,
         left_behind,
+        is_proxy_behind: proxy::lacks_bundle(existing),
         progress: RotationProgress::default(),
     };
     match step {
@@ -237,6 +239,13 @@ fn wait_for_clients(
     authorities: &mut Authorities,
     now: Timestamp,
 ) -> Option<String> {
+    if authorities.is_proxy_behind {
+        authorities.published_at = None;
+        let secret = api::names::proxy_client_secret(&cluster.name);
+        return Some(format!(
+            "the Secret {secret} lacks the new certificate authority; see the condition ProxyReady"
+        ));
+    }
     let published_at = *authorities.published_at.get_or_insert(now);
     let from = published_at.saturating_add(TIME_FOR_CLIENTS).unwrap_or(Timestamp::MAX);
     (now < from).then(|| {

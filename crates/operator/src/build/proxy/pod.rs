@@ -41,7 +41,6 @@ pub(super) fn template(cluster: &ValidatedCluster, proxy: &api::Proxy, image: St
     let scheduling = proxy.scheduling.clone().unwrap_or_default();
     let mut affinity: Affinity = scheduling.affinity.unwrap_or_default();
     affinity.pod_anti_affinity.get_or_insert_with(|| default_anti_affinity(cluster));
-    let of_members = cluster.pod_template.as_ref().and_then(|template| template.spec.as_ref());
     let pod = PodSpec {
         service_account_name: Some(names::proxy(&cluster.name)),
         automount_service_account_token: Some(false),
@@ -56,7 +55,6 @@ pub(super) fn template(cluster: &ValidatedCluster, proxy: &api::Proxy, image: St
             }),
             ..PodSecurityContext::default()
         }),
-        image_pull_secrets: of_members.and_then(|pod| pod.image_pull_secrets.clone()),
         containers: vec![container(cluster, proxy, image)],
         volumes: Some(vec![
             secret_volume(AGENT_TLS.0, names::proxy_client_secret(&cluster.name)),
@@ -102,7 +100,7 @@ fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> C
     Container {
         name: "proxy".to_owned(),
         image: Some(image),
-        image_pull_policy: Some(cluster.spec.image_pull_policy.as_str().to_owned()),
+        image_pull_policy: Some("IfNotPresent".to_owned()),
         command: Some(vec![
             paths::PROXY_IN_IMAGE.to_owned(),
             format!("--cluster-uid={}", cluster.uid),
