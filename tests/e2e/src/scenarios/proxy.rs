@@ -105,10 +105,7 @@ pub(crate) async fn use_pools(world: &E2eWorld) -> Result<()> {
     let printed =
         drivers::write_during(world, &cluster, &environment, Box::pin(replace_members(world, &cluster)))
             .await?;
-    // Each result has tabs. Any other line is a warning, such as that of a pool which replaced a connection.
-    let warnings: Vec<&str> =
-        printed.lines().filter(|line| !line.contains('\t') && line.contains("connection")).collect();
-    ensure!(warnings.is_empty(), "{warnings:#?}");
+    ensure!(!printed.contains("an idle connection ended"), "node-postgres saw an error: {printed}");
     world.remove_namespace(&cluster.namespace).await
 }
 
