@@ -84,7 +84,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
     let may_resume =
         client.answers.iter().any(|answer| answer.sqlstate().is_some_and(|code| SURVIVABLE.contains(&code)));
     let (mut errors, mut uses_unknown_name) = (Vec::new(), false);
-    let (mut has_executed, mut was_refused) = (false, false);
+    let may_lose_block = SURVIVABLE.iter().any(|code| evidence.allowed.contains(code));
     for (index, act) in client.acts.iter().enumerate() {
         let message = match act {
             Act::Sent(message) => message,
@@ -97,10 +97,10 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
         let acknowledged = store.ledger.len();
         let mut expected = direct.answer(message, &mut store);
         uses_unknown_name |= expected.iter().any(names_nothing);
-        has_executed |= matches!(message.tag, b'Q' | b'E');
-        // A request without a statement may already show that the block is lost.
-        if !has_executed
-            && evidence.allowed.contains("40001")
+
+        // A Sync may already show that the block is lost. The next statement must still get its 40001.
+        if may_lose_block
+            && message.tag == b'S'
             && expected == [ready("T")]
             && answers.peek() == Some(&ready("E"))
         {
@@ -129,7 +129,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
                 evidence.allowed
             );
             errors.push(sqlstate.to_owned());
-            was_refused = true;
+
             let executed;
             (direct, store, executed) = before;
             if sqlstate == "40001" {
@@ -141,9 +141,9 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
             ensure!(answers.take(&expected), "got {} instead of {}", list(answers.rest), list(&expected));
         }
         if expected.last().is_some_and(|last| last.tag == b'Z') {
-            (uses_unknown_name, has_executed) = (false, false);
+            uses_unknown_name = false;
             // Until it has a server again, the proxy does not know what a lost `SET LOCAL` had hidden.
-            if std::mem::take(&mut was_refused) {
+            if may_lose_block && expected.last() == Some(&ready("E")) {
                 continue;
             }
             for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version")

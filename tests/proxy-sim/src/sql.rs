@@ -291,9 +291,13 @@ impl Sql {
     /// Whether the design's section 6 lets it make a session dirty.
     pub fn dirties(&self, in_block: bool) -> bool {
         match self {
-            Self::SetConfig { .. } | Self::Execute(_) | Self::Lock | Self::Unlock => true,
-            // Only a census tells whether this was the last one.
-            Self::CloseCursor { all: false } | Self::Unlisten { all: false } => true,
+            // After the last two, only a census tells whether others are left.
+            Self::SetConfig { .. }
+            | Self::Execute(_)
+            | Self::Lock
+            | Self::Unlock
+            | Self::CloseCursor { all: false }
+            | Self::Unlisten { all: false } => true,
             Self::Set { local: false, .. }
             | Self::ResetAll
             | Self::ResetAuthorization

@@ -178,7 +178,7 @@ impl Observer {
             match sql {
                 Sql::Begin { .. } => (request.in_block, request.begins) = (true, true),
                 Sql::Commit { chain: false } | Sql::Rollback => {
-                    (request.in_block, request.ends_block) = (false, true)
+                    (request.in_block, request.ends_block) = (false, true);
                 }
                 _ => {}
             }

@@ -147,9 +147,9 @@ impl Writer {
     /// Most drivers send these as simple queries.
     fn control(&mut self, text: &str) {
         if self.driver == Driver::Jdbc || self.dice.one_in(4) {
-            self.statement(text)
+            self.statement(text);
         } else {
-            self.simple(text)
+            self.simple(text);
         }
     }
 
@@ -227,9 +227,9 @@ impl Writer {
                 9 => {
                     self.control("SAVEPOINT s");
                     if self.dice.one_in(2) {
-                        self.write()
+                        self.write();
                     } else {
-                        self.setting()
+                        self.setting();
                     }
                     let end = self.dice.pick(&["RELEASE s", "ROLLBACK TO s", "ROLLBACK TO s"]);
                     self.control(end);
@@ -322,9 +322,9 @@ impl Writer {
 
     fn pool_reset(&mut self) {
         if self.dice.one_in(2) {
-            self.setting()
+            self.setting();
         } else {
-            self.pinning_object()
+            self.pinning_object();
         }
         let reset = self.dice.pick(&[sql::ASYNCPG_RESET, sql::NPGSQL_RESET, "DISCARD ALL", "DEALLOCATE ALL"]);
         if reset.contains(';') {

@@ -81,7 +81,6 @@ enum Move {
     ClientReads,
 }
 
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct World<'a> {
     case: &'a Case<'a>,
     dice: Dice,
@@ -177,7 +176,7 @@ impl<'a> World<'a> {
             let next = self.next_time();
             // Bytes are fast, but an event that is nearly due can overtake them.
             let is_soon = next.is_some_and(|at| at <= self.now + Duration::from_millis(100));
-            if !moves.is_empty() && !(is_soon && self.dice.one_in(6)) {
+            if !(moves.is_empty() || (is_soon && self.dice.one_in(6))) {
                 let (seat, kind) = self.dice.pick(&moves);
                 self.make(seat, kind)?;
                 busy_at = self.now;

@@ -35,6 +35,7 @@ pub(super) enum Event {
 
 /// The truth about the cluster, which the proxy learns late.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Cluster {
     pub(super) run: u64,
     pub(super) is_down: bool,

@@ -74,10 +74,10 @@ fn proxy_sessions_get_the_same_from_the_model_and_from_a_real_server() {
         let failovers: Vec<_> = (0..workload.steps.len()).map(&mut failover).collect();
         let mut model = Model::default();
         let (mut modelled, _) = observe(&mut model, &workload, &failovers);
-        let (mut seen, carries) = observe(&mut real, &workload, &failovers);
-        carried += carries;
+        let (mut seen, times) = observe(&mut real, &workload, &failovers);
+        carried += times;
         real.disconnect();
-        // A commit whose answer came before the session's end has happened, so nothing is under way.
+
         let mut ledger = model.store.ledger.clone();
         ledger.sort_unstable();
         modelled.push(format!("ledger {:?}", ledger.iter().map(u32::to_string).collect::<Vec<_>>()));

@@ -250,9 +250,12 @@ fn hostile_search_path(trial: &mut Trial) {
     trial.real.startup.push(("search_path", "hostile, pg_catalog"));
     trial.expect_carried(&script);
     trial.expect_ended("SELECT pg_catalog.pg_advisory_lock(1)");
+    // A read that runs again must leave the connection fit for the next statement.
     let mut relay = Relay::new(&mut trial.real);
-    let again = relay.follow(&Step::query("SELECT 1"), Failover::During);
-    assert!(again.iter().any(|answer| answer.tag == b'D'), "{}", list(again));
+    for failover in [Failover::During, Failover::No] {
+        let answers = relay.follow(&Step::query("SELECT 1"), failover);
+        assert!(answers.iter().any(|answer| answer.tag == b'D'), "{}", list(answers));
+    }
     trial.real.startup.pop();
 }
 
