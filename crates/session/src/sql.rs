@@ -158,9 +158,11 @@ impl Statement {
     fn add_setting(&mut self, name: &[u8]) {
         const MAX_LENGTH: usize = 255;
         /// A census that runs under a lesser role does not see these.
-        const SUPERUSER_ONLY: [&[u8]; 4] = [
+        const SUPERUSER_ONLY: [&[u8]; 5] = [
             b"dynamic_library_path",
             b"extension_control_path",
+            // Debian adds this one.
+            b"extension_destdir",
             b"output_plugin_libraries",
             b"session_preload_libraries",
         ];
