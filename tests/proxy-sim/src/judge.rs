@@ -138,7 +138,11 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
                 direct.lose_transaction(keeps_block);
             }
             expected = direct.refuse(message, sqlstate, answers.peek().is_some_and(Message::is_from_model));
-            ensure!(answers.take(&expected), "got {} instead of {}", list(answers.rest), list(&expected));
+            if !answers.take(&expected) {
+                let ending = judge_ending(evidence, answers.rest, &expected, uses_unknown_name)?;
+                judge_ledger(evidence, &store.ledger, acknowledged, &ending)?;
+                return Ok([errors, vec![ending]].concat());
+            }
         }
         if expected.last().is_some_and(|last| last.tag == b'Z') {
             uses_unknown_name = false;

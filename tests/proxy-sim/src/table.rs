@@ -86,6 +86,7 @@ pub struct Observer {
     /// The block has had a statement besides its `BEGIN`.
     block_has_work: bool,
     block_has_failed: bool,
+    block_was_lost: bool,
     dirty: bool,
     pinned: bool,
     unknown: bool,
@@ -200,6 +201,7 @@ impl Observer {
                 self.block_has_work =
                     self.in_block && (self.block_has_work || other_statements > 0 || request.has_failed);
                 self.block_has_failed = message.body == b"E";
+                self.block_was_lost &= self.in_block;
                 // Only a census tells what is left of a `SET` whose transaction may not have committed.
                 self.dirty |= request.sets && (request.has_failed || request.ends_block);
                 if !was_in_block && !self.dirty && !request.has_failed {
@@ -230,6 +232,7 @@ impl Observer {
     /// Returns [`Self::outcomes`], and expects a request without an answer to be sent anew.
     pub fn lose_connection(&mut self, acts: &[Act], circumstances: Circumstances) -> Outcomes {
         let outcomes = self.outcomes(acts, circumstances);
+        self.block_was_lost = self.in_block;
         let request = &mut self.request;
         request.is_cut_off = true;
         if !request.is_answered {
@@ -262,7 +265,8 @@ impl Observer {
             || (request.writes && circumstances.has_dblink)
             || (request.is_repeated && request.statements > 0);
         let is_dirty = self.dirty || (request.sets && cannot_repeat);
-        let stays_in_block = self.in_block && !request.ends_block;
+        // In a block that was lost before, the request may be a `COMMIT` that is not sent.
+        let stays_in_block = self.in_block && !request.ends_block && !self.block_was_lost;
         allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);
         allow("08006", circumstances.run_goes_on || (cannot_repeat && !stays_in_block));
         allow("08007", request.view_may_commit);

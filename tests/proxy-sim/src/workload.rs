@@ -426,6 +426,9 @@ impl Writer {
     fn protocol_prepared(&mut self) {
         let value = self.next();
         let name = if self.dice.one_in(2) { String::new() } else { format!("n{value}") };
+        // If the Parse is cancelled, no earlier statement may be left under its name.
+        self.batch.push(Message::close(b'S', &name));
+        self.finish(Message::sync());
         self.batch.push(Message::parse(&name, format!("SELECT {value}")));
         self.finish(Message::sync());
         for _ in 0..2 {

@@ -62,7 +62,8 @@ impl Backend {
         if *sql == Sql::Internal(Internal::Census) {
             self.is_uncounted = self.cancelled;
         }
-        if !sql.begins_or_ends_block() && !is_one_of_several && std::mem::take(&mut self.cancelled) {
+        let is_instant = sql.begins_or_ends_block() || *sql == Sql::Internal(Internal::ReadOnly);
+        if !is_instant && !is_one_of_several && std::mem::take(&mut self.cancelled) {
             return Err("57014");
         }
         let parameter = values.first().map_or("", String::as_str);

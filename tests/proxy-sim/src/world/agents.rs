@@ -238,7 +238,11 @@ impl World<'_> {
                 let attempt = seat.attempt;
                 self.schedule(delay, Event::LoginEnds { seat: index, run, attempt });
             }
-            Action::Detach => seat.attempt += 1,
+            Action::Detach => {
+                seat.attempt += 1;
+                // A session that is about to end takes no census.
+                seat.allowed.extend((index == MAIN && self.is_draining).then_some("57P01"));
+            }
             Action::Confirm(run) => self.schedule(delay, Event::ConfirmationArrives { seat: index, run }),
             Action::CancelOnServer => {
                 if let Some(connection) = &mut seat.connection {
