@@ -10,7 +10,7 @@ mod logins;
 mod protocol;
 mod subscriber;
 mod switchover;
-pub(crate) mod with_proxy;
+mod with_proxy;
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -47,7 +47,15 @@ const AT_ONCE: usize = 3;
 /// The first test runs its cluster in the loopback network `127.1.<number>.0/24`, the others in the next ones.
 const FIRST_NETWORK: u8 = 100;
 
-pub(crate) fn main() -> ExitCode {
+pub(crate) fn main(mode: &str) -> ExitCode {
+    match mode {
+        PROCESS => ::proxy::main(std::env::args_os().skip(1)),
+        "with-proxy" => with_proxy::main(),
+        _ => run_tests(),
+    }
+}
+
+fn run_tests() -> ExitCode {
     let binaries = &postgres_binaries();
     let (all, words): (Vec<_>, Vec<_>) = std::env::args().skip(2).partition(|word| word == "--all");
     let long = if all.is_empty() && words.is_empty() { &[] } else { LONG_TESTS };

@@ -34,7 +34,7 @@ struct Arguments {
     command: Vec<OsString>,
 }
 
-pub(crate) fn main() -> ExitCode {
+pub(super) fn main() -> ExitCode {
     let arguments = Arguments::parse_from(std::env::args_os().skip(1));
     super::runtime().block_on(async {
         let (cluster, start) =
