@@ -12,8 +12,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::counts::Counts;
 use crate::cache::Cache;
+use crate::checkout;
 use crate::servers::ServerRoot;
-use crate::{checkout, command};
 use outcomes::{Outcome, Outcomes};
 
 const SUITES: [&str; 3] = ["pgx", "asyncpg", "psycopg2"];
@@ -68,9 +68,12 @@ fn run_suite(
 ) -> Result<Outcomes> {
     let mut runner = root.runner()?;
     runner.arg(program).args(["with-proxy", "--set=max_prepared_transactions=10", "--set=jit=off", "--"]);
-    let output = command::output(runner.args(["sh", "-c", &read("run.sh")?, "run.sh", suite, route]))?;
+    runner.args(["sh", "-c", &read("run.sh")?, "run.sh", suite, route]);
+    let finished = runner.output().context("starting a suite")?;
+    let output = String::from_utf8_lossy(&[finished.stdout, finished.stderr].concat()).into_owned();
     let log = cache.path(format!("suites/{suite}-{route}.log"));
     fs::write(&log, &output).with_context(|| format!("writing {}", log.display()))?;
+    ensure!(finished.status.success(), "{suite} could not run; see {}", log.display());
     let found = if suite == "pgx" { outcomes::of_go(&output) } else { outcomes::of_unittest(&output) };
     let [passed, failed, skipped] =
         [Outcome::Passed, Outcome::Failed, Outcome::Skipped].map(|outcome| count(&found, outcome));
