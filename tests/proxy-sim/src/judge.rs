@@ -96,7 +96,9 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
         let before = may_resume.then(|| (direct.clone(), store.clone(), names.executed_by(message)));
         let acknowledged = store.ledger.len();
         let mut expected = direct.answer(message, &mut store);
-        uses_unknown_name |= expected.iter().any(names_nothing);
+        // The proxy forgets the portals of a failed block.
+        let is_dead_portal = |answer: &Message| message.tag == b'E' && answer.sqlstate() == Some("25P02");
+        uses_unknown_name |= expected.iter().any(|answer| names_nothing(answer) || is_dead_portal(answer));
 
         // A Sync may already show that the block is lost. The next statement must still get its 40001.
         if may_lose_block

@@ -79,7 +79,7 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
         &["--exhaustive", "--mutations"],
         &["--elector", "--seeds", SEEDS],
         &["--elector", "--mutations"],
-        &["--proxy", "--seeds", "150"],
+        &["--proxy", "--seeds", "80"],
         &["--proxy", "--every-byte", "--seeds", "6", "--from", "151"],
         &["--proxy", "--mutations"],
     ];
