@@ -61,9 +61,24 @@ pub fn without(name: &str) -> Result<Rules> {
     Ok(Rules::default().without(*rule.with_context(|| format!("the rules are {RULES:?}"))?))
 }
 
+/// A seed that is tried first, for the rules that few workloads need.
+fn promising_seed(rule: Rule) -> Option<u64> {
+    match rule {
+        Rule::ReadOnlyAgain => Some(15),
+        Rule::UnknownStateEnds => Some(10),
+        Rule::RestoreRole => Some(38),
+        Rule::ReadBack => Some(20),
+        Rule::FunctionsDirty | Rule::LimitClientBytes => Some(18),
+        Rule::RefusedCommitEndsBlock => Some(12),
+        Rule::NothingInsideMessage => Some(53),
+        Rule::NotAgainWithDblink => Some(112),
+        _ => None,
+    }
+}
+
 /// The first violation without `rule`, in a case that has none with it.
-pub fn find_violation(rule: Rule, mut seeds: Range<u64>) -> Option<Violation> {
-    seeds.find_map(|seed| {
+pub fn find_violation(rule: Rule, seeds: Range<u64>) -> Option<Violation> {
+    promising_seed(rule).into_iter().chain(seeds).find_map(|seed| {
         let plan = Plan::new(seed, Coverage::EveryMessage, Rules::default().without(rule));
         let violation = plan.run(|_| {}).err()?;
         let mut case = plan.case(violation.case);
