@@ -94,7 +94,7 @@ impl Agents {
 
     /// Waits until what was begun with `target` is in vain.
     pub(crate) async fn wait_for_loss(&self, target: &Target) {
-        self.wait_for_target(|now| now.id != target.id || now.is_superseded).await;
+        self.wait_for_target(|now| now.id != target.id).await;
     }
 
     /// The connection to the agent of `target`, if that is heard.
@@ -153,7 +153,8 @@ impl Agents {
     fn follow(&self, target: Option<&Target>, member: &str) {
         let Some(target) = target else { return };
         tracing::info!(member, run = target.id.0, phase = ?target.phase, "the primary or its state has changed");
-        if self.primary.replace(Some(target.primary())).is_some_and(|before| before.run != target.id) {
+        self.primary.set(Some(target.primary()));
+        if self.target.borrow().as_ref().is_some_and(|before| before.run != target.run) {
             self.metrics.primary_changes.inc();
         }
         self.metrics.primary_open.set((target.phase == Phase::Open).into());

@@ -66,6 +66,8 @@ impl Follower {
         if !counts {
             return;
         }
+        let is_new_epoch =
+            claim.is_some_and(|claim| self.leader.is_some_and(|(epoch, _)| claim.epoch > epoch));
         if let Some(claim) = claim {
             self.leader = Some((claim.epoch, from));
         }
@@ -80,7 +82,11 @@ impl Follower {
                 Some(Target { id, run, phase, is_superseded: false, since, agent: from, server, host });
         } else if let Some(target) = &mut self.target {
             target.phase = Phase::Closed;
-            target.is_superseded = target.agent != from;
+            if is_new_epoch && target.agent != from && !target.is_superseded {
+                // With a new number, sessions drop their connections to the former leader at once.
+                target.id.0 += 1;
+                target.is_superseded = true;
+            }
         }
     }
 }
@@ -128,8 +134,8 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_leader_without_a_run_closes_the_old_run_for_good() {
-        assert_eq!(followed(&[FIRST, (2, 6, None, Phase::Closed), FIRST], true), Some((1, 1, Phase::Closed)));
+    fn a_newer_leader_without_a_run_ends_the_old_run() {
+        assert_eq!(followed(&[FIRST, (2, 6, None, Phase::Closed), FIRST], true), Some((2, 1, Phase::Closed)));
     }
 
     #[test]
