@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use session::{Action, Config, Input, Output, Primary, Rules, RunId, Session};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::sync::oneshot;
-use tokio::task::{spawn_local, yield_now};
+use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::cancel;
@@ -52,6 +52,8 @@ pub(crate) struct Relay {
     timer: Option<Pin<Box<Sleep>>>,
     /// Holds the connection of the cancel request that the session is looking at.
     canceller: Option<oneshot::Sender<()>>,
+    /// The cancel requests that are on their way to the server.
+    cancels: Vec<JoinHandle<()>>,
     is_client_open: bool,
     is_busy: bool,
     is_closed: bool,
@@ -81,6 +83,7 @@ impl Relay {
             now: Instant::now(),
             timer: None,
             canceller: None,
+            cancels: Vec::new(),
             is_client_open: true,
             is_busy: false,
             is_closed: false,
@@ -182,7 +185,10 @@ impl Relay {
 
     fn poll_client(&mut self, context: &mut Context<'_>) -> bool {
         let has_room = self.output.to_client.len() < MAX_UNSENT && self.output.to_server.len() < MAX_UNSENT;
-        if !(self.is_client_open && has_room && self.session.wants_client_bytes()) {
+        // A cancel request that arrives late would hit the client's next statement.
+        self.cancels.retain_mut(|cancel| Pin::new(cancel).poll(context).is_pending());
+        if !(self.is_client_open && has_room && self.cancels.is_empty() && self.session.wants_client_bytes())
+        {
             return false;
         }
         let proxy = Rc::clone(&self.proxy);
@@ -261,7 +267,7 @@ impl Relay {
         let tls = (server.name.clone(), self.proxy.certificates.current().to_postgres.clone());
         let request = cancel::send(server.address, Some(tls), server.key.request());
         let canceller = self.canceller.take();
-        spawn_local(async move {
+        self.cancels.push(spawn_local(async move {
             // The request ends with the client's cancel connection, so the limit of logins bounds both.
             match canceller {
                 Some(mut canceller) => tokio::select! {
@@ -270,7 +276,7 @@ impl Relay {
                 },
                 None => _ = request.await,
             }
-        });
+        }));
     }
 
     fn set_busy(&mut self, is_busy: bool) {
