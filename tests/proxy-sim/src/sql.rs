@@ -1,4 +1,4 @@
-//! The SQL that the model understands, and how the design classifies it. Every text also runs on a real server
+//! The SQL that the model understands, and how the proxy must classify it. Every text also runs on a real server
 //! that has [`SCHEMA`].
 
 /// What a real database needs for this vocabulary.
@@ -135,7 +135,7 @@ pub enum Sql {
     Internal(crate::backend::Internal),
 }
 
-/// The classes of the design's section 3.
+/// The classes of statements, as `docs/proxy.md` describes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     Control,
@@ -288,7 +288,7 @@ impl Sql {
         matches!(self, Self::Begin { .. }) || self.leaves_failure()
     }
 
-    /// Whether the design's section 6 lets it make a session dirty.
+    /// Whether it may make a session dirty.
     pub fn dirties(&self, in_block: bool) -> bool {
         match self {
             // After the last two, only a census tells whether others are left.
