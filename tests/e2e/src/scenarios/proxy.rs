@@ -164,7 +164,7 @@ pub(crate) async fn measure_gap(world: &E2eWorld) -> Result<()> {
 async fn create(world: &E2eWorld) -> Result<Cluster> {
     let namespace = world.namespace("proxy").await?;
     let change = json!({"spec": {"proxy": {"default": true}}});
-    let cluster = Cluster::from_example(world, &namespace, "proxy.yaml", &change).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     wait_for_proxies(world, &cluster).await?;
     Ok(cluster)
