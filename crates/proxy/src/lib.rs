@@ -50,3 +50,12 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    /// The image build searches the programs only for the first of the two.
+    #[test]
+    fn switchable_rules_have_one_mark() {
+        assert_eq!(ha::rules::MARK, session::rules::MARK);
+    }
+}

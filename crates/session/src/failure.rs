@@ -81,19 +81,10 @@ impl Failure {
     }
 
     pub(crate) fn send(&self, severity: Severity, output: &mut Output) {
-        let (text, hint) = (self.to_string(), self.hint());
-        if *self == Self::ColumnsChanged {
-            // pgjdbc and asyncpg recognise the error by the server's routine.
-            let start = output.to_client.len();
-            message::error(&mut output.to_client, severity, self.sqlstate(), &text, hint);
-            let fields = output.to_client.split_off(start);
-            message::write(&mut output.to_client, b'E', |out| {
-                out.extend_from_slice(&fields[message::HEADER..fields.len() - 1]);
-                out.extend_from_slice(b"RRevalidateCachedQuery\0\0");
-            });
-        } else {
-            message::error(&mut output.to_client, severity, self.sqlstate(), &text, hint);
-        }
+        // pgjdbc and asyncpg recognise this error by the server's routine.
+        let routine = (*self == Self::ColumnsChanged).then_some((b'R', "RevalidateCachedQuery"));
+        let more = self.hint().map(|hint| (b'H', hint)).into_iter().chain(routine);
+        message::error_with(&mut output.to_client, severity, self.sqlstate(), &self.to_string(), more);
         output.actions.push(Action::Report(Occurrence::Error(self.sqlstate())));
     }
 }

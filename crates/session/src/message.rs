@@ -110,13 +110,24 @@ pub enum Severity {
 }
 
 pub fn error(out: &mut Vec<u8>, severity: Severity, sqlstate: &str, text: &str, hint: Option<&str>) {
+    error_with(out, severity, sqlstate, text, hint.map(|hint| (b'H', hint)));
+}
+
+/// `more` are further fields, each with its code.
+pub(crate) fn error_with<'a>(
+    out: &mut Vec<u8>,
+    severity: Severity,
+    sqlstate: &'a str,
+    text: &'a str,
+    more: impl IntoIterator<Item = (u8, &'a str)>,
+) {
     let severity = match severity {
         Severity::Error => "ERROR",
         Severity::Fatal => "FATAL",
     };
     let fields = [(b'S', severity), (b'V', severity), (b'C', sqlstate), (b'M', text)];
     write(out, b'E', |out| {
-        for (code, value) in fields.into_iter().chain(hint.map(|hint| (b'H', hint))) {
+        for (code, value) in fields.into_iter().chain(more) {
             out.push(code);
             put_string(out, value.as_bytes());
         }

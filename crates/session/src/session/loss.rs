@@ -67,10 +67,7 @@ impl Session {
         }
         let Link::Lost(loss) = &mut self.link else { return };
         if loss.run != primary.run || loss.end_at().is_some_and(|at| step.now >= at) {
-            self.tell_fate(step);
-            if !self.is_closed() {
-                self.link = Link::Detached;
-            }
+            self.settle_loss(step);
         } else if primary.phase == Phase::Open && loss.ask_at.take_if(|at| step.now >= *at).is_some() {
             step.act(Action::Confirm(loss.run));
         }
@@ -182,6 +179,13 @@ impl Session {
         self.skip = Skip::Nothing;
     }
 
+    fn settle_loss(&mut self, step: &mut Step<'_>) {
+        self.tell_fate(step);
+        if !self.is_closed() {
+            self.link = Link::Detached;
+        }
+    }
+
     fn tell_fate(&mut self, step: &mut Step<'_>) {
         let Link::Lost(loss) = &mut self.link else { return };
         match std::mem::replace(&mut loss.fate, Fate::Continue) {
@@ -212,10 +216,7 @@ impl Session {
         if !open {
             loss.ask_at = Some(step.now + CONFIRM_AFTER);
         } else if !self.config.rules.hold(Rule::SameRunEnds) {
-            self.tell_fate(step);
-            if !self.is_closed() {
-                self.link = Link::Detached;
-            }
+            self.settle_loss(step);
         } else {
             let is_unknown = loss.fate == Fate::End(Failure::OutcomeUnknown);
             if is_unknown && loss.has_fatal {
