@@ -126,6 +126,7 @@ capabilities! {
     Assignments: 2, Reported, "assign a role or database to a namespace", ["databaseAssignments"];
     Switchover: 2, Awaited, "switch over on request", [];
     Proxy: 2, Replaced, "serve session proxies", ["proxy"];
+    Pools: 2, Replaced, "work with reporting members, spares and shadows", ["pools"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -15,6 +15,7 @@ mod bootstrap;
 mod codes;
 mod durability;
 mod network;
+mod pools;
 mod postgres;
 mod proxy;
 mod restore;
@@ -34,6 +35,7 @@ pub use bootstrap::{Bootstrap, Init, LocaleProvider, ObjectKey, SqlFile};
 pub use codes::{FailoverCode, ProblemCode, RefusalCode};
 pub use durability::{Durability, DurabilityMode, Failover, WhenShort};
 pub use network::MemberNetworkPolicy;
+pub use pools::{Pool, PoolRole, ReplayStatus, UnknownPoolRole};
 pub use postgres::{HbaSecret, Postgres, SuperuserLogin};
 pub use proxy::Proxy;
 pub use restore::{Restore, RestoreTarget};
@@ -135,6 +137,12 @@ pub struct PostgresClusterSpec {
 
     /// Volumes of the members.
     pub storage: Storage,
+
+    /// More members with special tasks: reporting members, spares and shadows. `instances` does not count them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub pools: Vec<Pool>,
 
     /// How many copies of a write must exist before it is acknowledged.
     #[serde(default)]

@@ -42,6 +42,7 @@ pub use cluster::{
     tls_keys,
 };
 pub use cluster::{FailoverCode, ProblemCode, RefusalCode};
+pub use cluster::{Pool, PoolRole, ReplayStatus};
 pub use cluster::{RestoreEnd, Restored, WalSwitch};
 pub use crd::crds;
 pub use databases::{PostgresDatabase, PostgresRole};

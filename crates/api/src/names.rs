@@ -36,6 +36,11 @@ pub fn stateful_set(cluster: &str) -> String {
     cluster.to_owned()
 }
 
+/// The StatefulSet of a pool of `spec.pools`, and the Service of a reporting pool.
+pub fn pool(cluster: &str, pool: &str) -> String {
+    format!("{cluster}--{pool}")
+}
+
 /// The pod with this ordinal in the default pool.
 pub fn pod(cluster: &str, ordinal: u32) -> String {
     format!("{cluster}-{ordinal}")

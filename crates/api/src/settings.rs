@@ -15,6 +15,10 @@ use crate::{
     WhenShort,
 };
 
+mod pools;
+
+pub use pools::{PoolSettings, Replay};
+
 /// The version of `settings.json` that this code writes. An agent refuses a file with a higher version, and
 /// keeps its previous settings.
 pub const FORMAT: u32 = 1;
@@ -89,6 +93,9 @@ pub struct MemberSettings {
     /// If set, members listen for session proxies, and the leader routes the proxies' Service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ProxySettings>,
+    /// The pools of `spec.pools`, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: BTreeMap<String, PoolSettings>,
 }
 
 /// What members need to know about the session proxy.

@@ -37,6 +37,12 @@ pub struct AgentConfig {
     /// The UID of the PostgresCluster.
     #[arg(long, env = "CLUSTER_UID", default_value = "")]
     pub cluster_uid: String,
+    /// The pool of `spec.pools` that this member belongs to. Unset in the default pool.
+    #[arg(long, env = "MATRIARCH_POOL", requires = "pool_role")]
+    pub pool: Option<String>,
+    /// The role of that pool. It is no setting, so that it cannot change while the pod runs.
+    #[arg(long, env = "MATRIARCH_POOL_ROLE", requires = "pool")]
+    pub pool_role: Option<api::PoolRole>,
     /// The directories of this pod.
     #[command(flatten)]
     pub places: Directories,

@@ -70,6 +70,7 @@ pub(crate) fn leader_status(
                     Some("the leader does not hear its agent".to_owned())
                 },
                 progress: None,
+                replay: None,
                 recovering: is_heard && findings.is_some_and(|it| it.recovering),
                 lags_for_switchover: is_switchover_requested
                     && peer.is_some_and(|peer| ha::lags_for_switchover(leading.primary, &peer.member)),

@@ -285,6 +285,9 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub zone: Option<String>,
+    /// For a shadow: whether its replay is held, and where.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<super::ReplayStatus>,
 }
 
 /// One directory of diverged WAL.

@@ -77,6 +77,14 @@ pub const SWITCHOVER: &str = "matriarch.dev/switchover";
 /// Annotation on a PostgresCluster that asks for a new clone. Example: `{"member": "pg-2", "claimUid": "…"}`.
 pub const RECLONE: &str = "matriarch.dev/reclone";
 
+/// The beginning of each [`replay_annotation`].
+pub const REPLAY_PREFIX: &str = "matriarch.dev/replay-";
+
+/// Annotation on a PostgresCluster that holds the shadows of a pool: `hold`, or a time to replay up to.
+pub fn replay_annotation(pool: &str) -> String {
+    format!("{REPLAY_PREFIX}{pool}")
+}
+
 /// The common labels of a cluster's objects.
 pub fn of_cluster(cluster: &str) -> BTreeMap<String, String> {
     [(NAME_KEY, "postgresql"), (INSTANCE_KEY, cluster), (MANAGED_BY_KEY, MANAGED_BY), (CLUSTER, cluster)]

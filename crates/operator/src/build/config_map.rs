@@ -78,6 +78,7 @@ pub fn member_settings(
         promote: instructions.promote.clone(),
         switchover: instructions.switchover.clone(),
         proxy: cluster.has_proxy.then(|| ProxySettings { service: names::proxy(&cluster.name) }),
+        pools: std::collections::BTreeMap::new(),
     }
 }
 
