@@ -55,5 +55,8 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::Prepare { members } => prepare_members::prepare_members(context, &members).await,
         ServerAction::Provision => provision::provision(context).await,
         ServerAction::OpenGate => gate::open_to_clients(context).await,
+        ServerAction::Receive { .. } | ServerAction::TrimSpool { .. } => {
+            anyhow::bail!("this member has no spool")
+        }
     }
 }

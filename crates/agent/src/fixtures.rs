@@ -83,6 +83,9 @@ pub(crate) fn view(record: Record, postgres: Postgres) -> View {
         promotion_moved_at: None,
         rewound_wal_end: None,
         checkpoints_pending: false,
+        role: ha::Role::Regular,
+        spool: None,
+        held: false,
     }
 }
 

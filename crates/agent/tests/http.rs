@@ -31,6 +31,9 @@ fn view() -> View {
         promotion_moved_at: None,
         rewound_wal_end: None,
         checkpoints_pending: false,
+        role: ha::Role::Regular,
+        spool: None,
+        held: false,
     }
 }
 

@@ -63,6 +63,7 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         version: None,
         certificates: None,
         older_life: false,
+        passive: false,
     }
 }
 

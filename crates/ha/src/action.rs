@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::record::Record;
-use crate::types::{Epoch, MemberId, Timeline, Version};
+use crate::types::{Epoch, MemberId, Position, Timeline, Version};
 use crate::view::{Names, Upstream};
 
 /// The reason for a compare-and-swap on the record.
@@ -218,6 +218,16 @@ pub enum ServerAction {
     Provision,
     /// Admit clients.
     OpenGate,
+    /// A shadow's `Follow`: durably store the leader's epoch, end any running receiver, and start one that
+    /// writes the leader's WAL into the spool.
+    Receive {
+        from: Upstream,
+    },
+    /// End the receiver, and delete the spooled WAL that the leader lacks, so that the spool ends at or before
+    /// `to`. Released WAL is never affected.
+    TrimSpool {
+        to: Position,
+    },
 }
 
 /// A [`ServerAction`] without its fields, for remembering which actions were started.
@@ -238,6 +248,8 @@ pub enum ServerActionKind {
     Prepare,
     Provision,
     OpenGate,
+    Receive,
+    TrimSpool,
 }
 
 impl ServerAction {
@@ -258,6 +270,8 @@ impl ServerAction {
             Self::Prepare { .. } => ServerActionKind::Prepare,
             Self::Provision => ServerActionKind::Provision,
             Self::OpenGate => ServerActionKind::OpenGate,
+            Self::Receive { .. } => ServerActionKind::Receive,
+            Self::TrimSpool { .. } => ServerActionKind::TrimSpool,
         }
     }
 }
@@ -281,6 +295,8 @@ impl ServerActionKind {
             Self::Prepare => "creating replication slots and roles for standbys",
             Self::Provision => "creating the cluster's roles and database",
             Self::OpenGate => "admitting clients",
+            Self::Receive => "starting pg_receivewal",
+            Self::TrimSpool => "removing received WAL that the new leader lacks",
         }
     }
 
@@ -302,6 +318,8 @@ impl ServerActionKind {
             Self::Prepare => "prepare",
             Self::Provision => "provision",
             Self::OpenGate => "open-gate",
+            Self::Receive => "receive",
+            Self::TrimSpool => "trim-spool",
         }
     }
 }

@@ -98,6 +98,7 @@ pub struct Announcement {
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
     pub streams_from: Option<MemberId>,
+    /// How far the sender has flushed WAL. For a shadow, this is the start of its spool's open segment.
     pub flushed: Option<Lsn>,
     /// Peers may use the sender as the source of a rewind. The leader sets this once its control file shows
     /// the record's timeline and its epoch is committed.
@@ -121,6 +122,9 @@ pub struct Announcement {
     /// enough, the older copy could win, and commits that the old life acknowledged would be lost (§2).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_life: bool,
+    /// This life of the sender never leads, votes or acknowledges, whatever the settings say (§9).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passive: bool,
     /// For display only: whether PostgreSQL needs a restart to apply changed parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,

@@ -18,8 +18,10 @@ mod fencing;
 mod forced_promotion;
 mod leader;
 mod new_term;
+mod passive;
 mod recorded_leader;
 mod repair;
+mod shadow;
 mod standby;
 mod suspicion;
 mod switchover;
@@ -179,7 +181,9 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
     if fencing::fence_unresponsive_server(&mut ctx) {
         return;
     }
-    if snapshot.record.names(&view.member) {
+    if ctx.is_passive() {
+        passive::decide_as_passive(&mut ctx);
+    } else if snapshot.record.names(&view.member) {
         recorded_leader::decide_as_recorded_leader(&mut ctx);
     } else {
         standby::decide_as_standby(&mut ctx);

@@ -261,4 +261,8 @@ pub struct Decision {
     /// action, because the checkpoints run beside the actions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub writes_checkpoints: bool,
+    /// A shadow may release spooled WAL up to this position, along the history of the position's timeline.
+    /// `None` forbids any release. This is only a bound: the driver knows which WAL is due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_up_to: Option<Position>,
 }

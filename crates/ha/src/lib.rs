@@ -43,6 +43,7 @@ pub use rules::{Rule, Rules};
 pub use settings::{DurabilityMode, Forced, RequestedSwitchover, Settings, WhenShort};
 pub use types::{Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version};
 pub use view::{
-    Gate, Names, Peer, Postgres, Primary, RecordView, Route, Standby, Stopped, Upstream, View, Walsender,
+    Gate, Names, Peer, Postgres, Primary, RecordView, Role, Route, Spool, Standby, Stopped, Upstream, View,
+    Walsender,
 };
 pub use wait_reasons::Awaited;

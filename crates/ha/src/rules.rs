@@ -103,6 +103,18 @@ pub enum Rule {
     /// After a forced promotion, no election succeeds without the promoted member's seal. This ends when
     /// `fence_xid` is written (I8).
     ForceCounts,
+    /// A passive member takes no part in elections and runs no initdb, whatever the settings say (§9).
+    PassiveAbstains,
+    /// A peer that announces that it is passive is not electable, whatever the settings say (§9).
+    PassiveIsNotElectable,
+    /// In asynchronous mode, the leader needs no confirmation from a passive peer (§9).
+    PassiveNeedNotConfirm,
+    /// A shadow releases no WAL beyond the point at which the leader's log has forked from it (§9).
+    ReleaseBeforeFork,
+    /// A held shadow releases no WAL (§9).
+    HoldStopsRelease,
+    /// A held shadow is not cloned anew (§9).
+    HoldStopsClone,
 
     // The rules of the generic Lease election:
     /// The holder's deadline counts from when a request is sent, not from the response.

@@ -5,11 +5,15 @@ use crate::announcement::{Announcement, Condition, Echo, SealReport, ServerDetai
 use crate::decision::Decision;
 use crate::promise::Bootstrap;
 use crate::types::{Epoch, Instant};
-use crate::view::{Gate, Postgres, RecordView, View};
+use crate::view::{Gate, Postgres, RecordView, Role, View};
 
 /// The report of this member's seal. `None` unless the member is sealed and the end of its WAL is known (I2).
+/// A passive member reports nothing, because it does not vote.
 pub fn seal_report(view: &View) -> Option<SealReport> {
     let promise = &view.promise;
+    if view.role.is_passive() {
+        return None;
+    }
     if promise.sealed_below == Epoch(0) || promise.rewinding || promise.bootstrap != Bootstrap::Member {
         return None;
     }
@@ -91,7 +95,12 @@ impl Announcement {
             released: decision.released,
             terminating: view.terminating && !decision.writes_checkpoints,
             streams_from,
-            flushed,
+            // Slots on other members keep WAL from this position on, and a shadow needs none that it has spooled.
+            flushed: if view.role == Role::Shadow {
+                view.spool.as_ref().map(|spool| spool.resumes_at)
+            } else {
+                flushed
+            },
             rewind_source: decision.rewind_source
                 && recorded_life.is_some_and(|record| {
                     primary.is_some_and(|p| {
@@ -108,6 +117,7 @@ impl Announcement {
                 })
                 .collect(),
             older_life: older_life_may_lead(view),
+            passive: view.role.is_passive(),
             // The protocol does not use the remaining fields. `with_server_details` fills them in.
             pending_restart: None,
             observed_generation: None,

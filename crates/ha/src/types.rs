@@ -177,6 +177,12 @@ pub fn application_name(incarnation: Incarnation) -> String {
     format!("m_{incarnation}")
 }
 
+/// The `application_name` of a passive member. `synchronous_standby_names` never lists such a name, so the
+/// member acknowledges nothing. Its slot and its role have the usual name.
+pub fn passive_application_name(incarnation: Incarnation) -> String {
+    format!("s_{incarnation}")
+}
+
 /// A Lease's `resourceVersion`. It is opaque to the protocol. Only the elector orders versions, as numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

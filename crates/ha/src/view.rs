@@ -219,6 +219,51 @@ pub enum Route {
     Elsewhere,
 }
 
+/// A member's task. It is fixed for a whole life, but a later life on the same volume may have another.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Role {
+    /// A member of the default pool, or a spare. It acknowledges commits, and may lead if it is electable.
+    #[default]
+    Regular,
+    /// A passive standby for long queries.
+    Reporting,
+    /// A passive member that keeps the leader's WAL in a [`Spool`], and replays it later.
+    Shadow,
+}
+
+impl Role {
+    /// A passive member never leads, votes or acknowledges, whatever the settings say (§9).
+    pub fn is_passive(self) -> bool {
+        self != Self::Regular
+    }
+
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
+    fn is_regular(&self) -> bool {
+        !self.is_passive()
+    }
+}
+
+/// The WAL that a shadow has received. The agent *releases* WAL by copying it from there into `pg_wal`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Spool {
+    /// The stored release point, which is where the log of the data directory ends.
+    pub released: Position,
+    /// Where the received WAL ends, or an upper bound on the same timeline. `released` if there is none.
+    pub end: Position,
+    /// The start of the open segment, which the receiver asks for when it connects.
+    pub resumes_at: Lsn,
+    /// The member that the running receiver was started for.
+    pub receiving: Option<Upstream>,
+    /// The volume is nearly full, so the driver has stopped the receiver.
+    pub full: bool,
+    /// No commit and no whole segment follows `released`, so waiting would release nothing more.
+    pub exhausted: bool,
+    /// The shadow is held at a time that the user has named, so the driver may release WAL up to that time.
+    pub advancing: bool,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(clippy::struct_excessive_bools, reason = "what is seen: each is a fact of its own")]
@@ -255,6 +300,14 @@ pub struct View {
     /// leave. See [`Decision::writes_checkpoints`](crate::Decision::writes_checkpoints).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checkpoints_pending: bool,
+    #[serde(default, skip_serializing_if = "Role::is_regular")]
+    pub role: Role,
+    /// A shadow's spool. `None` for other roles, and while the driver does not know its state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spool: Option<Spool>,
+    /// A user wants to read this shadow's copy as it is, so the copy must not be replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
 }
 
 impl View {

@@ -58,6 +58,10 @@ awaited! {
     Acknowledgers = "enough standbys to acknowledge, since writes block without them",
     EndOfLease = "the lease of the recorded leader to end",
     RenewedLease = "the lease to be renewed",
+    HumanForRole = "a human: the record relies on a passive member",
+    SpoolRoom = "room for the spool",
+    EndOfSpool = "the release of the last usable WAL",
+    EndOfHold = "the end of the hold",
 }
 
 impl Awaited {
@@ -131,6 +135,18 @@ impl Awaited {
             }
             Self::RenewedLease => {
                 "it renews the cluster's Lease, which an asynchronous primary needs to keep accepting writes"
+            }
+            Self::HumanForRole => {
+                "it was a spare and may have commits that the others lack; if no leader is elected, add its pool again with role spare"
+            }
+            Self::SpoolRoom => {
+                "it has stopped receiving WAL because its volume is nearly full; raise its pool's storage.size or shorten the delay"
+            }
+            Self::EndOfSpool => {
+                "the leader no longer has the WAL that it needs next, so it replays what it has received on schedule and is then cloned anew"
+            }
+            Self::EndOfHold => {
+                "it can no longer follow the leader, and is cloned anew when it is no longer held; dump what you need before you end the hold"
             }
         }
     }

@@ -91,7 +91,9 @@ impl ModelAction {
             | ServerAction::WipeUnrecorded
             | ServerAction::Clone { .. }
             | ServerAction::Prepare { .. }
-            | ServerAction::Provision => return None,
+            | ServerAction::Provision
+            | ServerAction::Receive { .. }
+            | ServerAction::TrimSpool { .. } => return None,
         })
     }
 }

@@ -280,6 +280,9 @@ impl Knowledge {
             promotion_moved_at: None,
             rewound_wal_end: None,
             checkpoints_pending: false,
+            role: ha::Role::Regular,
+            spool: None,
+            held: false,
         }
     }
 }

@@ -91,6 +91,8 @@ impl World {
             | ServerAction::Prepare { .. }
             | ServerAction::Provision
             | ServerAction::OpenGate
+            | ServerAction::Receive { .. }
+            | ServerAction::TrimSpool { .. }
             | ServerAction::Follow { .. } => self.begin_short(m, life, action, quick, slow),
             // The primary keeps serving while it waits, and then stops whatever has been decided since.
             ServerAction::Stop { mode: StopMode::Fast } if has_proxied_clients => {
@@ -377,6 +379,8 @@ impl World {
             ServerAction::WipeUnrecorded
             | ServerAction::StartStandby
             | ServerAction::StartPrimary { .. }
+            | ServerAction::Receive { .. }
+            | ServerAction::TrimSpool { .. }
             | ServerAction::Promote { .. } => {}
         }
         self.wake_agent(m);

@@ -134,6 +134,9 @@ impl World {
                 .filter(|_| lacks_stream)
                 .map(|data| data.wal.position().lsn),
             checkpoints_pending: agent.checkpoints_end_at.is_none_or(|at| self.now < at),
+            role: ha::Role::Regular,
+            spool: None,
+            held: false,
         })
     }
 

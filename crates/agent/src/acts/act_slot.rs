@@ -235,7 +235,9 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
         | ServerActionKind::SetNames
         | ServerActionKind::Prepare
         | ServerActionKind::Provision
-        | ServerActionKind::OpenGate => false,
+        | ServerActionKind::OpenGate
+        | ServerActionKind::Receive
+        | ServerActionKind::TrimSpool => false,
     }
 }
 
@@ -257,7 +259,9 @@ fn urgency(actions: &[ServerAction]) -> u8 {
         | ServerAction::SetNames { .. }
         | ServerAction::Prepare { .. }
         | ServerAction::Provision
-        | ServerAction::OpenGate => 1,
+        | ServerAction::OpenGate
+        | ServerAction::Receive { .. }
+        | ServerAction::TrimSpool { .. } => 1,
     };
     actions.iter().map(urgency).max().unwrap_or(0)
 }

@@ -44,6 +44,9 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
         promotion_moved_at: context.act_progress.advanced_at().filter(|_| loop_state.promoting),
         rewound_wal_end: context.server.facts.get().rewound_wal_end,
         checkpoints_pending: loop_state.checkpoints_pending,
+        role: ha::Role::Regular,
+        spool: None,
+        held: false,
     }
 }
 

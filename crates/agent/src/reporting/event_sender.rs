@@ -53,7 +53,9 @@ impl EventSender {
                 | ServerActionKind::SetNames
                 | ServerActionKind::Prepare
                 | ServerActionKind::Provision
-                | ServerActionKind::OpenGate => return,
+                | ServerActionKind::OpenGate
+                | ServerActionKind::Receive
+                | ServerActionKind::TrimSpool => return,
             },
             SlotAct::Upkeep(Upkeep::Restart) => {
                 ("Restarted", "restarted PostgreSQL for parameters that need it")

@@ -150,6 +150,9 @@ pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
 /// Finds this leader's latest announcement that every possible successor has confirmed, and stores its send
 /// time in `granted_at`. Possible successors are the members in `settings.electable` and all other known
 /// peers, because a peer may have newer settings that allow it to lead.
+///
+/// A passive peer is no successor. If the settings call it electable, it must answer all the same: once it is
+/// silent, it may have come back as a spare.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let (now, turn) = (ctx.now, ctx.memory.decision_count);
     // A peer postpones elections only if the announcement says that this member leads. During this member's
@@ -159,13 +162,16 @@ pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let announces_lead_since = ctx.memory.announces_lead_since.take().unwrap_or(now);
     ctx.memory.announces_lead_since = again.then_some(announces_lead_since);
     let me = &ctx.me().name;
-    let peers = ctx.view.settings.electable.iter().chain(ctx.view.peers.keys());
+    let asks_passive = !ctx.holds(Rule::PassiveNeedNotConfirm);
+    let heard = ctx.view.peers.iter().filter(|(_, peer)| !peer.announcement.passive || asks_passive);
+    let peers = ctx.view.settings.electable.iter().chain(heard.map(|(name, _)| name));
     let others: BTreeSet<&MemberName> = peers.filter(|name| *name != me).collect();
     let mut oldest = now;
     for name in &others {
         let Some(peer) = ctx.view.peers.get(*name) else { return };
         let confirmed = peer.confirmed_at.filter(|at| again && *at >= announces_lead_since);
-        let Some(at) = confirmed.filter(|_| peer.announcement.sealed_below <= ctx.epoch()) else { return };
+        let is_harmless = peer.announcement.passive || peer.announcement.sealed_below <= ctx.epoch();
+        let Some(at) = confirmed.filter(|_| is_harmless) else { return };
         oldest = oldest.min(at);
     }
     ctx.memory.granted_at = ctx.memory.granted_at.max(Some(oldest));

@@ -62,10 +62,8 @@ pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
                 ctx.wait_for(Awaited::LookAtRecord);
                 return;
             }
-            let before = view
-                .settings
-                .electable
-                .iter()
+            let before = ctx
+                .electable_peers()
                 .filter(|name| (name.ordinal(), *name) < (ctx.me().name.ordinal(), &ctx.me().name));
             let due = since.after(INITDB_STAGGER * u32::try_from(before.count()).unwrap_or(u32::MAX));
             if ctx.now >= due {

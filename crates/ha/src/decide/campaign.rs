@@ -195,7 +195,7 @@ fn delay_for_better_candidates(
             !said.terminating
                 && !said.released
                 && leader.as_ref() != Some(&said.member)
-                && settings.electable.contains(&said.member.name)
+                && ctx.may_lead(&said.member.name)
                 && is_voter(ctx, &said.member)
         })
         .filter_map(|said| Some((votes.get(&said.member)?.position, &said.member)))

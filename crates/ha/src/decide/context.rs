@@ -10,7 +10,7 @@ use crate::electorate::Electorate;
 use crate::memory::Memory;
 use crate::record::{LeaderId, Record};
 use crate::rules::Rule;
-use crate::types::{Epoch, Instant, MemberId, Version};
+use crate::types::{Epoch, Instant, MemberId, MemberName, Version};
 use crate::view::{Names, Peer, View};
 use crate::wait_reasons::Awaited;
 
@@ -164,8 +164,35 @@ impl<'a> DecisionContext<'a> {
         self.view.peers.get(&leader.name).filter(|peer| peer.announcement.member == leader.member())
     }
 
+    pub(super) fn is_passive(&self) -> bool {
+        self.view.role.is_passive() && self.holds(Rule::PassiveAbstains)
+    }
+
     pub(super) fn is_electable(&self) -> bool {
-        self.view.settings.electable.contains(&self.me().name)
+        self.may_lead(&self.me().name)
+    }
+
+    /// Whether the member of this name is electable. The settings may lag behind a change of a pool's role, so
+    /// a member's own word that it is passive overrules them. An old announcement does not, because the name
+    /// may belong to a spare by now.
+    pub(super) fn may_lead(&self, name: &MemberName) -> bool {
+        let is_passive = if *name == self.me().name {
+            self.is_passive()
+        } else {
+            self.view.peers.get(name).is_some_and(|peer| peer.announcement.passive && self.is_fresh(peer))
+                && self.holds(Rule::PassiveIsNotElectable)
+        };
+        !is_passive && self.view.settings.electable.contains(name)
+    }
+
+    /// The names of the other members that may lead.
+    pub(super) fn electable_peers(&self) -> impl Iterator<Item = &MemberName> {
+        self.view.settings.electable.iter().filter(|name| **name != self.me().name && self.may_lead(name))
+    }
+
+    /// Like `fresh_peers`, without the passive ones.
+    pub(super) fn active_peers(&self) -> impl Iterator<Item = &'a Announcement> + use<'a> {
+        self.fresh_peers().filter(|said| !said.passive)
     }
 
     /// Whether the seals of the members in `sealed` satisfy every electorate of the record.

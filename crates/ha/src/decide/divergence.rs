@@ -30,11 +30,21 @@ pub(super) fn relation(record: &Record, end: Position) -> Relation {
 /// The LSN up to which a member's log equals the leader's log. `end` is the end of the member's log. Returns
 /// `None` if the history is too short to tell.
 pub(super) fn agreement(record: &Record, end: Position) -> Option<Lsn> {
+    common_end(record, end).map(|common| common.lsn)
+}
+
+/// Like [`agreement`], with the newest timeline that both logs have.
+pub(super) fn common_end(record: &Record, end: Position) -> Option<Position> {
     timeline_path(record, end).find_map(|ours| {
         let theirs =
             timeline_path(record, log_of_leader(record)).find(|theirs| theirs.timeline == ours.timeline)?;
-        Some(ours.lsn.min(theirs.lsn))
+        Some(ours.min(theirs))
     })
+}
+
+/// Whether the history no longer reaches back to this timeline.
+pub(super) fn is_forgotten(record: &Record, timeline: Timeline) -> bool {
+    timeline_path(record, log_of_leader(record)).all(|part| timeline < part.timeline)
 }
 
 /// The end of the leader's log, taken as infinite because the log is still growing.

@@ -182,7 +182,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         let replaced = said.is_some_and(|said| said.member.incarnation != member.incarnation);
         let going = said.is_some_and(|said| said.terminating)
             || settings.is_leaving(&member.name)
-            || !settings.electable.contains(&member.name);
+            || !ctx.may_lead(&member.name);
         let healthy_at = ctx.memory.standbys.get(&member.incarnation).map(|track| track.healthy_at);
         // If this agent has never seen the standby, its absence starts when the agent first saw the epoch.
         let healthy_at = healthy_at.or(ctx.memory.epoch_seen.map(|(_, at)| at)).unwrap_or(now);
@@ -198,7 +198,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         let since = ctx.memory.standbys.get(&member.incarnation).and_then(|track| track.streaming_since);
         let eligible = *member != me
             && !newest.members.contains(member)
-            && settings.electable.contains(&member.name)
+            && ctx.may_lead(&member.name)
             && !settings.is_leaving(&member.name)
             && !said.terminating
             // A starting standby without a timeline can neither report its WAL position nor be elected.
@@ -226,8 +226,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     for at in wake {
         ctx.wake_at(at);
     }
-    let others = settings.electable.iter().filter(|name| **name != me.name).count();
-    let floor = (settings.acks as usize).min(others);
+    let floor = (settings.acks as usize).min(ctx.electable_peers().count());
     if settings.when_short == WhenShort::Block && members.len() < floor {
         // Under `whenShort: block`, commits must wait for `acks` standbys, so keep the missing members.
         members.extend(newest.members.iter().cloned());

@@ -137,7 +137,7 @@ fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> 
         .view
         .peers
         .values()
-        .filter(|peer| members.contains(&peer.announcement.member.incarnation))
+        .filter(|peer| members.contains(&peer.announcement.member.incarnation) && !peer.announcement.passive)
         .filter(|peer| peer.announcement.sealed_below <= ctx.epoch() || !ctx.holds(Rule::UnsealedConfirm))
         .filter_map(|peer| peer.confirmed_at)
         .collect();

@@ -87,7 +87,7 @@ fn refusal(ctx: &DecisionContext<'_>, standby: &Standby) -> Option<Refusal> {
         lsn: standby.received.max(standby.replayed).unwrap_or_default(),
     });
     ctx.fresh_peers()
-        .filter(|said| ctx.view.settings.electable.contains(&said.member.name) && !said.terminating)
+        .filter(|said| ctx.may_lead(&said.member.name) && !said.terminating)
         // A standby that admits no clients announces `Starting`, but with its position.
         .filter(|said| matches!(said.condition, Condition::Standby | Condition::Starting))
         .filter_map(|said| {

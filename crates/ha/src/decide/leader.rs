@@ -162,8 +162,7 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// the user asked for. The user's number is capped at the number of electable peers.
 fn lacks_acknowledgers(ctx: &DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
-    let others = settings.electable.iter().filter(|name| **name != ctx.me().name).count();
-    let floor = (settings.acks as usize).min(others);
+    let floor = (settings.acks as usize).min(ctx.electable_peers().count());
     let acks = ctx.record().current_electorate().map_or(0, |newest| newest.acks as usize);
     settings.when_short == WhenShort::Block && settings.mode == DurabilityMode::Quorum && acks < floor
 }

@@ -87,13 +87,13 @@ pub(super) fn new_electorate(
             members.insert(current.leader.clone());
             old_acks = current.acks;
         }
-        members.retain(|member| settings.electable.contains(&member.name));
+        members.retain(|member| ctx.may_lead(&member.name));
         return Electorate::new(me, members, acks.max(old_acks));
     }
     let members = ctx
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
-        .filter(|said| settings.electable.contains(&said.member.name))
+        .filter(|said| ctx.may_lead(&said.member.name))
         // Keep only the peers whose WAL is a prefix of the new leader's. Any other peer needs a rewind
         // first, and a rewind normally waits until the epoch is committed. So that peer could not help to
         // commit the epoch (I12).

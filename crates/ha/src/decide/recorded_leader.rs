@@ -180,7 +180,7 @@ fn time_for_election(ctx: &DecisionContext<'_>) -> Duration {
         return Duration::ZERO;
     }
     let sealed: BTreeSet<MemberId> = ctx
-        .fresh_peers()
+        .active_peers()
         .filter(|said| said.sealed_below > record.epoch)
         .map(|said| said.member.clone())
         .collect();

@@ -124,7 +124,7 @@ pub(super) fn has_diverged_for_long(ctx: &mut DecisionContext<'_>, standby: &Sta
     ctx.now >= due
 }
 
-fn leader_wal_begins(ctx: &DecisionContext<'_>) -> Option<Lsn> {
+pub(super) fn leader_wal_begins(ctx: &DecisionContext<'_>) -> Option<Lsn> {
     serving_leader(ctx)?;
     ctx.leader_peer()?.announcement.wal_begins
 }
@@ -159,7 +159,14 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 /// electorate, like any standby that does not stream. That may never happen if the spec says
 /// `whenShort: block` and too few other standbys stream. So the clone begins anyway after a timeout, and the
 /// driver keeps the old copy until the new copy is complete.
-fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
+pub(super) fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
+    if plan_clone(ctx, diverged) {
+        ctx.order(ServerAction::Stop { mode: StopMode::Fast });
+    }
+}
+
+/// Plans the clone of [`replace_copy`] for when PostgreSQL is stopped. Returns false if it is not due yet.
+pub(super) fn plan_clone(ctx: &mut DecisionContext<'_>, diverged: bool) -> bool {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
     let since = *ctx.memory.cannot_follow_since.get_or_insert(ctx.now);
     let due = since.after(ctx.view.settings.shrink_after * 3);
@@ -168,8 +175,9 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
         ctx.wait_for(Awaited::LeaderWithoutMe);
     } else if clone_source(ctx).is_some() {
         ctx.memory.repair = Some((ctx.epoch(), Repair::Reclone { diverged }));
-        ctx.order(ServerAction::Stop { mode: StopMode::Fast });
+        return true;
     }
+    false
 }
 
 /// Whether this member may rewind before the epoch is committed (before the record has a `fence_xid`).
@@ -179,7 +187,7 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
 /// electorate go first, because the leader needs them to commit the epoch.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
-    let before = settings.electable.iter().filter(|name| **name < ctx.me().name).count();
+    let before = ctx.electable_peers().filter(|name| **name < ctx.me().name).count();
     let turn = REWIND_STAGGER.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX));
     let due = ctx.epoch_seen_at().after(settings.shrink_after * if is_needed(ctx) { 1 } else { 3 } + turn);
     if ctx.now < due {
@@ -187,7 +195,7 @@ fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
         return false;
     }
     (is_needed(ctx) || ctx.is_electable())
-        && ctx.fresh_peers().all(|said| said.condition != Condition::Cloning)
+        && ctx.active_peers().all(|said| said.condition != Condition::Cloning)
 }
 
 /// Returns the leader if this member may rewind to it. The leader's control file must show the recorded
@@ -244,7 +252,7 @@ fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
         return None;
     }
     let leader = ctx.record().leader.as_ref().map(LeaderId::member);
-    let third = leader.is_some() && ctx.fresh_peers().any(|said| said.streams_from == leader);
+    let third = leader.is_some() && ctx.active_peers().any(|said| said.streams_from == leader);
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after * 3);
     let alone = (ctx.record().fence_xid.is_some() || is_needed(ctx)) && ctx.now >= due;
     let fresh = ctx.snapshot.confirmed_at.is_some_and(|at| ctx.now.since(at) <= Duration::from_secs(30));

@@ -53,7 +53,7 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
         Postgres::Stopped(stopped) => start_stopped_standby(ctx, stopped),
         Postgres::Standby(standby) => {
             ctx.memory.acting = None;
-            if campaign::run_campaign(ctx, standby, None) {
+            if !ctx.is_passive() && campaign::run_campaign(ctx, standby, None) {
                 return;
             }
             follow_leader(ctx, standby);
@@ -63,7 +63,7 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
 
 /// Stops a terminating member, after giving the leader time to remove it from the electorate. Returns true if
 /// the caller has nothing left to decide.
-fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
+pub(super) fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
     let since = ctx.memory.terminating_since.unwrap_or(ctx.now);
     match &ctx.view.postgres {
         Postgres::Standby(_) | Postgres::Starting => {
@@ -84,7 +84,7 @@ fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
 }
 
 /// Fills an empty volume from the leader. Once the cluster has had data, initdb never runs again (K15).
-fn clone_leader(ctx: &mut DecisionContext<'_>) {
+pub(super) fn clone_leader(ctx: &mut DecisionContext<'_>) {
     if ctx.view.promise.rewinding {
         // A repair has already removed the old directory, but its new copy is not in place yet.
         repair::clone_anew(ctx);
@@ -106,7 +106,7 @@ fn clone_leader(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
+pub(super) fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     ctx.memory.acting = None;
     if ctx.view.promise.bootstrap == Bootstrap::Unrecorded {
         // Another member became the first leader. This initdb result never served a client, so wipe it.

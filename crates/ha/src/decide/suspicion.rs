@@ -85,7 +85,7 @@ pub(super) fn is_shared(ctx: &DecisionContext<'_>, epoch: Epoch) -> bool {
     if older_life_may_lead(ctx.view) {
         doubtful.insert(ctx.me().clone());
     }
-    for said in ctx.fresh_peers() {
+    for said in ctx.active_peers() {
         if said.suspects == Some(epoch) || said.sealed_below > epoch {
             let released = said.released && said.record_epoch >= epoch;
             leader_counts |= ctx.record().names(&said.member) && (released || Some(said.boot) == leader_boot);

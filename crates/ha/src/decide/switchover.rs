@@ -107,7 +107,7 @@ fn find_successor(
             && only.is_none_or(|only| *only == said.member.name)
             && !said.terminating
             && !settings.is_leaving(&said.member.name)
-            && settings.electable.contains(&said.member.name)
+            && ctx.may_lead(&said.member.name)
             && said.sealed_below <= ctx.epoch()
             && (is_decided || !has_backlog(&said.member))
             && primary
@@ -219,8 +219,8 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
         return false;
     }
     if terminating {
-        let nobody = view.settings.electable.iter().all(|name| *name == ctx.me().name)
-            || ctx.fresh_peers().all(|said| said.terminating);
+        let nobody =
+            ctx.electable_peers().next().is_none() || ctx.active_peers().all(|said| said.terminating);
         if nobody || now.since(since) >= SWITCHOVER_TIMEOUT {
             ctx.because(Reason::Terminating);
             ctx.order(RouteAction::Retract);

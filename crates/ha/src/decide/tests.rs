@@ -28,7 +28,8 @@ use crate::types::{
     Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version,
 };
 use crate::view::{
-    Gate, Names, Peer, Postgres, Primary, RecordView, Route, Standby, Stopped, Upstream, View, Walsender,
+    Gate, Names, Peer, Postgres, Primary, RecordView, Role, Route, Standby, Stopped, Upstream, View,
+    Walsender,
 };
 use crate::wait_reasons::Awaited;
 

@@ -10,9 +10,11 @@ use super::context::DecisionContext;
 /// The pause before an action is retried. Also the maximum age of an announcement in `serving_leader`.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Whether the newest electorate names this member, so that commits may wait for it.
+/// Whether the newest electorate names this member, so that commits may wait for it. A passive member is never
+/// needed, because it cannot acknowledge them.
 pub(super) fn is_needed(ctx: &DecisionContext<'_>) -> bool {
-    ctx.record().current_electorate().is_some_and(|newest| newest.members.contains(ctx.me()))
+    !ctx.is_passive()
+        && ctx.record().current_electorate().is_some_and(|newest| newest.members.contains(ctx.me()))
 }
 
 /// Returns the leader if it has recently announced that it leads, and its life and epoch match the record.

@@ -75,6 +75,9 @@ pub(super) fn view(n: u64, record: Record, postgres: Postgres) -> View {
         promotion_moved_at: None,
         rewound_wal_end: None,
         checkpoints_pending: false,
+        role: Role::Regular,
+        spool: None,
+        held: false,
     }
 }
 
@@ -109,6 +112,7 @@ pub(super) fn sent_by(n: u64) -> Announcement {
         version: None,
         certificates: None,
         older_life: false,
+        passive: false,
         echoes: BTreeMap::new(),
     }
 }
