@@ -14,8 +14,10 @@ use crate::common::{
     wait_gone, wait_until,
 };
 
-/// Shorter than `wal_sender_timeout` (5 s), which is how long a frozen standby delays a stop.
-const SOON: Duration = Duration::from_secs(4);
+/// Much shorter than [`LONG_TIMEOUT`], which is how long a frozen standby delays a stop.
+const SOON: Duration = Duration::from_secs(20);
+/// With the usual 5 s, a slow machine drops the frozen standby before the test has looked at it.
+const LONG_TIMEOUT: &str = "wal_sender_timeout = '10min'";
 
 each_major!(p17_a_frozen_standby_holds_a_fast_stop_up, async |lab| {
     let (mut one, two) = PgMember::pair(&lab).await;
@@ -41,6 +43,7 @@ async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     let (mut one, two) = PgMember::pair(lab).await;
     let three = PgMember::standby_of(&mut one, 3).await;
     one.set_names(any_of(&[&two, &three])).await;
+    one.override_setting(LONG_TIMEOUT).await;
     send_signal(three.process("walreceiver").await, Signal::STOP);
     one.commit(statements).await;
     let session = one.session().await;
@@ -49,6 +52,19 @@ async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     let of = |member: &PgMember| streams.iter().find(|w| w.member() == Some(member.incarnation)).unwrap().pid;
     let (good, frozen) = (of(&two), of(&three));
     FrozenCluster { one, two, three, good, frozen }
+}
+
+/// Waits until the walsender cannot write, even when new WAL wakes it. Socket buffers grow for a while, and a
+/// walsender that completes its write after the request to stop holds nothing up.
+async fn wait_until_blocked(primary: &PgMember, walsender: i32) {
+    let session = primary.session().await;
+    let sent = async || {
+        session.sql("SELECT pg_logical_emit_message(false, 'x', 'x'); CHECKPOINT").await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let query = "SELECT sent_lsn::text FROM pg_stat_replication WHERE pid = $1";
+        session.rows("sent", query, &[&walsender]).await.unwrap()[0].get::<_, String>(0)
+    };
+    wait_until("the walsender is blocked", async || sent().await == sent().await).await;
 }
 
 // The agent relies on what this test shows. To stop a primary, it watches the walsenders and the control
@@ -77,6 +93,7 @@ each_major!(p17_a_walsender_in_the_middle_of_a_write_holds_up_the_shutdown_check
     // Write more WAL than fits into the socket buffers of the frozen standby's connection.
     let statements = "CREATE TABLE public.t AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 20000)";
     let FrozenCluster { mut one, mut two, good, frozen, three: _three } = frozen(&lab, statements).await;
+    wait_until_blocked(&one, frozen).await;
     one.request_stop(ShutdownMode::Fast);
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert_ne!(one.control().await.state, ClusterState::ShutDown, "the checkpoint did not wait");
