@@ -17,6 +17,8 @@ mod scenarios;
 mod snapshot;
 mod steps;
 mod wait;
+mod walkthrough;
+mod workbench;
 mod world;
 
 use std::process::ExitCode;

@@ -2,7 +2,6 @@
 //! connections that ends fails a scenario.
 
 mod logins;
-mod workbench;
 
 use std::time::Duration;
 
@@ -14,7 +13,6 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::ListParams;
 use serde_json::json;
 
-use self::workbench::Workbench;
 use crate::client::{ClientOptions, ClientPod, gaps, list};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT, report_duration};
 use crate::faults::{self, Fault};
@@ -23,6 +21,7 @@ use crate::scenarios::failover::{leader_change, wait_for_next_epoch};
 use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::steps::{expect_condition, set_secret, sql};
 use crate::wait;
+use crate::workbench::Workbench;
 use crate::world::{E2eWorld, now};
 
 const DIRECT: &str = "libpq-uri";

@@ -4,9 +4,9 @@ use anyhow::{Result, ensure};
 use api::conditions::types;
 use serde_json::json;
 
-use super::manual::ManualWalkthrough;
 use super::{archive_all, backup, expect_condition, expect_rows, sql, start_cluster};
 use crate::cluster::{Cluster, merge};
+use crate::walkthrough::ManualWalkthrough;
 use crate::world::E2eWorld;
 
 const PAGE: &str = include_str!("../../../../../docs/go-back-in-time.md");

@@ -9,9 +9,10 @@ use anyhow::{Context, Result, ensure};
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
-use super::{RESTORE_TIMEOUT, archive_all, expect_rows, sql, store};
+use super::{archive_all, expect_rows, sql, store};
 use crate::cluster::{Cluster, FORM_TIMEOUT, clusters, merge};
 use crate::steps::set_secret;
+use crate::walkthrough::ManualWalkthrough;
 use crate::world::E2eWorld;
 
 const PAGES: [&str; 2] =
@@ -28,6 +29,9 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
         manifest
     };
     let mut manual = ManualWalkthrough::new(world, &PAGES).await?;
+    for (variable, value) in store::CREDENTIALS {
+        manual.set(variable, value);
+    }
 
     let home = world.namespace("backup-manual").await?;
     set_secret(world, &home, "ca", &authority).await?;
@@ -74,46 +78,4 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     }
     world.remove_namespace(&empty).await?;
     world.remove_namespace(&storage).await
-}
-
-/// Runs the code blocks of the pages in a shell, as a reader would.
-pub(super) struct ManualWalkthrough {
-    /// The blocks that are still unused. The first line of each block names its language, such as `yaml`.
-    pub(super) unread: Vec<&'static str>,
-    /// Shell commands that point kubectl to the rig.
-    environment: String,
-    directory: tempfile::TempDir,
-}
-
-impl ManualWalkthrough {
-    pub(super) async fn new(world: &E2eWorld, pages: &[&'static str]) -> Result<Self> {
-        let unread = pages.iter().flat_map(|page| page.split("```").skip(1).step_by(2)).collect();
-        Ok(Self { unread, environment: world.rig(&["env"]).await?, directory: tempfile::tempdir()? })
-    }
-
-    fn take_block(&mut self, words: &str) -> Result<&'static str> {
-        let index = self.unread.iter().position(|block| block.contains(words));
-        let block = self.unread.remove(index.with_context(|| format!("no page has a block with {words}"))?);
-        Ok(block.split_once('\n').unwrap_or_default().1)
-    }
-
-    pub(super) fn yaml(&mut self, words: &str) -> Result<Value> {
-        Ok(serde_yaml::from_str(self.take_block(words)?)?)
-    }
-
-    /// Runs the first unread block that contains `words`, with kubectl in `namespace`. Returns its output.
-    pub(super) async fn run(&mut self, namespace: &str, words: &str) -> Result<String> {
-        let block = self.take_block(words)?;
-        // With a wrong JSONPath, kubectl succeeds but prints nothing. grep turns that into a failure.
-        let kubectl = format!(
-            r#"kubectl() {{ timeout {} kubectl -n {namespace} "$@" | grep .; }}"#,
-            RESTORE_TIMEOUT.as_secs()
-        );
-        let mut shell = tokio::process::Command::new("bash");
-        shell.args(["-euo", "pipefail", "-c", &format!("{}\n{kubectl}\n{block}", self.environment)]);
-        let output = shell.envs(store::CREDENTIALS).current_dir(&self.directory).output().await?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{block}{}: {stderr}", output.status);
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    }
 }

@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt;
 use kube::api::{ListParams, LogParams};
 
-use super::manual::ManualWalkthrough;
 use crate::cluster::HEAL_TIMEOUT;
 use crate::faults::exec;
 use crate::wait;
+use crate::walkthrough::ManualWalkthrough;
 use crate::world::E2eWorld;
 
 const PAGE: &str = include_str!("../../../../../docs/tutorial.md");

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::workbench::{Job, Workbench};
 use crate::cluster::HANG_LIMIT;
 use crate::wait;
+use crate::workbench::{Job, Workbench};
 
 /// Each attempt prints its exit status, and when it began and ended in milliseconds.
 const SCRIPT: &str = r#"until [ -s "$JOB.in" ]; do

@@ -15,28 +15,28 @@ use crate::world::E2eWorld;
 /// The last line of a job's output.
 const ENDED: &str = "ended with status";
 
-pub(super) struct Workbench<'a> {
+pub(crate) struct Workbench<'a> {
     world: &'a E2eWorld,
     cluster: &'a Cluster,
     pod: String,
 }
 
 /// A shell script that runs in the background. It finds a file name of its own in `$JOB`.
-pub(super) struct Job<'a> {
+pub(crate) struct Job<'a> {
     bench: &'a Workbench<'a>,
     file: String,
 }
 
 /// A psql that waits for statements.
-pub(super) struct Session<'a>(Job<'a>);
+pub(crate) struct Session<'a>(Job<'a>);
 
-pub(super) struct Pgbench<'a> {
+pub(crate) struct Pgbench<'a> {
     job: Job<'a>,
     label: String,
 }
 
 impl<'a> Workbench<'a> {
-    pub(super) async fn start(world: &'a E2eWorld, cluster: &'a Cluster, node: Option<&str>) -> Result<Self> {
+    pub(crate) async fn start(world: &'a E2eWorld, cluster: &'a Cluster, node: Option<&str>) -> Result<Self> {
         let name = format!("workbench-{}", world.next_number());
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"name": name},
@@ -63,7 +63,7 @@ impl<'a> Workbench<'a> {
 
     /// Reads a key of the application's Secret, and waits until a login with it succeeds. A node needs a
     /// moment to route a new Service.
-    pub(super) async fn uri(&self, key: &str) -> Result<String> {
+    pub(crate) async fn uri(&self, key: &str) -> Result<String> {
         let secrets = self.world.api::<Secret>(&self.cluster.namespace);
         let mut data = secrets.get(&names::app_secret(&self.cluster.name)).await?.data.unwrap_or_default();
         let uri = String::from_utf8(data.remove(key).with_context(|| format!("the Secret has no {key}"))?.0)?;
@@ -72,12 +72,12 @@ impl<'a> Workbench<'a> {
         Ok(uri)
     }
 
-    pub(super) async fn create_tables(&self, uri: &str) -> Result<()> {
+    pub(crate) async fn create_tables(&self, uri: &str) -> Result<()> {
         self.run(&["pgbench", "--initialize", "--quiet", uri]).await.map(drop)
     }
 
     /// Opens a session with two settings and a prepared statement that shows them.
-    pub(super) async fn open_session(&self, uri: &str) -> Result<Session<'_>> {
+    pub(crate) async fn open_session(&self, uri: &str) -> Result<Session<'_>> {
         let script = r#"tail -n +1 -f "$JOB.in" | { psql -XAtq -v ON_ERROR_STOP=1 "$1"; echo "psql: $?"; }"#;
         let session = Session(self.spawn(script, &[uri]).await?);
         let state = "SET work_mem = '17MB'; \n SET shop.tenant = 'seven'; \n \
@@ -88,7 +88,7 @@ impl<'a> Workbench<'a> {
     }
 
     /// Starts four clients, and waits until they work. They run until [`Pgbench::finish`].
-    pub(super) async fn start_pgbench(&self, uri: &str, builtin: &str, mode: &str) -> Result<Pgbench<'_>> {
+    pub(crate) async fn start_pgbench(&self, uri: &str, builtin: &str, mode: &str) -> Result<Pgbench<'_>> {
         let script = r#"pgbench --no-vacuum --client=4 --rate=100 --time=3000 --progress=1 \
             --builtin="$2" --protocol="$3" "$1" & echo $! > "$JOB.pid"; wait $!"#;
         let job = self.spawn(script, &[uri, builtin, mode]).await?;
@@ -96,7 +96,7 @@ impl<'a> Workbench<'a> {
         Ok(Pgbench { job, label: format!("pgbench {builtin}, {mode}") })
     }
 
-    pub(super) async fn spawn(&self, script: &str, arguments: &[&str]) -> Result<Job<'_>> {
+    pub(crate) async fn spawn(&self, script: &str, arguments: &[&str]) -> Result<Job<'_>> {
         let file = format!("/tmp/job-{}", self.world.next_number());
         let script = format!(
             r#"JOB={file}; : > "$JOB.in"; {{ {script}; echo "{ENDED} $?"; }} > "$JOB" 2>&1 < /dev/null &"#
@@ -105,32 +105,32 @@ impl<'a> Workbench<'a> {
         Ok(Job { bench: self, file })
     }
 
-    pub(super) async fn delete(&self) -> Result<()> {
+    pub(crate) async fn delete(&self) -> Result<()> {
         self.world.delete_pod(&self.cluster.namespace, &self.pod, Some(0)).await
     }
 
-    async fn run(&self, command: &[&str]) -> Result<String> {
+    pub(crate) async fn run(&self, command: &[&str]) -> Result<String> {
         exec(self.world, &self.cluster.namespace, &self.pod, command).await
     }
 }
 
 impl Job<'_> {
-    pub(super) async fn output(&self) -> Result<String> {
+    pub(crate) async fn output(&self) -> Result<String> {
         self.bench.run(&["cat", &self.file]).await
     }
 
     /// Appends a line to the file `$JOB.in`.
-    pub(super) async fn send(&self, line: &str) -> Result<()> {
+    pub(crate) async fn send(&self, line: &str) -> Result<()> {
         let append = r#"printf '%s\n' "$1" >> "$2.in""#;
         self.bench.run(&["sh", "-c", append, "sh", line, &self.file]).await.map(drop)
     }
 
-    pub(super) async fn wait_until_ended(&self) -> Result<String> {
+    pub(crate) async fn wait_until_ended(&self) -> Result<String> {
         self.wait_for(ENDED).await
     }
 
     /// Returns the output as soon as it contains `words`. Fails if the job ends without them.
-    async fn wait_for(&self, words: &str) -> Result<String> {
+    pub(crate) async fn wait_for(&self, words: &str) -> Result<String> {
         let output = wait::until(&format!("{words:?} in the output"), HANG_LIMIT, async || {
             let output = self.output().await?;
             let is_final = [words, ENDED, "psql: "].iter().any(|it| output.contains(it));
@@ -144,13 +144,13 @@ impl Job<'_> {
 
 impl Session<'_> {
     /// Fails if the session has ended, or has lost any of its state.
-    pub(super) async fn check(&self) -> Result<()> {
+    pub(crate) async fn check(&self) -> Result<()> {
         let number = self.0.bench.world.next_number();
         self.0.send(&format!("EXECUTE state({number});")).await?;
         self.0.wait_for(&format!("{number}|17MB|seven")).await.map(drop)
     }
 
-    pub(super) async fn close(self) -> Result<()> {
+    pub(crate) async fn close(self) -> Result<()> {
         self.0.send("\\quit").await?;
         self.0.wait_for("psql: 0").await.map(drop)
     }
@@ -158,7 +158,7 @@ impl Session<'_> {
 
 impl Pgbench<'_> {
     /// Returns the number of acknowledged transactions. Fails if a transaction failed or a client was aborted.
-    pub(super) async fn finish(self) -> Result<u64> {
+    pub(crate) async fn finish(self) -> Result<u64> {
         let Self { job, label } = self;
         // pgbench takes this signal for the end of its time, and lets running transactions finish. It cannot be
         // sent if pgbench has given up already, which the output then shows.
