@@ -103,7 +103,7 @@ impl Cluster {
     /// Deletes the PostgresCluster, and waits until it and its pods are gone, so that the name can be reused.
     pub(crate) async fn delete_and_wait(&self, world: &E2eWorld) -> Result<()> {
         self.delete(world).await?;
-        let is_gone = |seen: &ClusterSnapshot| seen.members.is_empty() && seen.cluster.is_none();
+        let is_gone = |seen: &ClusterSnapshot| seen.pods().next().is_none() && seen.cluster.is_none();
         self.wait_until(world, "the cluster and its pods are gone", HEAL_TIMEOUT, is_gone).await.map(drop)
     }
 
@@ -141,7 +141,8 @@ impl Cluster {
         self.wait_while(world, what, timeout, |seen| (!is_reached(seen)).then(|| "not yet".to_owned())).await
     }
 
-    async fn wait_while(
+    /// Waits until `problem` finds nothing. A timeout shows its last finding.
+    pub(crate) async fn wait_while(
         &self,
         world: &E2eWorld,
         what: &str,
@@ -177,6 +178,13 @@ impl Cluster {
             seen.condition(type_).filter(|it| it.status == "True").map(|it| it.message.clone())
         };
         self.wait_while(world, &format!("{type_} is cleared"), HEAL_TIMEOUT, problem).await.map(drop)
+    }
+
+    /// The number of members that can lead, according to the spec.
+    pub(crate) async fn electable(&self, world: &E2eWorld) -> Result<usize> {
+        let spec = world.api::<api::PostgresCluster>(&self.namespace).get(&self.name).await?.spec;
+        let spares = spec.pools.iter().filter(|pool| !pool.role.is_passive()).map(|pool| pool.instances);
+        Ok((spec.instances + spares.sum::<i32>()).try_into()?)
     }
 
     pub(crate) async fn leader(&self, world: &E2eWorld) -> Result<String> {

@@ -4,8 +4,8 @@
 use std::fmt;
 
 use anyhow::{Context, Result, ensure};
-use api::PostgresClusterStatus;
 use api::names::{self, labels};
+use api::{MemberStatus, PoolRole, PostgresClusterStatus};
 use ha::Record;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
@@ -23,6 +23,8 @@ pub(crate) struct MemberPod {
     pub(crate) ip: Option<String>,
     pub(crate) node: Option<String>,
     pub(crate) role: Option<String>,
+    /// The role of the member's pool. `None` in the default pool.
+    pub(crate) pool_role: Option<PoolRole>,
     pub(crate) ready: bool,
     pub(crate) terminating: bool,
     pub(crate) restarts: i32,
@@ -43,7 +45,10 @@ pub(crate) struct ServiceRoute {
 
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterSnapshot {
+    /// The members that can lead, which include spares.
     pub(crate) members: Vec<MemberPod>,
+    /// Reporting members and shadows.
+    pub(crate) passive: Vec<MemberPod>,
     pub(crate) record: Option<Record>,
     pub(crate) write: ServiceRoute,
     pub(crate) read: ServiceRoute,
@@ -55,7 +60,7 @@ impl ClusterSnapshot {
         let clusters: Api<api::PostgresCluster> = world.api(namespace);
         let pods: Api<Pod> = world.api(namespace);
         let leases: Api<Lease> = world.api(namespace);
-        let selector = format!("{}={name},{}={}", labels::CLUSTER, labels::POOL, names::DEFAULT_POOL);
+        let selector = format!("{}={name},{}", labels::CLUSTER, labels::POOL);
         let of_members = ListParams::default().labels(&selector);
         let lease = names::lease(name);
         let (cluster, pods, lease) =
@@ -64,12 +69,14 @@ impl ClusterSnapshot {
         let write = services.and_then(|services| services.write.name.clone());
         let read = services.and_then(|services| services.read.name.clone());
         let record = record_of(lease.as_ref())?;
-        let members: Vec<MemberPod> = pods.items.iter().map(MemberPod::from).collect();
+        let (passive, members): (Vec<_>, Vec<_>) =
+            pods.iter().map(MemberPod::from).partition(|pod| pod.pool_role.is_some_and(PoolRole::is_passive));
         // With dual stack, the snapshot covers only one IP family. The scenario `addresses` checks both.
         let is_v6 = members.iter().filter_map(|member| member.ip.as_ref()).any(|ip| ip.contains(':'));
         let family = if is_v6 { "IPv6" } else { "IPv4" };
         Ok(Self {
             members,
+            passive,
             record,
             write: route(world, namespace, &write.unwrap_or_else(|| names::write_service(name)), family)
                 .await?,
@@ -83,7 +90,16 @@ impl ClusterSnapshot {
     }
 
     pub(crate) fn member(&self, name: &str) -> Option<&MemberPod> {
-        self.members.iter().find(|member| member.name == name)
+        self.pods().find(|member| member.name == name)
+    }
+
+    /// The pods of all pools.
+    pub(crate) fn pods(&self) -> impl Iterator<Item = &MemberPod> {
+        self.members.iter().chain(&self.passive)
+    }
+
+    pub(crate) fn member_status(&self, name: &str) -> Option<&MemberStatus> {
+        self.status()?.members.iter().find(|member| member.name == name)
     }
 
     pub(crate) fn leader_pod(&self) -> Result<&MemberPod> {
@@ -118,6 +134,13 @@ impl ClusterSnapshot {
         self.ensure_same_leader(before)
     }
 
+    /// Fails if a member that can lead was replaced or restarted, or if the epoch changed.
+    pub(crate) fn ensure_untouched_since(&self, before: &Self) -> Result<()> {
+        let now = identities(&self.members);
+        ensure!(identities(&before.members).iter().all(|old| now.contains(old)), "{before} became {self}");
+        self.ensure_no_failover_since(before)
+    }
+
     /// Returns `None` if the record, the label `role`, the Service `pgwrite` and the status all name the same
     /// leader, and its epoch is committed. Otherwise describes the first mismatch.
     pub(crate) fn disagreement(&self) -> Option<String> {
@@ -132,7 +155,7 @@ impl ClusterSnapshot {
         if record.fence_xid.is_none() {
             return Some(format!("epoch {} is not open yet", record.epoch));
         }
-        let masters = self.members.iter().filter(|it| it.role.as_deref() == Some(labels::ROLE_MASTER));
+        let masters = self.pods().filter(|it| it.role.as_deref() == Some(labels::ROLE_MASTER));
         let labelled: Vec<&str> = masters.map(|member| member.name.as_str()).collect();
         if labelled != [primary.name.as_str()] {
             return Some(format!("role=master is on {labelled:?}, the leader is {}", primary.name));
@@ -159,8 +182,29 @@ impl ClusterSnapshot {
     /// - `disagreement` finds nothing;
     /// - it has `instances` members, all ready and with the correct label `role`;
     /// - the record has one electorate, with as many members as there are standbys (0 in asynchronous mode);
-    /// - the Service `pgread` routes to exactly the standbys.
+    /// - the Service `pgread` routes to exactly the standbys of the default pool;
+    /// - the passive members of the spec are ready, have the correct label `role`, and receive WAL.
     pub(crate) fn deficiency(&self, instances: usize) -> Option<String> {
+        self.electable_deficiency(instances).or_else(|| self.passive_deficiency())
+    }
+
+    fn passive_deficiency(&self) -> Option<String> {
+        let pools = self.cluster.iter().flat_map(|cluster| &cluster.spec.pools);
+        let wanted: i32 = pools.filter(|pool| pool.role.is_passive()).map(|pool| pool.instances).sum();
+        if i32::try_from(self.passive.len()) != Ok(wanted) {
+            return Some(format!("{} passive pods, wanted {wanted}", self.passive.len()));
+        }
+        self.passive.iter().find_map(|member| {
+            let label = (member.pool_role == Some(PoolRole::Reporting)).then_some(labels::ROLE_REPLICA);
+            let status = self.member_status(&member.name);
+            let streams = status.is_some_and(|status| status.streaming == Some(true));
+            let is_well = member.ready && !member.terminating && member.role.as_deref() == label && streams;
+            (!is_well).then(|| format!("{} is unready, mislabelled or without WAL: {status:?}", member.name))
+        })
+    }
+
+    /// Like [`Self::deficiency`], but whatever state the passive members are in.
+    pub(crate) fn electable_deficiency(&self, instances: usize) -> Option<String> {
         if let Some(text) = self.disagreement() {
             return Some(text);
         }
@@ -187,7 +231,8 @@ impl ClusterSnapshot {
             return Some(format!("{electors} members in the electorate, wanted {wanted}"));
         }
         let mut reading: Vec<&str> = self.read.endpoints.iter().map(|(ip, _)| ip.as_str()).collect();
-        let mut wanted: Vec<&str> = self.standbys().filter_map(|member| member.ip.as_deref()).collect();
+        let readers = self.standbys().filter(|member| member.pool_role.is_none());
+        let mut wanted: Vec<&str> = readers.filter_map(|member| member.ip.as_deref()).collect();
         reading.sort_unstable();
         wanted.sort_unstable();
         if reading != wanted {
@@ -199,7 +244,7 @@ impl ClusterSnapshot {
 
 impl fmt::Display for ClusterSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for member in &self.members {
+        for member in self.pods() {
             write!(
                 f,
                 "{}[{} {} {}{}{} restarts {}] ",
@@ -244,25 +289,34 @@ impl From<&Pod> for MemberPod {
         let waiting = container
             .and_then(|container| container.state.as_ref()?.waiting.as_ref()?.reason.clone())
             .or_else(|| status.and_then(|status| status.reason.clone()));
-        let spec = pod.spec.as_ref();
+        let spec = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.containers.iter().find(|one| one.name == names::CONTAINER));
+        let mut variables = spec.into_iter().flat_map(|container| container.env.iter().flatten());
+        let pool_role = variables.find(|variable| variable.name == "MATRIARCH_POOL_ROLE");
         Self {
             name: pod.name_any(),
             uid: pod.uid().unwrap_or_default(),
             ip: status.and_then(|status| status.pod_ip.clone()),
-            node: spec.and_then(|spec| spec.node_name.clone()),
+            node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
             role: pod.labels().get(labels::ROLE).cloned(),
+            pool_role: pool_role.and_then(|variable| variable.value.as_ref()?.parse().ok()),
             ready: status
                 .and_then(|status| status.conditions.as_ref())
                 .is_some_and(|all| all.iter().any(|one| one.type_ == "Ready" && one.status == "True")),
             terminating: pod.metadata.deletion_timestamp.is_some(),
             restarts: container.map_or(0, |container| container.restart_count),
             container: container.and_then(|container| container.container_id.clone()),
-            image: spec.and_then(|spec| {
-                spec.containers.iter().find(|one| one.name == names::CONTAINER)?.image.clone()
-            }),
+            image: spec.and_then(|container| container.image.clone()),
             waiting,
         }
     }
+}
+
+/// The UID and the number of restarts of each pod.
+pub(crate) fn identities(pods: &[MemberPod]) -> Vec<(String, i32)> {
+    pods.iter().map(|pod| (pod.uid.clone(), pod.restarts)).collect()
 }
 
 /// Parses the record in a cluster's Lease. Returns `None` if the Lease or its annotation is missing.

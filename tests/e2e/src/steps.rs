@@ -27,6 +27,12 @@ pub(crate) async fn sql_on(
     Ok(exec(world, &cluster.namespace, pod, &command).await?.trim().to_owned())
 }
 
+/// The time on the leader's clock, in RFC 3339.
+pub(crate) async fn leader_time(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
+    let format = r#"'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'"#;
+    sql(world, cluster, &format!("SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', {format})")).await
+}
+
 /// Connects to PostgreSQL from the first member's pod. Uses the application's Secret, `sslmode=verify-full`
 /// and the libpq `options`. Returns whether the server that answers is a standby.
 pub(crate) async fn connect_verified(world: &E2eWorld, cluster: &Cluster, options: &str) -> Result<bool> {

@@ -123,10 +123,7 @@ impl System for Matriarch {
             merge(&mut changes, &json!({"spec": load.spec()}));
         }
         let cluster = Cluster::minimal(world, &namespace, &changes).await?;
-        let instances = match changes.pointer("/spec/instances") {
-            None => MEMBERS,
-            Some(instances) => instances.as_u64().context("instances is no number")?.try_into()?,
-        };
+        let instances = cluster.electable(world).await?;
         Ok(Self { cluster, operator, instances })
     }
 

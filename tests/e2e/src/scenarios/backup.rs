@@ -33,7 +33,7 @@ use kube::api::PostParams;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, merge};
-use crate::steps::{expect_condition, sql};
+use crate::steps::{expect_condition, leader_time, sql};
 use crate::wait;
 use crate::world::E2eWorld;
 pub(crate) use broken_archive::restore_after_archive_broke;
@@ -150,12 +150,6 @@ async fn begin_copy(world: &E2eWorld, original: &Cluster, name: &str, change: &V
     let mut spec = json!({"instances": 1, "bootstrap": {"restore": {"cluster": original.name}}});
     merge(&mut spec, change);
     Cluster::minimal(world, &original.namespace, &json!({"metadata": {"name": name}, "spec": spec})).await
-}
-
-/// The time on the leader's clock, as a value for `target.time`.
-async fn now(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
-    let format = r#"'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'"#;
-    sql(world, cluster, &format!("SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', {format})")).await
 }
 
 /// Waits until the restored cluster is ready, and checks that its table `kept` holds the `expected` values.

@@ -26,18 +26,23 @@ const ROTATION_TIMEOUT: Duration = Duration::from_secs(420);
 /// each other.
 pub(crate) async fn authority_replaced(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
-    let client = start_bystander(world, &cluster, &before).await?;
-    let began = start_times(world, &cluster, &client).await?;
-    let old = authority(world, &cluster).await?;
+    Box::pin(replace_authority(world, &cluster)).await
+}
+
+pub(super) async fn replace_authority(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+    let instances = cluster.electable(world).await?;
+    let before = cluster.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
+    let client = start_bystander(world, cluster, &before).await?;
+    let began = start_times(world, cluster, &client).await?;
+    let old = authority(world, cluster).await?;
     let since = now();
     let request = format!("{}", world.next_number());
     cluster.patch(world, &json!({"metadata": {"annotations": {labels::ROTATE_CA: request}}})).await?;
     let mut both = false;
     let (new, took) =
         wait::timed("one new authority, and nobody trusts the old one", ROTATION_TIMEOUT, async || {
-            let current = authority(world, &cluster).await?;
-            let trusted = trusted(world, &cluster).await?;
+            let current = authority(world, cluster).await?;
+            let trusted = trusted(world, cluster).await?;
             both |= certificates(&trusted) == 2;
             let seen = cluster.snapshot(world).await?;
             let condition = seen.condition(conditions::types::CERTIFICATES_VALID);
@@ -54,12 +59,12 @@ pub(crate) async fn authority_replaced(world: &E2eWorld) -> Result<()> {
     ensure!(both, "the clients' Secret never held both authorities");
     ensure!(certificates(&new) == 1, "the new authority is {} certificates", certificates(&new));
     world.say(format!("the authority was replaced within {:.0} s", took.as_secs_f64()));
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
+    let after = judge::wait_for_one_primary(world, cluster, &client, instances, HEAL_TIMEOUT).await?;
     after.ensure_same_leader(&before)?;
-    ensure!(start_times(world, &cluster, &client).await? == began, "PostgreSQL was restarted");
+    ensure!(start_times(world, cluster, &client).await? == began, "PostgreSQL was restarted");
     client.report_gap(world, "gap all the while", since, Duration::from_secs(1)).await?;
-    client.finish(world, &cluster).await?;
-    failover::run_fault_on(world, &cluster, Fault::Postmaster, 3).await
+    client.finish(world, cluster).await?;
+    failover::run_fault_on(world, cluster, Fault::Postmaster, instances).await
 }
 
 /// Returns the certificate of the authority that currently signs.

@@ -17,8 +17,6 @@ use crate::scenarios::failover;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-const API_OUTAGE: Duration = Duration::from_secs(60);
-
 /// This scenario fails if the operator is needed for a failover, or to update a label or an EndpointSlice.
 pub(crate) async fn operator_down(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
@@ -35,9 +33,9 @@ pub(crate) async fn operator_down(world: &E2eWorld) -> Result<()> {
 
 /// This scenario fails if the primary steps down when it cannot renew the Lease, or an agent blocks on an API
 /// call without a timeout.
-pub(crate) async fn api_stopped(world: &E2eWorld) -> Result<()> {
+pub(crate) async fn api_stopped(world: &E2eWorld, seconds: u64) -> Result<()> {
     let cluster = world.shared().await?;
-    without_api(world, &cluster, API_OUTAGE).await
+    without_api(world, &cluster, Duration::from_secs(seconds)).await
 }
 
 /// Stops the API server for a while. Fails if writes stop or a failover happens.

@@ -9,6 +9,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use api::requests::{Request as _, Switchover};
 use serde_json::json;
 
 use crate::client::{ClientOptions, ClientPod, list};
@@ -231,6 +232,24 @@ pub(crate) fn leader_change(before: &ClusterSnapshot, after: &ClusterSnapshot) -
     let epoch = |seen: &ClusterSnapshot| seen.epoch().unwrap_or(0);
     let name = |seen: &ClusterSnapshot| seen.leader().unwrap_or("nobody").to_owned();
     format!("{} (epoch {}) → {} (epoch {})", name(before), epoch(before), name(after), epoch(after))
+}
+
+/// Requests a switchover in a whole cluster, and waits until it is whole again.
+pub(crate) async fn switch_over(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    to: Option<String>,
+) -> Result<ClusterSnapshot> {
+    let instances = cluster.electable(world).await?;
+    let before = cluster.wait_until_whole(world, instances, HEAL_TIMEOUT).await?;
+    cluster
+        .patch(world, &Switchover { epoch: before.epoch().context("there is no record")?, to }.patch())
+        .await?;
+    cluster.wait_until(world, "another leader", HANG_LIMIT, |seen| seen.leader() != before.leader()).await?;
+    let after = cluster.wait_until_whole(world, instances, HEAL_TIMEOUT).await?;
+    cluster.patch(world, &Switchover::withdrawal()).await?;
+    world.say(leader_change(&before, &after));
+    Ok(after)
 }
 
 /// Makes `wanted` the primary: freezes the other standbys, then deletes the current primary's pod.

@@ -34,8 +34,7 @@ pub(crate) async fn examples(world: &E2eWorld) -> Result<()> {
     for file in files {
         let namespace = world.namespace("example").await?;
         let cluster = Cluster::from_example(world, &namespace, &file, &json!({})).await?;
-        let instances = cluster.snapshot(world).await?.cluster.map_or(3, |cluster| cluster.spec.instances);
-        let instances = usize::try_from(instances).context("a number of instances")?;
+        let instances = cluster.electable(world).await?;
         cluster.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
         let ready = cluster.applied.elapsed();
         let options = ClientOptions {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;
 use api::names::{self, labels};
-use api::requests::{Request as _, Restart, Switchover};
+use api::requests::{Request as _, Restart};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::ListParams;
 use serde_json::json;
@@ -17,8 +17,8 @@ use crate::client::{ClientOptions, ClientPod, gaps, list};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT, report_duration};
 use crate::faults::{self, Fault};
 use crate::scenarios::drivers;
-use crate::scenarios::failover::{leader_change, wait_for_next_epoch};
-use crate::snapshot::{ClusterSnapshot, MemberPod};
+use crate::scenarios::failover::{leader_change, switch_over, wait_for_next_epoch};
+use crate::snapshot::{ClusterSnapshot, MemberPod, identities};
 use crate::steps::{expect_condition, set_secret, sql};
 use crate::wait;
 use crate::workbench::Workbench;
@@ -40,7 +40,7 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     cluster.patch(world, &json!({"spec": {"proxy": {}}})).await?;
     wait_for_proxies(world, &cluster).await?;
     direct.check().await?;
-    ensure_untouched(&before, &cluster.snapshot(world).await?)?;
+    cluster.snapshot(world).await?.ensure_untouched_since(&before)?;
 
     let uri = bench.uri(PROXIED).await?;
     let session = bench.open_session(&uri).await?;
@@ -69,7 +69,7 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     })
     .await?;
     direct.check().await?;
-    ensure_untouched(&before, &cluster.snapshot(world).await?)?;
+    cluster.snapshot(world).await?.ensure_untouched_since(&before)?;
     sql(world, &cluster, "DROP TABLE pgbench_accounts, pgbench_branches, pgbench_history, pgbench_tellers")
         .await?;
     bench.delete().await
@@ -178,18 +178,6 @@ async fn proxies(world: &E2eWorld, cluster: &Cluster) -> Result<Vec<MemberPod>> 
     Ok(world.api::<Pod>(&cluster.namespace).list(&selector).await?.iter().map(MemberPod::from).collect())
 }
 
-async fn switch_over(world: &E2eWorld, cluster: &Cluster, to: Option<String>) -> Result<ClusterSnapshot> {
-    let before = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
-    cluster
-        .patch(world, &Switchover { epoch: before.epoch().context("there is no record")?, to }.patch())
-        .await?;
-    cluster.wait_until(world, "another leader", HANG_LIMIT, |seen| seen.leader() != before.leader()).await?;
-    let after = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
-    cluster.patch(world, &Switchover::withdrawal()).await?;
-    world.say(leader_change(&before, &after));
-    Ok(after)
-}
-
 /// Replaces every member's pod, by the same roll-out as for a new image of PostgreSQL. The proxies must stay.
 async fn replace_members(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
@@ -218,15 +206,6 @@ async fn lead_beside_a_proxy(world: &E2eWorld, cluster: &Cluster) -> Result<(Clu
     let survivor =
         proxies.into_iter().find(|proxy| proxy.node != node).context("the proxies share a node")?;
     Ok((seen, survivor))
-}
-
-fn identities(pods: &[MemberPod]) -> Vec<(String, i32)> {
-    pods.iter().map(|pod| (pod.uid.clone(), pod.restarts)).collect()
-}
-
-fn ensure_untouched(before: &ClusterSnapshot, after: &ClusterSnapshot) -> Result<()> {
-    ensure!(identities(&before.members) == identities(&after.members), "{before} became {after}");
-    after.ensure_no_failover_since(before)
 }
 
 async fn ensure_rows(world: &E2eWorld, cluster: &Cluster, acknowledged: u64) -> Result<()> {

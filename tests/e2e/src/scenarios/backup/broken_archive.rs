@@ -7,7 +7,8 @@ use kube::api::ListParams;
 use serde_json::json;
 
 use super::{
-    archive_all, begin_restore, expect_condition, expect_rows, now, restore, sql, start_cluster, store,
+    archive_all, begin_restore, expect_condition, expect_rows, leader_time, restore, sql, start_cluster,
+    store,
 };
 use crate::cluster::{Cluster, HEAL_TIMEOUT};
 use crate::steps::set_secret;
@@ -24,12 +25,12 @@ pub(crate) async fn restore_after_archive_broke(world: &E2eWorld) -> Result<()> 
     let keys = json!({"AWS_ACCESS_KEY_ID": "matriarch", "AWS_SECRET_ACCESS_KEY": "wrong"});
     set_secret(world, namespace, WRONG_KEYS, &keys).await?;
     sql(world, &original, "CREATE TABLE kept AS SELECT 1 AS a").await?;
-    let archived = json!({"time": now(world, &original).await?});
+    let archived = json!({"time": leader_time(world, &original).await?});
     archive_all(world, &original).await?;
 
     break_archiving(world, &original).await?;
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
-    let target = json!({"target": {"time": now(world, &original).await?}});
+    let target = json!({"target": {"time": leader_time(world, &original).await?}});
     let waiting = begin_restore(world, &original, "waiting", store::s3(), &target).await?;
     let ready = waiting.wait_for_condition(world, READY, |it| it.reason != "Initialising").await?;
     ensure!(ready.status == "False" && ready.message.contains("pg has not archived its WAL"), "{ready:?}");
@@ -45,7 +46,7 @@ pub(crate) async fn restore_after_archive_broke(world: &E2eWorld) -> Result<()> 
 
     break_archiving(world, &original).await?;
     sql(world, &original, "INSERT INTO kept VALUES (3)").await?;
-    let target = json!({"target": {"time": now(world, &original).await?}});
+    let target = json!({"target": {"time": leader_time(world, &original).await?}});
     let short = begin_restore(world, &original, "short", store::s3(), &target).await?;
     expect_condition(world, &short, READY, "False", "pg has not archived its WAL").await?;
     original.delete_and_wait(world).await?;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use api::names;
 use serde_json::json;
 
-use super::{begin_copy, expect_condition, expect_rows, now, sql, start_cluster};
+use super::{begin_copy, expect_condition, expect_rows, leader_time, sql, start_cluster};
 use crate::faults::exec;
 use crate::world::E2eWorld;
 
@@ -32,7 +32,7 @@ pub(crate) async fn restore_present_and_dropped(world: &E2eWorld) -> Result<()> 
     as_superuser("DROP DATABASE doomed", "SELECT").await?;
 
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
-    let time = now(world, &original).await?;
+    let time = leader_time(world, &original).await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     as_superuser("DROP DATABASE app WITH (FORCE)", "SELECT pg_switch_wal()").await?;
     let target = json!({"bootstrap": {"restore": {"target": {"time": time}}}});
