@@ -87,7 +87,11 @@ pub fn build(
     let last_good = template::keep_last_good(&memory);
     let active = match &last_good {
         Some(last_good) if cluster.pod_template_refusal.is_some() => last_good.clone(),
-        _ => template::decide_template(&observed.facts, pod::template(cluster), &memory),
+        _ => template::decide_template(
+            &observed.facts,
+            pod::template(cluster, &cluster.default_pool()),
+            &memory,
+        ),
     };
     let halted = active.halted.clone();
     let members = build_members(observed, cluster, active);
@@ -112,7 +116,7 @@ fn build_members(
         requests::promote::decide(observed, Some(cluster)).and_then(|verdict| verdict.step);
     plan.instructions.switchover =
         requests::switchover::decide(observed, Some(cluster)).and_then(|verdict| verdict.step);
-    let mut stateful_set = stateful_set::build(cluster, plan.replicas, template);
+    let mut stateful_set = stateful_set::build(cluster, &cluster.default_pool(), plan.replicas, template);
     let retry = plan::missing_pods::retry_annotation(&observed.facts, observed.now);
     stateful_set.metadata.annotations = retry.map(|value| [(labels::ASKED_FOR.to_owned(), value)].into());
     DesiredMembers {

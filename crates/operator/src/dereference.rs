@@ -29,6 +29,7 @@ pub mod facts;
 pub mod objects;
 pub mod obstacle;
 pub(crate) mod older_messages;
+pub mod pool_id;
 pub mod proxy;
 mod references;
 mod restore_source;

@@ -30,6 +30,7 @@ pub mod image_update;
 pub mod maintenance_windows;
 pub mod memory;
 mod pod_template;
+pub mod pool;
 mod proxy;
 pub mod refusal;
 pub mod release;

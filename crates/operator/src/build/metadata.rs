@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::names::{DEFAULT_POOL, labels};
+use api::names::labels;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
-use crate::validate::cluster::ValidatedCluster;
+use crate::{dereference::pool_id::PoolId, validate::cluster::ValidatedCluster};
 
 /// These annotations keep Argo CD from deleting an object and from reporting it as out of sync.
 ///
@@ -33,7 +33,11 @@ pub fn retained(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
 }
 
 pub(super) fn member_selector(cluster: &ValidatedCluster) -> LabelSelector {
-    let match_labels = Some(labels::pool_selector(&cluster.name, DEFAULT_POOL));
+    pool_selector(cluster, &PoolId::Default)
+}
+
+pub(super) fn pool_selector(cluster: &ValidatedCluster, pool: &PoolId) -> LabelSelector {
+    let match_labels = Some(labels::pool_selector(&cluster.name, pool.name()));
     LabelSelector { match_labels, match_expressions: None }
 }
 

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use api::names::{self, CONTAINER, DATA_CLAIM, DEFAULT_POOL, INSTALL_CONTAINER, labels, paths, ports};
+use api::names::{self, CONTAINER, DATA_CLAIM, INSTALL_CONTAINER, labels, paths, ports};
 use k8s_openapi::{
     DeepMerge as _,
     api::core::v1::{
@@ -25,10 +25,10 @@ use k8s_openapi::{
     },
 };
 
-use super::{backup, metadata::member_selector};
+use super::{backup, metadata::pool_selector};
 use crate::{
     digest,
-    validate::{cluster::ValidatedCluster, memory},
+    validate::{cluster::ValidatedCluster, memory, pool::ValidatedPool},
 };
 
 mod token;
@@ -57,20 +57,21 @@ pub(super) const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
 );
 
 /// Builds the members' pod template, merged with `spec.podTemplate` (K22) and annotated with [`inputs_hash`].
-pub fn template(cluster: &ValidatedCluster) -> PodTemplateSpec {
-    let mut template = PodTemplateSpec { metadata: Some(metadata(cluster)), spec: Some(pod(cluster)) };
+pub fn template(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodTemplateSpec {
+    let mut template =
+        PodTemplateSpec { metadata: Some(metadata(cluster, pool)), spec: Some(pod(cluster, pool)) };
     if let Some(patch) = &cluster.pod_template {
         template.merge_from(patch.clone());
     }
     let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
-    annotations.insert(labels::TEMPLATE_HASH.to_owned(), inputs_hash(cluster));
+    annotations.insert(labels::TEMPLATE_HASH.to_owned(), inputs_hash(cluster, pool));
     template
 }
 
 /// Hashes the parts of the spec that take effect only in new pods. The hash omits the values that are
 /// hard-coded in this module, so that an operator upgrade replaces no pod (K12). For the same reason, the
 /// order and format of the inputs must never change. A snapshot test pins the hash.
-pub fn inputs_hash(cluster: &ValidatedCluster) -> String {
+pub fn inputs_hash(cluster: &ValidatedCluster, pool: &ValidatedPool) -> String {
     let spec = &cluster.spec;
     let mut inputs = vec![serde_json::json!([
         cluster.identity,
@@ -79,8 +80,8 @@ pub fn inputs_hash(cluster: &ValidatedCluster) -> String {
         cluster.choices.agent_image,
         cluster.restarted_at,
         spec.image_pull_policy,
-        spec.resources,
-        spec.scheduling,
+        pool.resources,
+        pool.scheduling,
         spec.security_context,
         spec.pod_template,
     ])];
@@ -91,9 +92,9 @@ pub fn inputs_hash(cluster: &ValidatedCluster) -> String {
     digest::short_digest(&inputs)
 }
 
-fn metadata(cluster: &ValidatedCluster) -> ObjectMeta {
+fn metadata(cluster: &ValidatedCluster, pool: &ValidatedPool) -> ObjectMeta {
     let mut pod_labels = labels::of_cluster(&cluster.name);
-    pod_labels.extend(labels::pool_selector(&cluster.name, DEFAULT_POOL));
+    pod_labels.extend(labels::pool_selector(&cluster.name, pool.id.name()));
     let mut annotations = BTreeMap::new();
     annotations.insert("kubectl.kubernetes.io/default-container".to_owned(), CONTAINER.to_owned());
     let (key, volumes) = EVICTABLE_VOLUMES;
@@ -104,16 +105,16 @@ fn metadata(cluster: &ValidatedCluster) -> ObjectMeta {
     ObjectMeta { labels: Some(pod_labels), annotations: Some(annotations), ..ObjectMeta::default() }
 }
 
-pub(super) fn pod(cluster: &ValidatedCluster) -> PodSpec {
-    let scheduling = cluster.spec.scheduling.clone().unwrap_or_default();
+pub(super) fn pod(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodSpec {
+    let scheduling = pool.scheduling.clone().unwrap_or_default();
     PodSpec {
         service_account_name: Some(names::member_role(&cluster.name)),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         termination_grace_period_seconds: Some(TERMINATION_GRACE_SECONDS),
         security_context: Some(pod_security(cluster)),
-        init_containers: Some(vec![install_container(cluster)]),
-        containers: vec![postgres_container(cluster)],
+        init_containers: Some(vec![install_container(cluster, pool)]),
+        containers: vec![postgres_container(cluster, pool)],
         volumes: Some(vec![
             empty(VOLUME_BIN, None),
             empty(VOLUME_ETC, None),
@@ -125,7 +126,7 @@ pub(super) fn pod(cluster: &ValidatedCluster) -> PodSpec {
         ]),
         topology_spread_constraints: scheduling
             .topology_spread_constraints
-            .or_else(|| Some(default_spread(&member_selector(cluster)))),
+            .or_else(|| Some(default_spread(&pool_selector(cluster, &pool.id)))),
         node_selector: (!scheduling.node_selector.is_empty()).then_some(scheduling.node_selector),
         tolerations: (!scheduling.tolerations.is_empty()).then_some(scheduling.tolerations),
         affinity: scheduling.affinity,
@@ -165,7 +166,7 @@ fn pod_security(cluster: &ValidatedCluster) -> PodSecurityContext {
 }
 
 /// Copies the agent into the pod and writes `passwd`, so that members can run any PostgreSQL image.
-pub(super) fn install_container(cluster: &ValidatedCluster) -> Container {
+pub(super) fn install_container(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Container {
     let command = [paths::AGENT_IN_IMAGE, "install", "--to", paths::BIN, "--passwd", paths::PASSWD];
     let command = command.map(str::to_owned).into_iter().chain(backup::install_options(cluster));
     Container {
@@ -174,13 +175,13 @@ pub(super) fn install_container(cluster: &ValidatedCluster) -> Container {
         image_pull_policy: Some(cluster.spec.image_pull_policy.as_str().to_owned()),
         command: Some(command.collect()),
         security_context: Some(restricted()),
-        resources: Some(install_resources(cluster)),
+        resources: Some(install_resources(pool)),
         volume_mounts: Some(vec![mount(VOLUME_BIN, paths::BIN), mount(VOLUME_ETC, paths::ETC)]),
         ..Container::default()
     }
 }
 
-fn postgres_container(cluster: &ValidatedCluster) -> Container {
+fn postgres_container(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Container {
     Container {
         name: CONTAINER.to_owned(),
         image: Some(cluster.image.clone()),
@@ -202,7 +203,7 @@ fn postgres_container(cluster: &ValidatedCluster) -> Container {
             ..probe("/livez", ports::LIVE_NAME, 3)
         }),
         readiness_probe: Some(probe("/readyz", ports::HTTP_NAME, 2)),
-        resources: Some(resources(cluster)),
+        resources: Some(resources(pool)),
         security_context: Some(restricted()),
         volume_mounts: Some(postgres_mounts(cluster)),
         ..Container::default()
@@ -269,9 +270,9 @@ fn grace_seconds(cluster: &ValidatedCluster) -> i64 {
     users.and_then(|pod| pod.termination_grace_period_seconds).unwrap_or(TERMINATION_GRACE_SECONDS)
 }
 
-fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
-    let Some(resources) = &cluster.spec.resources else {
-        let (needed, _) = memory::needed(&cluster.parameters);
+fn resources(pool: &ValidatedPool) -> ResourceRequirements {
+    let Some(resources) = &pool.resources else {
+        let (needed, _) = memory::needed(&pool.parameters);
         return requests(&[("cpu", DEFAULT_CPU), ("memory", &memory::mebibytes(needed.max(DEFAULT_MEMORY)))]);
     };
     requirements(resources)
@@ -292,8 +293,8 @@ pub(super) fn requirements(resources: &api::Resources) -> ResourceRequirements {
 /// If the spec has limits, the init container gets the same CPU, memory and ephemeral storage as PostgreSQL's
 /// container. A quota on limits and the QoS class `Guaranteed` both require limits on every container. The
 /// pod reserves nothing extra, because the two containers never run at the same time.
-fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
-    let mut resources = resources(cluster);
+fn install_resources(pool: &ValidatedPool) -> ResourceRequirements {
+    let mut resources = resources(pool);
     if resources.limits.is_none() {
         return requests(&[("cpu", "10m"), ("memory", "32Mi")]);
     }

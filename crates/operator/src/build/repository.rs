@@ -130,7 +130,8 @@ fn server_pod(cluster: &ValidatedCluster) -> PodSpec {
         limits: Some(pod::quantities(&[("cpu", "1"), ("memory", "256Mi")])),
         claims: None,
     };
-    let install = Container { resources: Some(resources), ..pod::install_container(cluster) };
+    let install =
+        Container { resources: Some(resources), ..pod::install_container(cluster, &cluster.default_pool()) };
     let server = Container {
         name: "pgbackrest".to_owned(),
         command: Some(vec![
@@ -157,7 +158,7 @@ fn server_pod(cluster: &ValidatedCluster) -> PodSpec {
     let secret =
         Some(SecretVolumeSource { secret_name, default_mode: Some(0o440), ..SecretVolumeSource::default() });
     let certificate = Volume { name: VOLUME_TLS.to_owned(), secret, ..Volume::default() };
-    let member = pod::template(cluster).spec.unwrap_or_default();
+    let member = pod::template(cluster, &cluster.default_pool()).spec.unwrap_or_default();
     PodSpec {
         // The service account only provides the pull secrets. Its token is not mounted.
         service_account_name: member.service_account_name,

@@ -1,10 +1,10 @@
-//! Builds the StatefulSet of a cluster's members.
+//! Builds the StatefulSet of one pool's members.
 //!
 //! Pods start in parallel, so that a broken member does not block others. The update strategy is `OnDelete`,
 //! because the order of a roll-out depends on which member is the leader. The StatefulSet always retains
 //! volume claims, because only the operator may delete a claim, and only by its UID (K13).
 
-use api::names::{self, DEFAULT_POOL, labels};
+use api::names::{self, labels};
 use k8s_openapi::{
     api::{
         apps::v1::{
@@ -19,11 +19,16 @@ use k8s_openapi::{
 };
 
 use super::metadata;
-use crate::validate::cluster::ValidatedCluster;
+use crate::validate::{cluster::ValidatedCluster, pool::ValidatedPool};
 
-pub fn build(cluster: &ValidatedCluster, replicas: u32, template: PodTemplateSpec) -> StatefulSet {
+pub fn build(
+    cluster: &ValidatedCluster,
+    pool: &ValidatedPool,
+    replicas: u32,
+    template: PodTemplateSpec,
+) -> StatefulSet {
     StatefulSet {
-        metadata: metadata::owned(cluster, names::stateful_set(&cluster.name)),
+        metadata: metadata::owned(cluster, pool.id.stateful_set(&cluster.name)),
         spec: StatefulSetSpec {
             replicas: i32::try_from(replicas).ok(),
             service_name: Some(names::headless_service(&cluster.name)),
@@ -32,12 +37,12 @@ pub fn build(cluster: &ValidatedCluster, replicas: u32, template: PodTemplateSpe
                 type_: Some("OnDelete".to_owned()),
                 ..StatefulSetUpdateStrategy::default()
             }),
-            selector: metadata::member_selector(cluster),
+            selector: metadata::pool_selector(cluster, &pool.id),
             persistent_volume_claim_retention_policy: Some(StatefulSetPersistentVolumeClaimRetentionPolicy {
                 when_deleted: Some("Retain".to_owned()),
                 when_scaled: Some("Retain".to_owned()),
             }),
-            volume_claim_templates: Some(vec![claim(cluster)]),
+            volume_claim_templates: Some(vec![claim(cluster, pool)]),
             template,
             ..StatefulSetSpec::default()
         },
@@ -45,10 +50,9 @@ pub fn build(cluster: &ValidatedCluster, replicas: u32, template: PodTemplateSpe
     }
 }
 
-fn claim(cluster: &ValidatedCluster) -> PersistentVolumeClaim {
-    let storage = &cluster.spec.storage;
+fn claim(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PersistentVolumeClaim {
     let mut claim_labels = labels::of_cluster(&cluster.name);
-    claim_labels.extend(labels::pool_selector(&cluster.name, DEFAULT_POOL));
+    claim_labels.extend(labels::pool_selector(&cluster.name, pool.id.name()));
     claim_labels.insert(labels::CLUSTER_UID.to_owned(), cluster.identity.clone());
     PersistentVolumeClaim {
         metadata: ObjectMeta {
@@ -56,7 +60,7 @@ fn claim(cluster: &ValidatedCluster) -> PersistentVolumeClaim {
             labels: Some(claim_labels),
             ..ObjectMeta::default()
         },
-        spec: Some(claim_spec(cluster.volume_size, storage.storage_class.clone())),
+        spec: Some(claim_spec(pool.volume_size, pool.storage.storage_class.clone())),
         ..PersistentVolumeClaim::default()
     }
 }

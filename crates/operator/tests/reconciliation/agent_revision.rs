@@ -5,13 +5,15 @@ use api::{
 };
 use jiff::Timestamp;
 use operator::{
-    build::{config_map, pod, stateful_set},
+    build::{config_map, stateful_set},
     dereference::objects::ObservedObjects,
     status::{StatusInputs, compute_status},
     validate::{cluster::ValidatedCluster, validate},
 };
 
-use crate::common::{accepted, defaults, member_pod, observed_at, plain_settings, rolled_out, with_spec};
+use crate::common::{
+    accepted, default_template, defaults, member_pod, observed_at, plain_settings, rolled_out, with_spec,
+};
 
 const OLD_IMAGE: &str = "registry.test/matriarch:0";
 const HBA_SECRET: &str = "  postgres: {hbaSecret: {name: ldap}}";
@@ -36,7 +38,12 @@ fn reconcile(
 /// The objects after the operator has begun to roll out `cluster`. Some members still run as in `before`.
 fn rolling(cluster: &ValidatedCluster, before: &ObservedObjects) -> ObservedObjects {
     ObservedObjects {
-        stateful_set: Some(stateful_set::build(cluster, 3, pod::template(cluster))),
+        stateful_set: Some(stateful_set::build(
+            cluster,
+            &cluster.default_pool(),
+            3,
+            default_template(cluster),
+        )),
         templates: Some(config_map::templates(cluster, before.template_memory().to_data())),
         ..before.clone()
     }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{MINIMAL, accepted, cluster, defaults, plain_settings, with_spec};
+use crate::common::{MINIMAL, accepted, cluster, default_template, defaults, plain_settings, with_spec};
 use operator::{
-    build::{backup, pod, rbac},
+    build::{backup, rbac},
     config::Defaults,
     dereference::{choices::Choices, facts::template_hash},
     validate::choices::{EarlierChoices, choose},
@@ -16,7 +16,7 @@ const BACKUP: &str =
 #[test]
 fn a_pod_has_pgbackrest_only_with_backups() {
     let pod = |spec: &str| {
-        let template = pod::template(&accepted(spec));
+        let template = default_template(&accepted(spec));
         let hash = template_hash(template.metadata.as_ref()).map(str::to_owned);
         (serde_json::to_string(&template.spec).unwrap(), hash)
     };

@@ -1,7 +1,7 @@
 //! Tests the Kubernetes objects that the operator builds: snapshots for the minimal manifest, and assertions
 //! about important fields.
 
-use crate::common::{accepted, plain_settings, pod_names};
+use crate::common::{accepted, default_hash, default_template, plain_settings, pod_names};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -16,7 +16,7 @@ use operator::{
         config_map, disruption_budget,
         network_policy::{self, OperatorPods},
         plan::actions::MemberInstructions,
-        pod, rbac, secrets, services, stateful_set,
+        rbac, secrets, services, stateful_set,
     },
     dereference::{objects::CertificateSecrets, proxy::ProxySecrets},
     validate::cluster::ValidatedCluster,
@@ -29,7 +29,12 @@ fn minimal() -> ValidatedCluster {
 #[test]
 fn stateful_set_of_the_minimal_manifest() {
     let cluster = minimal();
-    insta::assert_yaml_snapshot!(stateful_set::build(&cluster, 3, pod::template(&cluster)));
+    insta::assert_yaml_snapshot!(stateful_set::build(
+        &cluster,
+        &cluster.default_pool(),
+        3,
+        default_template(&cluster)
+    ));
 }
 
 #[test]
@@ -114,7 +119,7 @@ fn settings_of_the_minimal_manifest() {
 
 #[test]
 fn k9_users_own_context_replaces_the_defaults_and_nothing_else() {
-    let template = pod::template(&accepted("  securityContext: {}"));
+    let template = default_template(&accepted("  securityContext: {}"));
     let context = template.spec.unwrap().security_context.unwrap();
     assert_eq!((context.run_as_user, context.fs_group), (None, None));
     assert_eq!(context.run_as_non_root, Some(true));
@@ -124,7 +129,7 @@ fn k9_users_own_context_replaces_the_defaults_and_nothing_else() {
 fn a_pod_with_limits_can_be_guaranteed_and_pass_a_quota() {
     let amounts = "{cpu: 2, memory: 4Gi}";
     let spec = format!("  resources: {{requests: {amounts}, limits: {amounts}}}");
-    let pod = pod::template(&accepted(&spec)).spec.unwrap();
+    let pod = default_template(&accepted(&spec)).spec.unwrap();
     let containers = pod.containers.iter().chain(pod.init_containers.iter().flatten());
     for container in containers {
         let resources = container.resources.clone().unwrap();
@@ -141,12 +146,12 @@ fn members_pull_images_with_the_operators_secrets_without_a_change_of_their_pods
     cluster.platform.image_pull_secrets = vec!["registry".to_owned()];
     let secrets = rbac::service_account(&cluster).image_pull_secrets.unwrap();
     assert_eq!(secrets.into_iter().map(|secret| secret.name).collect::<Vec<_>>(), ["registry"]);
-    assert_eq!(pod::template(&cluster), pod::template(&minimal()));
+    assert_eq!(default_template(&cluster), default_template(&minimal()));
 }
 
 #[test]
 fn k7_liveness_asks_pid_1_only() {
-    let template = pod::template(&minimal());
+    let template = default_template(&minimal());
     let container = &template.spec.unwrap().containers[0];
     let liveness = container.liveness_probe.as_ref().unwrap();
     assert_eq!(
@@ -161,7 +166,7 @@ fn k7_liveness_asks_pid_1_only() {
 #[test]
 fn k22_the_users_template_adds_and_replaces() {
     let spec = "  podTemplate: {metadata: {annotations: {a: b}}, spec: {terminationGracePeriodSeconds: 60, containers: [{name: postgres, env: [{name: TZ, value: UTC}]}, {name: side, image: x}]}}";
-    let template = pod::template(&accepted(spec));
+    let template = default_template(&accepted(spec));
     let pod = template.spec.unwrap();
     assert_eq!(pod.termination_grace_period_seconds, Some(60));
     let of_supervisor = pod.containers[0].env.iter().flatten();
@@ -174,7 +179,7 @@ fn k22_the_users_template_adds_and_replaces() {
 
 #[test]
 fn only_what_needs_a_new_pod_changes_the_hash() {
-    let hash = |spec: &str| pod::inputs_hash(&accepted(spec));
+    let hash = |spec: &str| default_hash(&accepted(spec));
     let same = hash("");
     for spec in ["  instances: 5", "  postgres: {parameters: {work_mem: 1MB}}", "  durability: {mode: async}"]
     {
@@ -304,7 +309,7 @@ fn members_read_the_passwords_of_pg_hba_conf_without_a_change_of_their_pods() {
         secrets(&named).into_iter().filter(|name| !secrets(&minimal()).contains(name)).collect();
     assert_eq!(more, ["pg-ldap"]);
     assert_eq!(plain_settings(&named).postgres.hba_secret.as_deref(), Some("pg-ldap"));
-    assert_eq!(pod::template(&named), pod::template(&minimal()));
+    assert_eq!(default_template(&named), default_template(&minimal()));
 }
 
 #[test]

@@ -3,8 +3,8 @@
 //! follows the operator's default when `spec.update` allows an update.
 
 use crate::common::{
-    MINIMAL, accepted, cluster, defaults, member_pod, nothing, observed_at, plain_settings, rolled_out,
-    with_spec,
+    MINIMAL, accepted, cluster, default_template, defaults, member_pod, nothing, observed_at, plain_settings,
+    rolled_out, with_spec,
 };
 use api::{
     AgentRevision, Pinned, PostgresCluster, PostgresClusterStatus, conditions::reasons,
@@ -13,7 +13,7 @@ use api::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use operator::{
-    build::{config_map, pod},
+    build::config_map,
     config::Defaults,
     dereference::{choices::Choices, facts::template_hash, objects::ObservedObjects},
     validate::{cluster::ValidatedCluster, image_update::PostponedImage, refusal::SpecRefusal, validate},
@@ -88,7 +88,7 @@ fn k24_neither_a_newer_operator_nor_a_member_changes_the_template() {
     let (first, observed) = made();
     let (today, waiting) = found_at(THURSDAY, &cluster, &observed, &newer_operator()).unwrap();
     assert_eq!((&today.choices, waiting), (&first, None));
-    assert_eq!(pod::template(&today), observed.stateful_set.unwrap().spec.template);
+    assert_eq!(default_template(&today), observed.stateful_set.unwrap().spec.template);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn what_the_user_changes_waits_for_no_window_and_brings_no_new_image() {
     let (first, observed) = made();
     let (edited, _) = found_at(THURSDAY, &with_spec(update), &observed, &newer_image()).unwrap();
     assert_eq!(edited.choices, first);
-    let template = pod::template(&edited);
+    let template = default_template(&edited);
     assert_ne!(template_hash(template.metadata.as_ref()), None);
     assert_ne!(template, observed.stateful_set.unwrap().spec.template);
 }

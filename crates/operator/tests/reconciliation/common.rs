@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{MemberSettings, PostgresCluster};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kubernetes::record::RecordRead;
 use operator::{
     build::{config_map, plan::actions::MemberInstructions, pod, stateful_set},
@@ -54,6 +54,14 @@ pub(crate) fn accepted(spec: &str) -> ValidatedCluster {
     validated(&with_spec(spec)).unwrap()
 }
 
+pub(crate) fn default_template(cluster: &ValidatedCluster) -> PodTemplateSpec {
+    pod::template(cluster, &cluster.default_pool())
+}
+
+pub(crate) fn default_hash(cluster: &ValidatedCluster) -> String {
+    pod::inputs_hash(cluster, &cluster.default_pool())
+}
+
 pub(crate) fn pod_names(count: u32) -> BTreeSet<String> {
     (0..count).map(|ordinal| api::names::pod("pg", ordinal)).collect()
 }
@@ -80,10 +88,10 @@ pub(crate) fn plain_settings(cluster: &ValidatedCluster) -> MemberSettings {
 /// The StatefulSet and the template ConfigMap of a cluster after a complete roll-out. The ConfigMap stores
 /// the current pod template as the one to roll back to.
 pub(crate) fn rolled_out(cluster: &ValidatedCluster) -> ObservedObjects {
-    let template = pod::template(cluster);
+    let template = default_template(cluster);
     let memory = TemplateMemory { last_good: Some(template.clone()), given_up: None };
     ObservedObjects {
-        stateful_set: Some(stateful_set::build(cluster, 3, template)),
+        stateful_set: Some(stateful_set::build(cluster, &cluster.default_pool(), 3, template)),
         templates: Some(config_map::templates(cluster, memory.to_data())),
         ..nothing()
     }

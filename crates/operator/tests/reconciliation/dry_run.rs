@@ -4,14 +4,14 @@ use jiff::Timestamp;
 use kubernetes::{CallError, Calls};
 use operator::{
     apply::dry_run::find_refusal,
-    build::{DesiredCluster, build, network_policy::OperatorPods, pod},
+    build::{DesiredCluster, build, network_policy::OperatorPods},
     dereference::objects::ObservedObjects,
     validate::validate,
 };
 use serde_json::json;
 
 use crate::{
-    common::{accepted, defaults, observed_at, parse, rolled_out, with_spec},
+    common::{accepted, default_template, defaults, observed_at, parse, rolled_out, with_spec},
     fake_api::{RequestLog, failure, fake_api},
 };
 
@@ -61,7 +61,7 @@ async fn k22_a_refusal_is_reported_and_the_good_template_stays() {
     assert_only_dry_runs(&requests, 1);
 
     let kept = desired.members(true);
-    assert_eq!(kept.stateful_set.spec.template, pod::template(&accepted("")));
+    assert_eq!(kept.stateful_set.spec.template, default_template(&accepted("")));
     assert!(kept.plan.delete.is_none() && kept.plan.instructions.handover_away.is_empty());
 }
 

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use operator::{
     build::{
-        certificates, foreign_certificate, pod, rbac,
+        certificates, foreign_certificate, rbac,
         secrets::{bytes, text},
     },
     config::{Defaults, Platform, find_cluster_domain},
@@ -15,7 +15,7 @@ use operator::{
 };
 use pki::{Authority, Leaf};
 
-use crate::common::{accepted, defaults, nothing, validated, with_spec};
+use crate::common::{accepted, default_template, defaults, nothing, validated, with_spec};
 
 #[test]
 fn openshift_assigns_the_user_of_new_clusters_only() {
@@ -25,7 +25,7 @@ fn openshift_assigns_the_user_of_new_clusters_only() {
         let cluster = validate_spec(&with_spec(spec), None, &openshift, &earlier).unwrap();
         let role = rbac::role(&cluster, &["pg-0".to_owned()].into());
         assert!(format!("{role:?}").contains("endpointslices/restricted"));
-        let security = pod::template(&cluster).spec.unwrap().security_context.unwrap();
+        let security = default_template(&cluster).spec.unwrap().security_context.unwrap();
         (security.run_as_user, security.fs_group)
     };
     assert_eq!(user("", None), (None, None));

@@ -9,7 +9,6 @@ use operator::{
         self, config_map,
         network_policy::{self, OperatorPods},
         objects::DesiredObjects,
-        pod,
         secrets::{self, ClusterAddress, Login, bytes, text},
     },
     config::Defaults,
@@ -21,7 +20,8 @@ use pki::{Authority, Leaf};
 use serde_json::{Value, json};
 
 use crate::common::{
-    accepted, defaults, led_by_pg_0, nothing, observed_at, parse, record, rolled_out, validated, with_spec,
+    accepted, default_template, defaults, led_by_pg_0, nothing, observed_at, parse, record, rolled_out,
+    validated, with_spec,
 };
 
 const PROXY: &str = "  proxy: {}\n";
@@ -88,7 +88,7 @@ fn k12_only_a_proved_agent_image_or_the_proxy_s_own_fields_replace_proxies() {
 
 #[test]
 fn the_proxy_changes_no_member_and_waits_for_older_ones() {
-    assert_eq!(pod::template(&accepted(PROXY)), pod::template(&accepted("")));
+    assert_eq!(default_template(&accepted(PROXY)), default_template(&accepted("")));
     let mut older = accepted("");
     (older.choices.agent_image, older.choices.agent_revision) =
         ("registry.test/matriarch:0".to_owned(), AgentRevision(1));

@@ -8,7 +8,7 @@ pub(crate) mod samples;
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{defaults, nothing, observed_at};
+use crate::common::{default_hash, default_template, defaults, nothing, observed_at};
 use api::{
     MemberSettings, Pinned, PostgresCluster, names,
     requests::{Promote, Request as _},
@@ -24,7 +24,7 @@ use operator::{
         certificates::{self, rotation::Acknowledgements},
         config_map,
         plan::actions::MemberInstructions,
-        pod, secrets, services, stateful_set,
+        secrets, services, stateful_set,
     },
     config::Defaults,
     dereference::proxy::ProxySecrets,
@@ -90,7 +90,7 @@ fn the_stateful_set_keeps_its_immutable_fields_and_template_hash() {
     for (folder, cluster) in clusters() {
         let sample = folder.join("statefulset.json");
         let released: StatefulSet = read(&sample);
-        let set = stateful_set::build(&cluster, 3, pod::template(&cluster));
+        let set = stateful_set::build(&cluster, &cluster.default_pool(), 3, default_template(&cluster));
         assert_replaces(&sample, &set, &IMMUTABLE);
         // If the hash changed, upgrading the operator would replace every pod.
         let hash = |set: &StatefulSet| {
@@ -158,7 +158,7 @@ fn the_last_good_template_is_remembered() {
         let released: ConfigMap = read(&sample);
         let memory = TemplateMemory::from_data(released.data.as_ref().unwrap());
         let good = memory.last_good.as_ref().unwrap().metadata.as_ref();
-        assert_eq!(template_hash(good), Some(&*pod::inputs_hash(&cluster)), "{}", sample.display());
+        assert_eq!(template_hash(good), Some(&*default_hash(&cluster)), "{}", sample.display());
         assert_replaces(&sample, &config_map::templates(&cluster, memory.to_data()), &["/data"]);
     }
 }

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kube::ResourceExt as _;
 use operator::{
     apply::ApplyOutcome,
-    build::{DesiredMembers, build, network_policy::OperatorPods, pod},
+    build::{DesiredMembers, build, network_policy::OperatorPods},
     dereference::{facts::template_hash, objects::ObservedObjects},
     status::{StatusInputs, compute_status},
     validate::validate,
@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 
 use crate::{
     common::{
-        MINIMAL, accepted, cluster, defaults, led_by_pg_0, member_pod, observed_at, parse, record, rolled_out,
+        MINIMAL, accepted, cluster, default_template, defaults, led_by_pg_0, member_pod, observed_at, parse,
+        record, rolled_out,
     },
     status::write_route,
 };
@@ -43,7 +44,7 @@ fn electorate(standbys: &[u8]) -> Value {
 impl Fixture {
     fn asking<R: Request>(text: &str) -> Self {
         let valid = accepted("");
-        let template = pod::template(&valid);
+        let template = default_template(&valid);
         let hash = template_hash(template.metadata.as_ref()).unwrap();
         let pod = |ordinal| {
             let mut pod = member_pod(ordinal, true);
