@@ -34,6 +34,7 @@ spec:
       expression: >-
         request.operation == 'CREATE'
         || object.spec.?postgres.parameters.orValue({}) != oldObject.spec.?postgres.parameters.orValue({})
+        || object.spec.?pools.orValue([]) != oldObject.spec.?pools.orValue([])
   variables:
     - name: parameters
       expression: object.spec.?postgres.parameters.orValue({})
@@ -52,9 +53,18 @@ spec:
         : name.lowerAscii() == 'shared_preload_libraries' ? ': write it in postgres.sharedPreloadLibraries instead'
         : ': belongs to the operator; remove it'))
         + variables.low.map(name, name + ': write 20 or more')
+    - name: pools
+      expression: object.spec.?pools.orValue([]).filter(pool, size(pool.?parameters.orValue({})) > 0)
   validations:
     - expression: size(variables.refused) == 0
       messageExpression: "'postgres.parameters: ' + variables.refused.join('; ')"
+    - expression: variables.pools.all(pool, pool.role != 'spare')
+      message: "pools.parameters: a spare can lead, so it has the cluster's; write them in postgres.parameters"
+    - expression: >-
+        variables.pools.all(pool, pool.parameters.all(name, name.lowerAscii() != 'hot_standby_feedback'))
+      message: >-
+        pools.parameters.hot_standby_feedback: is always off here, so that queries leave no dead rows on the primary;
+        remove it
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

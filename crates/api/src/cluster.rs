@@ -90,6 +90,12 @@ pub use update::{Update, UpdateStrategy};
     validation = Rule::new("!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + '-pods'").message(
         "spec.services.read.name: <name>-pods is the headless Service of the members; choose another name"
     ),
+    validation = Rule::new("!has(self.spec.pools) || self.spec.pools.all(pool, pool.role != 'reporting' || ((!has(self.spec.services.write.name) || self.spec.services.write.name != self.metadata.name + '--' + pool.name) && (!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + '--' + pool.name)))").message(
+        "spec.services: <name>--<pool> is the Service of a reporting pool; choose another name for the Service or the pool"
+    ),
+    validation = Rule::new(once_there_is_data(
+        "!has(self.spec.pools) || !has(oldSelf.spec.pools) || self.spec.pools.all(pool, oldSelf.spec.pools.all(old, old.name != pool.name || old.role == pool.role))"
+    )).message("spec.pools.role: cannot be changed; add a pool with another name, or remove this pool first and then add it again"),
     validation = Rule::new(once_in_effect(
         FixedField::Version,
         "!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version"
@@ -105,8 +111,10 @@ pub use update::{Update, UpdateStrategy};
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances")
-        .message("durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3"),
+    validation = Rule::new(format!("self.durability.mode != 'quorum' || self.instances == 0 || self.instances + {SPARES} == 1 || self.durability.acks < self.instances + {SPARES}"))
+        .message("durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3; spares count as instances"),
+    validation = Rule::new("!has(self.pools) || self.pools.all(pool, !has(pool.storage) || !isQuantity(pool.storage.size) || !isQuantity(self.storage.size) || !quantity(pool.storage.size).isLessThan(quantity(self.storage.size)))")
+        .message("pools.storage.size: each member has a copy of all data; write at least storage.size, or remove the pool's storage"),
     validation = Rule::new("!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))")
         .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
 )]
@@ -231,8 +239,16 @@ pub struct PostgresClusterSpec {
 fn once_in_effect(field: FixedField, rule: &str) -> String {
     let is_correctable =
         format!("has(self.status.correctable) && '{}' in self.status.correctable", field.path());
-    format!("!has(self.status) || !has(self.status.systemIdentifier) || ({rule}) || ({is_correctable})")
+    format!("{} || ({is_correctable})", once_there_is_data(rule))
 }
+
+fn once_there_is_data(rule: &str) -> String {
+    format!("!has(self.status) || !has(self.status.systemIdentifier) || ({rule})")
+}
+
+/// A CEL expression for the number of spares in a spec.
+const SPARES: &str =
+    "(has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0)";
 
 /// The validation message for a `version` that is too old. A plain `minimum` in the schema would only name
 /// the lowest allowed version, but the user also needs to know what to do with the old database.

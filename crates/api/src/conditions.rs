@@ -148,6 +148,10 @@ pub mod reasons {
     pub const POD_TEMPLATE_REFUSED: &str = "PodTemplateRefused";
     /// An object that the operator needs to create already exists and has another owner.
     pub const NAME_TAKEN: &str = "NameTaken";
+    /// An annotation `matriarch.dev/replay-<pool>` cannot be read, names a future time, or names no shadows.
+    pub const REPLAY_REFUSED: &str = "ReplayRefused";
+    /// A shadow gets a change of the spec only when its replay is no longer held.
+    pub const SHADOW_HELD: &str = "ShadowHeld";
     /// The first updated member did not become healthy in time.
     pub const FIRST_MEMBER_UNHEALTHY: &str = "FirstMemberUnhealthy";
     /// The operator removed a selector from the Service `<cluster>-pgwrite` or `pgread`. These Services must have no

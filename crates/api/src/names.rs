@@ -17,6 +17,10 @@ pub const DATA_CLAIM: &str = "pgdata";
 pub const CONTAINER: &str = "postgres";
 /// The init container that copies the agent into the pod.
 pub const INSTALL_CONTAINER: &str = "install-agent";
+/// The environment variable that has the name of a member's pool. It is unset in the default pool.
+pub const POOL_VARIABLE: &str = "MATRIARCH_POOL";
+/// The environment variable that has the role of a member's pool. It is unset in the default pool.
+pub const POOL_ROLE_VARIABLE: &str = "MATRIARCH_POOL_ROLE";
 /// The key of [`crate::MemberSettings`] in the ConfigMap `<cluster>-settings`.
 pub const SETTINGS_KEY: &str = "settings.json";
 /// The key of [`crate::databases::WantedObjects`] in the Secret `<cluster>-databases`. In the ConfigMap
@@ -41,14 +45,14 @@ pub fn pool(cluster: &str, pool: &str) -> String {
     format!("{cluster}--{pool}")
 }
 
-/// The pod with this ordinal in the default pool.
-pub fn pod(cluster: &str, ordinal: u32) -> String {
-    format!("{cluster}-{ordinal}")
+/// The pod with this ordinal in a StatefulSet. That of the default pool is named like the cluster.
+pub fn pod(stateful_set: &str, ordinal: u32) -> String {
+    format!("{stateful_set}-{ordinal}")
 }
 
-/// The ordinal in a pod's name; `None` if the pod does not belong to the cluster's default pool.
-pub fn ordinal(cluster: &str, pod: &str) -> Option<u32> {
-    let digits = pod.strip_prefix(cluster)?.strip_prefix('-')?;
+/// The ordinal in a pod's name; `None` if the pod does not belong to the StatefulSet.
+pub fn ordinal(stateful_set: &str, pod: &str) -> Option<u32> {
+    let digits = pod.strip_prefix(stateful_set)?.strip_prefix('-')?;
     if digits.len() > 1 && digits.starts_with('0') || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -189,7 +193,7 @@ pub fn member_role(cluster: &str) -> String {
     format!("{cluster}-member")
 }
 
-/// The PodDisruptionBudget of the default pool.
+/// The PodDisruptionBudget of the members that can lead.
 pub fn disruption_budget(cluster: &str) -> String {
     cluster.to_owned()
 }
@@ -236,7 +240,7 @@ mod tests {
             member_role(&cluster),
             proxy_client_secret(&cluster),
             shown_backup(&cluster, "20261220-010000F_20261224-010000I"),
-            format!("{}-{}", stateful_set(&cluster), "0123456789"),
+            format!("{}-{}", pool(&cluster, "p123456789"), "0123456789"),
         ] {
             assert!(name.len() <= 63, "{name}");
         }

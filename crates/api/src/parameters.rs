@@ -13,33 +13,32 @@ pub const MAX_PARAMETERS: u32 = 256;
 
 pub use ::parameters::{MINIMUMS, OWNED, OWNED_PREFIXES, hba};
 
+const FIELD: &str = "postgres.parameters";
 const NO_LOGICAL_REPLICATION: &str = "clusters do not publish by logical replication yet, since its slots would not survive a failover; remove it";
 
 /// Why a parameter is refused.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ParameterError {
     /// The name does not have the syntax of a parameter name.
-    #[error(
-        "postgres.parameters: {name:?} is not the name of a parameter; names have letters, digits, _ and one dot"
-    )]
+    #[error("{FIELD}: {name:?} is not the name of a parameter; names have letters, digits, _ and one dot")]
     Name {
         /// The name as written.
         name: String,
     },
     /// The operator owns this parameter, because the protocol relies on its value.
-    #[error("postgres.parameters.{name}: belongs to the operator; remove it")]
+    #[error("{FIELD}.{name}: belongs to the operator; remove it")]
     Owned {
         /// The name as written.
         name: String,
     },
     /// The parameter is `wal_level`, which users set for logical replication. That is not supported.
-    #[error("postgres.parameters.{name}: {NO_LOGICAL_REPLICATION}")]
+    #[error("{FIELD}.{name}: {NO_LOGICAL_REPLICATION}")]
     LogicalReplication {
         /// The name as written.
         name: String,
     },
     /// The spec has a dedicated field for this parameter.
-    #[error("postgres.parameters.{name}: write it in {field} instead")]
+    #[error("{FIELD}.{name}: write it in {field} instead")]
     OwnField {
         /// The name as written.
         name: String,
@@ -47,13 +46,13 @@ pub enum ParameterError {
         field: &'static str,
     },
     /// The value has control characters or is too long.
-    #[error("postgres.parameters.{name}: the value may have at most 1024 characters and no line breaks")]
+    #[error("{FIELD}.{name}: the value may have at most 1024 characters and no line breaks")]
     Value {
         /// The name as written.
         name: String,
     },
     /// The value is below the minimum that replication needs.
-    #[error("postgres.parameters.{name}: write {minimum} or more")]
+    #[error("{FIELD}.{name}: write {minimum} or more")]
     TooLow {
         /// The name as written.
         name: String,
@@ -61,11 +60,18 @@ pub enum ParameterError {
         minimum: u64,
     },
     /// The parameter appears twice, spelled in different case.
-    #[error("postgres.parameters.{name}: is there twice; names are the same in upper and lower case")]
+    #[error("{FIELD}.{name}: is there twice; names are the same in upper and lower case")]
     Twice {
         /// The name as written.
         name: String,
     },
+}
+
+impl ParameterError {
+    /// The message without the field that it begins with, for parameters that are written in another field.
+    pub fn after_field(&self) -> String {
+        self.to_string().trim_start_matches(FIELD).to_owned()
+    }
 }
 
 /// Checks one parameter. The agent has its own check too, because its version may differ from the operator's.

@@ -34,7 +34,7 @@ use crate::{
         plan::ClusterPlan,
         routes,
     },
-    dereference::{ObservedCluster, objects::ObservedObjects},
+    dereference::{ObservedCluster, objects::ObservedObjects, pool_id::PoolId},
     ownership::{cluster_selector, is_owned_by},
     validate::cluster::ValidatedCluster,
 };
@@ -44,11 +44,12 @@ pub mod claim_deletion;
 pub mod dry_run;
 mod error;
 mod network_policy;
+mod pools;
 mod proxy;
 mod repository;
-mod request_withdrawal;
 mod retained_objects;
 mod service_selector;
+mod settings_patch;
 pub mod stale_slices;
 mod storage;
 mod wal_switch;
@@ -91,17 +92,17 @@ pub struct Changes {
     pub deleted_pod: Option<(String, String)>,
     /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
-    /// The first error from growing a volume claim or from applying the backup server. Such an error does not
-    /// stop the remaining writes, so that the operator still manages the members.
-    storage_error: Option<ApplyError>,
+    /// The first error from growing a volume claim, or from the objects of a pool or the backup server. Such an
+    /// error does not stop the remaining writes, so that the operator still manages the members.
+    deferred_error: Option<ApplyError>,
     /// An error from the objects of the session proxy, which does not stop the remaining writes either.
     proxy_error: Option<ApplyError>,
     /// Whether `spec.proxy` was removed while the ordinary keys of the Secrets named the proxy.
     pub default_proxy_removed: bool,
 }
 
-/// Writes the desired state. If `desired` is `None`, this only empties stale EndpointSlices and takes
-/// requests back.
+/// Writes the desired state. If `desired` is `None`, this only empties stale EndpointSlices, takes
+/// requests back, and holds shadows.
 pub async fn apply(
     applier: &Applier,
     observed: &ObservedCluster,
@@ -113,7 +114,13 @@ pub async fn apply(
         results.error = Some(error);
     }
     if (desired.is_none() || results.are_settings_blocked())
-        && let Err(error) = Box::pin(request_withdrawal::withdraw(applier.calls(), &observed.cluster)).await
+        && let Err(error) =
+            Box::pin(settings_patch::withdraw_requests(applier.calls(), &observed.cluster)).await
+    {
+        results.error.get_or_insert(error);
+    }
+    if !results.are_settings_written
+        && let Err(error) = Box::pin(pools::pass_on_replay(applier, observed)).await
     {
         results.error.get_or_insert(error);
     }
@@ -166,7 +173,7 @@ async fn apply_desired(
         .map_err(ApplyError::failed_to("ask the cluster that is being restored for its WAL position"))?;
     let proxy_error = results.changes.proxy_error.take();
     results.proxy_problem = proxy_error.as_ref().filter(|error| error.is_lasting()).map(ApplyError::message);
-    results.changes.storage_error.take().or(proxy_error).map_or(Ok(()), Err)
+    results.changes.deferred_error.take().or(proxy_error).map_or(Ok(()), Err)
 }
 
 /// Sets `paused` in the members' ConfigMap, so that the leader does not start a pending switchover, and
@@ -200,6 +207,7 @@ async fn write_objects(
         write,
         read,
         routes,
+        reporting,
         disruption_budget,
         network_policy,
         proxy,
@@ -208,7 +216,7 @@ async fn write_objects(
         volume_note,
         create_record,
     } = objects;
-    let DesiredMembers { plan, halted: _, stateful_set, templates, settings } = members;
+    let DesiredMembers { plan: _, halted: _, stateful_set, pools: _, templates, settings } = members;
     let calls = applier.calls();
     let mut changes = Changes::default();
 
@@ -232,16 +240,10 @@ async fn write_objects(
     }
 
     applier.apply(cluster, headless).await?;
-    let mut families = Vec::new();
-    for (service, route) in [write, read].into_iter().zip(routes) {
-        let (service_families, had_selector) = apply_route(applier, cluster, service, route).await?;
-        for family in service_families {
-            if !families.contains(&family) {
-                families.push(family);
-            }
-        }
-        if had_selector {
-            changes.removed_selectors.push(route.service.clone());
+    let families = apply_routes(applier, cluster, [write, read], routes, &mut changes).await?;
+    for service in reporting {
+        if let Err(error) = applier.apply(cluster, service).await {
+            changes.deferred_error.get_or_insert(error);
         }
     }
 
@@ -252,6 +254,7 @@ async fn write_objects(
         .iter()
         .map(|route| route.service.clone())
         .chain([names::headless_service(&cluster.name)])
+        .chain(reporting.iter().map(Service::name_any))
         .chain(repository.iter().map(|_| names::repository(&cluster.name)))
         .chain((cluster.has_proxy || changes.proxy_error.is_some()).then(|| names::proxy(&cluster.name)))
         .collect();
@@ -279,20 +282,63 @@ async fn write_objects(
     )
     .await?;
 
-    if let Some(repository) = repository {
-        changes.storage_error = Box::pin(repository::apply(applier, cluster, repository)).await.err();
+    if let Some(repository) = repository
+        && let Err(error) = Box::pin(repository::apply(applier, cluster, repository)).await
+    {
+        changes.deferred_error.get_or_insert(error);
     }
-    for (claim, size) in resized_claims {
-        if let Err(error) = storage::resize_claim(calls, claim, *size, "storage.size").await {
-            changes.storage_error.get_or_insert(error);
+    for (claim, size, field) in resized_claims {
+        if let Err(error) = storage::resize_claim(calls, claim, *size, field).await {
+            changes.deferred_error.get_or_insert(error);
         }
     }
-    if storage::apply_stateful_set(applier, cluster, observed.objects.stateful_set.as_ref(), stateful_set)
-        .await?
-    {
-        changes.deleted_pod = delete_pod(calls, cluster, &observed.objects, plan).await?;
-    }
+    Box::pin(write_members(applier, cluster, &observed.objects, members, &mut changes)).await?;
     Ok(Changes { is_complete: true, ..changes })
+}
+
+/// Applies the StatefulSets, and then deletes the plan's pod if its successor will have the right template.
+async fn write_members(
+    applier: &Applier,
+    cluster: &ValidatedCluster,
+    objects: &ObservedObjects,
+    members: &DesiredMembers,
+    changes: &mut Changes,
+) -> Result<(), ApplyError> {
+    let DesiredMembers { plan, stateful_set, .. } = members;
+    // The default pool comes last, because a cluster counts as started once that pool has replicas.
+    let mut written =
+        pools::apply_and_remove(applier, cluster, objects, members, &mut changes.deferred_error).await;
+    if storage::apply_stateful_set(applier, cluster, objects.stateful_set.as_ref(), stateful_set).await? {
+        written.insert(PoolId::Default);
+    }
+    let pool = plan.delete.as_ref().and_then(|deletion| PoolId::of_pod(&cluster.name, &deletion.pod));
+    if pool.is_some_and(|pool| written.contains(&pool)) {
+        changes.deleted_pod = delete_pod(applier.calls(), cluster, objects, plan).await?;
+    }
+    Ok(())
+}
+
+/// Applies the write and read Services. Returns their IP families.
+async fn apply_routes(
+    applier: &Applier,
+    cluster: &ValidatedCluster,
+    services: [&Service; 2],
+    routes: &[SliceRoute; 2],
+    changes: &mut Changes,
+) -> Result<Vec<String>, ApplyError> {
+    let mut families = Vec::new();
+    for (service, route) in services.into_iter().zip(routes) {
+        let (service_families, had_selector) = apply_route(applier, cluster, service, route).await?;
+        for family in service_families {
+            if !families.contains(&family) {
+                families.push(family);
+            }
+        }
+        if had_selector {
+            changes.removed_selectors.push(route.service.clone());
+        }
+    }
+    Ok(families)
 }
 
 /// Applies a Service that the leader routes, and creates its EndpointSlices. Returns the Service's IP

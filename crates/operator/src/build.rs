@@ -6,11 +6,13 @@
 //! takes ownership of every field that is sent. `tests/reconciliation/build.rs` has snapshots of the objects
 //! that a minimal PostgresCluster produces.
 
-use api::{MemberSettings, names::labels};
+use std::collections::BTreeMap;
+
+use api::MemberSettings;
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::ConfigMap};
 
 use crate::{
-    dereference::ObservedCluster,
+    dereference::{ObservedCluster, pool_id::PoolId},
     validate::{Validation, cluster::ValidatedCluster},
 };
 
@@ -25,6 +27,7 @@ pub mod objects;
 pub mod original;
 pub mod plan;
 pub mod pod;
+pub mod pools;
 pub mod proxy;
 pub mod rbac;
 pub mod repository;
@@ -39,10 +42,8 @@ pub mod volume_note;
 use certificates::CertificateError;
 use network_policy::OperatorPods;
 use objects::DesiredObjects;
-use plan::{
-    ClusterPlan,
-    template::{self, ActiveTemplate},
-};
+use plan::ClusterPlan;
+use pools::{DesiredPool, PoolTemplates};
 
 #[derive(Debug)]
 pub struct DesiredCluster {
@@ -50,7 +51,7 @@ pub struct DesiredCluster {
     members: DesiredMembers,
     /// Like `members`, but built from the last pod template with which all members were ready. It is used if
     /// the API server refuses the new template (K22).
-    members_with_last_good_template: Option<DesiredMembers>,
+    members_with_last_good_template: DesiredMembers,
     /// All objects that do not depend on the pod template.
     pub objects: Result<DesiredObjects, CertificateError>,
 }
@@ -61,7 +62,9 @@ pub struct DesiredMembers {
     pub plan: ClusterPlan,
     /// Why the spec's pod template was rolled back, if it was.
     pub halted: Option<String>,
+    /// The StatefulSet of the default pool.
     pub stateful_set: StatefulSet,
+    pub pools: BTreeMap<PoolId, DesiredPool>,
     /// The ConfigMap that stores earlier pod templates, and the values that the operator chose for omitted
     /// fields of the spec.
     pub templates: ConfigMap,
@@ -70,8 +73,7 @@ pub struct DesiredMembers {
 
 impl DesiredCluster {
     pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
-        let last_good = self.members_with_last_good_template.as_ref().filter(|_| is_template_refused);
-        last_good.unwrap_or(&self.members)
+        if is_template_refused { &self.members_with_last_good_template } else { &self.members }
     }
 }
 
@@ -83,20 +85,9 @@ pub fn build(
     operator_pods: &OperatorPods,
 ) -> Option<DesiredCluster> {
     let cluster = validation.cluster.as_ref().ok()?;
-    let memory = observed.objects.template_memory();
-    let last_good = template::keep_last_good(&memory);
-    let active = match &last_good {
-        Some(last_good) if cluster.pod_template_refusal.is_some() => last_good.clone(),
-        _ => template::decide_template(
-            &observed.facts,
-            pod::template(cluster, &cluster.default_pool()),
-            &memory,
-        ),
-    };
-    let halted = active.halted.clone();
-    let members = build_members(observed, cluster, active);
-    let members_with_last_good_template =
-        last_good.map(|last_good| build_members(observed, cluster, ActiveTemplate { halted, ..last_good }));
+    let templates = PoolTemplates::decide(observed, cluster);
+    let members = build_members(observed, cluster, &templates);
+    let members_with_last_good_template = build_members(observed, cluster, &templates.with_last_good());
     let objects = objects::build_objects(observed, cluster, &members.plan, operator_pods);
     Some(DesiredCluster { cluster: cluster.clone(), members, members_with_last_good_template, objects })
 }
@@ -104,25 +95,25 @@ pub fn build(
 fn build_members(
     observed: &ObservedCluster,
     cluster: &ValidatedCluster,
-    active: ActiveTemplate,
+    templates: &PoolTemplates,
 ) -> DesiredMembers {
-    let ActiveTemplate { template, hash, memory, halted } = active;
-    let given_up = memory.given_up.as_ref().map(|given_up| given_up.hash.as_str());
-    let mut plan = plan::make_plan(&observed.facts, &hash, given_up);
+    let mut plan = plan::make_plan(&observed.facts, &templates.targets());
     if let Some(step) = requests::reclone::decide(observed, Some(cluster)).and_then(|verdict| verdict.step) {
-        plan = plan.with_reclone(step.member, step.delete);
+        if !observed.facts.is_passive(&step.member) {
+            plan = plan.with_reclone(step.member, step.delete);
+        } else if let Some(replacement) = step.delete {
+            plan.add_passive_replacement(replacement);
+        }
     }
     plan.instructions.promote =
         requests::promote::decide(observed, Some(cluster)).and_then(|verdict| verdict.step);
     plan.instructions.switchover =
         requests::switchover::decide(observed, Some(cluster)).and_then(|verdict| verdict.step);
-    let mut stateful_set = stateful_set::build(cluster, &cluster.default_pool(), plan.replicas, template);
-    let retry = plan::missing_pods::retry_annotation(&observed.facts, observed.now);
-    stateful_set.metadata.annotations = retry.map(|value| [(labels::ASKED_FOR.to_owned(), value)].into());
     DesiredMembers {
-        halted,
-        stateful_set,
-        templates: config_map::templates(cluster, memory.to_data()),
+        halted: templates.halted(),
+        stateful_set: templates.default_stateful_set(observed, cluster, &plan),
+        pools: templates.desired_pools(observed, cluster, &plan),
+        templates: config_map::templates(cluster, templates.to_data()),
         // Pass no IP families. They are known only after the Services exist, so `crate::apply` adds them.
         settings: MemberSettings {
             original: original::describe(observed),

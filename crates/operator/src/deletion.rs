@@ -10,7 +10,7 @@
 
 use api::{
     DeletionPolicy, PostgresCluster,
-    names::{self, DEFAULT_POOL, FINALIZER, labels},
+    names::{self, FINALIZER},
 };
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
@@ -21,8 +21,8 @@ use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, delete::Deletion};
 
 use crate::{
-    dereference::proxy,
-    ownership::{cluster_selector, has_cluster_label, is_owned_by},
+    dereference::{pool_id::PoolId, proxy},
+    ownership::{cluster_selector, has_cluster_label, is_owned_by, member_selector},
 };
 
 /// Takes the next step of a deletion. Returns true once all steps are done and the finalizer is removed.
@@ -34,15 +34,18 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
     if let Some(deployment) = proxy::read_deployment(calls, cluster).await? {
         calls.delete(&deployment, Deletion::SAME).await?;
     }
-    let set = calls.get::<StatefulSet>(&namespace, &names::stateful_set(&name)).await?;
+    let mut sets = calls.list::<StatefulSet>(&namespace, &cluster_selector(&name)).await?;
+    sets.retain(|set| matches!(PoolId::of_stateful_set(&name, &set.name_any()), Some(PoolId::Named(_))));
+    sets.extend(calls.get::<StatefulSet>(&namespace, &names::stateful_set(&name)).await?);
     // Leave an unrelated StatefulSet alone, even if it has the same name.
-    if let Some(set) = set.filter(|set| is_owned_by(set, cluster.metadata.uid.as_deref())) {
-        if set.metadata.deletion_timestamp.is_none() {
-            calls.delete(&set, Deletion::SAME).await?;
-        }
+    sets.retain(|set| is_owned_by(set, cluster.metadata.uid.as_deref()));
+    for set in sets.iter().filter(|set| set.metadata.deletion_timestamp.is_none()) {
+        calls.delete(set, Deletion::SAME).await?;
+    }
+    if !sets.is_empty() {
         return Ok(false);
     }
-    let pods: Vec<Pod> = calls.list(&namespace, &labels::pool_selector_text(&name, DEFAULT_POOL)).await?;
+    let pods: Vec<Pod> = calls.list(&namespace, &member_selector(&name)).await?;
     if !pods.is_empty() {
         return Ok(false);
     }

@@ -5,10 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{
-    PostgresCluster, PostgresClusterSpec,
-    names::{self, DEFAULT_POOL, labels},
-};
+use api::{PostgresCluster, PostgresClusterSpec, names};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
@@ -29,9 +26,12 @@ pub mod facts;
 pub mod objects;
 pub mod obstacle;
 pub(crate) mod older_messages;
+pub mod pool_facts;
 pub mod pool_id;
+pub mod pool_objects;
 pub mod proxy;
 mod references;
+pub mod replay;
 mod restore_source;
 pub mod template_memory;
 pub mod volume_note;
@@ -40,8 +40,9 @@ use choices::Choices;
 use facts::{ClusterFacts, is_unscheduled};
 use objects::{CertificateSecrets, ObservedObjects};
 use obstacle::{NOT_STARTED, is_starting};
+use pool_id::PoolId;
 
-use crate::ownership::cluster_selector;
+use crate::ownership::{cluster_selector, member_selector};
 
 #[derive(Clone, Debug)]
 pub struct ObservedCluster {
@@ -74,7 +75,7 @@ pub async fn dereference(
 ) -> Result<ObservedCluster, CallError> {
     let mut objects = Box::pin(read_objects(calls, cluster)).await?;
     if !allow_host_access {
-        objects.forget_untrusted_template();
+        objects.forget_untrusted_templates();
     }
     Ok(ObservedCluster::new(cluster.clone(), objects, Timestamp::now()))
 }
@@ -87,7 +88,8 @@ pub async fn has_members(calls: &Calls, cluster: &PostgresCluster) -> Result<boo
         calls.get::<StatefulSet>(&namespace, &stateful_set),
         calls.list::<PersistentVolumeClaim>(&namespace, &of_cluster),
     )?;
-    Ok(stateful_set.is_some() || !claims.is_empty())
+    Ok(stateful_set.is_some_and(|set| !pool_objects::is_of_other_cluster(&set, cluster))
+        || !claims.is_empty())
 }
 
 /// Fails if any required read fails, because no decision may be based on an incomplete set of objects.
@@ -100,7 +102,7 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
     let slices = slices.into_iter().map(|slice| (slice.name_any(), SliceState::of(slice))).collect();
     let (proxy, proxy_secrets) = Box::pin(proxy::read(calls, resource, &slices)).await?.unzip();
     let record = RecordStore::new(calls.clone(), namespace, names::lease(cluster)).read().await;
-    let members = labels::pool_selector_text(cluster, DEFAULT_POOL);
+    let members = member_selector(cluster);
     let secret = |name: String| async move { calls.get::<Secret>(namespace, &name).await };
     let stateful_set = names::stateful_set(cluster);
     let templates = names::last_good_template(cluster);
@@ -110,6 +112,8 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         calls.get::<StatefulSet>(namespace, &stateful_set),
         calls.get::<ConfigMap>(namespace, &templates),
     )?;
+    let pools = Box::pin(pool_objects::read(calls, resource, stateful_set.as_ref(), &claims)).await?;
+    let stateful_set = stateful_set.filter(|set| !pool_objects::is_of_other_cluster(set, resource));
     let settings = match &templates {
         Some(map) if Choices::from_config_map(map).is_some() && spec.instances > 0 => None,
         _ => calls.get::<ConfigMap>(namespace, &names::settings(cluster)).await?,
@@ -124,11 +128,12 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
     )?;
     let pods: Vec<Pod> = pods
         .into_iter()
-        .filter(|pod| pod.metadata.name.as_deref().is_some_and(|pod| names::ordinal(cluster, pod).is_some()))
+        .filter(|pod| pod.metadata.name.as_deref().is_some_and(|pod| PoolId::of_pod(cluster, pod).is_some()))
         .collect();
     let hosts = read_hosts(calls, &pods, &claims).await;
     let nodes = read_nodes(calls, &pods).await;
-    let warnings = read_warnings(calls, namespace, &pods, stateful_set.as_ref()).await;
+    let stateful_sets: Vec<_> = stateful_set.iter().chain(pools.stateful_sets.values()).collect();
+    let warnings = read_warnings(calls, namespace, &pods, &stateful_sets).await;
     let references = references::read_versions(calls, namespace, spec.pod_template.as_ref()).await?;
     let has_data = matches!(&record, RecordRead::Known(it) if it.record().phase != ha::Phase::Uninitialised);
     let restore_source = match &spec.bootstrap.restore {
@@ -144,6 +149,7 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         references,
         record,
         stateful_set,
+        pools,
         pods,
         claims,
         certificates: CertificateSecrets {
@@ -223,16 +229,18 @@ async fn read_warnings(
     calls: &Calls,
     namespace: &str,
     pods: &[Pod],
-    stateful_set: Option<&StatefulSet>,
+    stateful_sets: &[&StatefulSet],
 ) -> BTreeMap<String, String> {
     let mut warnings = BTreeMap::new();
     for pod in pods.iter().filter(|pod| is_starting(pod)) {
         let newest = read_warnings_about(calls, namespace, pod.uid(), &NOT_STARTED).await.into_iter().next();
         warnings.extend(newest.map(|(_, text)| (pod.name_any(), text)));
     }
-    let Some(stateful_set) = stateful_set else { return warnings };
-    let missing = missing_pods(stateful_set, pods);
-    if !missing.is_empty() {
+    for stateful_set in stateful_sets {
+        let missing = missing_pods(stateful_set, pods);
+        if missing.is_empty() {
+            continue;
+        }
         let now = Timestamp::now();
         let uid = stateful_set.uid();
         let mut refused = read_warnings_about(calls, namespace, uid, &["FailedCreate"]).await;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use api::{PostgresCluster, names};
+use api::{PoolRole, PostgresCluster, names};
 use futures::future::join_all;
 use ha::{Epoch, Kept, MemberName, NotRebuilt, Record};
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -22,7 +22,11 @@ use kubernetes::record::{Created, RecordRead, RecordStore};
 use kubernetes::{CallError, Calls};
 use wire::{AskError, MemberClient, Question};
 
-use crate::{build::secrets::text, dereference::objects::ObservedObjects, ownership::is_owned_by};
+use crate::{
+    build::secrets::text,
+    dereference::{objects::ObservedObjects, pool_id::PoolId},
+    ownership::is_owned_by,
+};
 
 /// How long the operator waits before it asks all members again.
 pub const RETRY: Duration = Duration::from_secs(2);
@@ -32,7 +36,8 @@ pub struct Inquiry {
     /// The members that have a volume and were not removed by a scale-down. Each of them must answer. Setting
     /// `spec.instances` to 0 only stops the cluster, so in that case every member with a volume is listed.
     pub members: BTreeSet<MemberName>,
-    /// Former members whose volumes still exist. [`ha::lost_record`] decides whether they must answer.
+    /// Former members whose volumes still exist, and passive members. [`ha::lost_record`] decides whether they
+    /// must answer.
     pub former: BTreeSet<MemberName>,
     /// Addresses of the running members.
     pub addresses: BTreeMap<MemberName, IpAddr>,
@@ -87,7 +92,7 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
     // because that only adds a member that must answer.
     let member = |claim: &str| {
         let pod = claim.strip_prefix(names::DATA_CLAIM)?.strip_prefix('-')?;
-        names::ordinal(&name, pod).map(|_| MemberName(pod.to_owned()))
+        PoolId::of_pod(&name, pod).map(|_| MemberName(pod.to_owned()))
     };
     let claims = observed.claims.iter().filter_map(|claim| claim.metadata.name.as_deref());
     let running = observed.pods.iter().filter(|pod| is_ours(cluster, observed, pod)).filter_map(PodFacts::of);
@@ -96,16 +101,23 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
         address.map(|address| (MemberName(pod.name), address))
     };
     let identity = observed.data_identity().or_else(|| cluster.uid()).unwrap_or_default();
-    let wanted =
-        |ordinal| cluster.spec.instances == 0 || i64::from(ordinal) < i64::from(cluster.spec.instances);
-    let is_member = |member: &MemberName| names::ordinal(&name, &member.0).is_some_and(wanted);
+    let spares = cluster.spec.pools.iter().filter(|pool| pool.role == PoolRole::Spare);
+    let mut electable: Vec<_> = spares.map(|pool| (names::pool(&name, &pool.name), pool.instances)).collect();
+    electable.push((names::stateful_set(&name), cluster.spec.instances));
+    let is_member = |member: &MemberName| {
+        electable.iter().any(|(set, instances)| {
+            let wanted = |ordinal| cluster.spec.instances == 0 || i64::from(ordinal) < i64::from(*instances);
+            names::ordinal(set, &member.0).is_some_and(wanted)
+        })
+    };
     let (members, former) = claims.filter_map(member).partition(is_member);
     Some(Inquiry { members, former, addresses: running.filter_map(address).collect(), identity })
 }
 
 /// Whether a pod belongs to this cluster. Compares owner UIDs, since a cluster's name can be reused.
 fn is_ours(cluster: &PostgresCluster, observed: &ObservedObjects, pod: &Pod) -> bool {
-    let Some(set) = &observed.stateful_set else { return false };
+    let pool = PoolId::of_pod(&cluster.name_any(), &pod.name_any());
+    let Some(set) = pool.and_then(|pool| observed.stateful_set_of(&pool)) else { return false };
     is_owned_by(set, cluster.metadata.uid.as_deref()) && is_owned_by(pod, set.metadata.uid.as_deref())
 }
 

@@ -29,3 +29,8 @@ pub(crate) fn has_cluster_label(object: &impl Resource, cluster: &str) -> bool {
 pub(crate) fn cluster_selector(cluster: &str) -> String {
     format!("{}={cluster}", labels::CLUSTER)
 }
+
+/// Selects the pods of all pools.
+pub(crate) fn member_selector(cluster: &str) -> String {
+    format!("{},{}", cluster_selector(cluster), labels::POOL)
+}

@@ -15,7 +15,10 @@ use kube::{
 use crate::{
     apply::{ApplyOutcome, apply},
     build::{build, certificates::rotation::RotationProgress, plan::actions::Progress},
-    dereference::dereference,
+    dereference::{
+        dereference,
+        replay::{self, ReplayRefusal},
+    },
     lost_record,
     runner::{Reconciler, Retry, with_timeout},
     status::{StatusInputs, report_queued, report_status},
@@ -38,6 +41,7 @@ pub use error::Error;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The requeue interval while the cluster depends on something that the operator does not watch:
 /// - an admission policy that refused a write,
+/// - an object of another owner that has the name of a pool,
 /// - the user's certificate in `spec.tls`, or
 /// - the ConfigMaps and Secrets named by a pod template that was rolled back.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
@@ -78,13 +82,16 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     if results.lost_record.is_some() {
         return Ok(Action::requeue(lost_record::RETRY));
     }
+    let replay = replay::find_refusals(&results.observed.cluster, results.observed.now);
     let is_changing = results.progress != Progress::Settled
         || applied.rotation != RotationProgress::default()
         || !applied.changes.removed_selectors.is_empty()
         || results.is_proxy_unsettled()
-        || !results.observed.facts.missing_members().is_empty();
+        || replay.iter().any(|refusal| matches!(refusal, ReplayRefusal::Future { .. }))
+        || !results.observed.facts.missing_in_any_pool().is_empty();
     let is_refused_by_kubernetes =
-        results.refusal.as_ref().is_some_and(|(reason, _)| *reason != reasons::REFUSED);
+        results.refusal.as_ref().is_some_and(|(reason, _)| *reason != reasons::REFUSED)
+            || !results.observed.objects.pools.taken.is_empty();
     let names_certificate = results.observed.cluster.spec.tls.is_some();
     let pause = match (is_changing, is_refused_by_kubernetes || results.halted.is_some() || names_certificate)
     {

@@ -21,7 +21,7 @@ use kubernetes::{
 use crate::{
     apply::ApplyOutcome,
     build::plan::actions::Progress,
-    dereference::{ObservedCluster, choices::Choices},
+    dereference::{ObservedCluster, choices::Choices, pool_id::PoolId},
 };
 
 mod agent_revision;
@@ -30,6 +30,7 @@ mod conditions;
 mod events;
 mod image_conditions;
 mod inputs;
+mod pools;
 mod proxy;
 mod requests;
 mod restore;
@@ -79,7 +80,8 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     let ObservedCluster { cluster, objects, facts, now } = inputs.observed;
     let before = cluster.status.clone().unwrap_or_default();
     let record = objects.known_record();
-    let existing = facts.members.values().filter(|member| !member.terminating);
+    let existing =
+        facts.members.values().filter(|member| member.pool == PoolId::Default && !member.terminating);
     let ready = existing.clone().filter(|member| member.ready).count();
     PostgresClusterStatus {
         observed_generation: cluster.metadata.generation,
@@ -156,7 +158,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
             Phase::Updating
         }
         Progress::Settled if restore_skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
-        Progress::Settled if facts.missing_members().is_empty() => Phase::Healthy,
+        Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,
         Progress::Settled => Phase::Degraded,
     }
 }

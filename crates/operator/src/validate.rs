@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    FixedField, PostgresCluster, PostgresClusterSpec, names,
+    FixedField, PoolRole, PostgresCluster, PostgresClusterSpec, names,
     names::labels,
     parameters::{self, hba},
     requests::{Request as _, Restart, RotateCa},
@@ -18,7 +18,7 @@ use kube::ResourceExt as _;
 
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, facts::is_bound},
+    dereference::{ObservedCluster, facts::is_bound, pool_id::PoolId},
     ownership::owner_reference,
 };
 
@@ -39,6 +39,7 @@ mod restore_source;
 use choices::EarlierChoices;
 use cluster::ValidatedCluster;
 use image_update::ImageReport;
+use pool::ValidatedPool;
 use refusal::{SpecRefusal, SpecRefusals};
 
 #[derive(Debug)]
@@ -55,10 +56,19 @@ pub struct Validation {
 
 pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let earlier = EarlierChoices::new(observed, defaults);
-    let cluster =
-        check_storage_class(observed).and_then(|()| validate_or_keep_template(observed, defaults, &earlier));
+    let taken = observed.objects.pools.taken.get(&PoolId::Default).cloned().map(SpecRefusal::NameTaken);
+    let cluster = taken
+        .map_or_else(|| check_storage_class(observed), Err)
+        .and_then(|()| validate_or_keep_template(observed, defaults, &earlier));
+    let volume_size = observed.new_volume_size();
+    let with_volume_size = |pool: &ValidatedPool| ValidatedPool {
+        volume_size: observed.new_volume_size_in(&pool.id, pool.volume_size.max(volume_size)),
+        ..pool.clone()
+    };
     let cluster = cluster.map(|cluster| ValidatedCluster {
-        volume_size: observed.new_volume_size(),
+        volume_size,
+        pools: cluster.pools.iter().map(with_volume_size).collect(),
+        observed_pools: observed.facts.pools.clone(),
         has_proxy: cluster.has_proxy || proxy::is_draining(observed),
         ..cluster
     });
@@ -131,7 +141,8 @@ pub fn validate_spec(
     let refused =
         parameters::check_all(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     refusals.extend(refused.into_iter().map(SpecRefusal::Parameter));
-    refusals.extend(memory::find_refusal(spec, &parameters).map(SpecRefusal::Memory));
+    let too_little = memory::find_refusal(spec, spec.resources.as_ref(), &parameters, "postgres.parameters");
+    refusals.extend(too_little.map(SpecRefusal::Memory));
     refusals.extend(spec.postgres.hba.iter().enumerate().filter_map(|(index, line)| {
         let has_secret = spec.postgres.hba_secret.is_some();
         check_hba_line(index, line, has_secret).err()
@@ -140,6 +151,7 @@ pub fn validate_spec(
     refusals.extend(spec.backup.iter().flat_map(backup::find_refusals));
     refusals.keep(check_services(&name, spec));
     let choices = refusals.keep(choices::choose(cluster, earlier, defaults));
+    refusals.extend(pool::find_refusals(&name, spec, choices.as_ref().map(|(choices, _)| choices.version)));
     let pod_template = refusals.keep(pod_template::check(spec, defaults.allow_host_access));
     refusals.extend(proxy::find_refusals(&name, spec, pod_template.as_ref().and_then(Option::as_ref)));
     let ((choices, image), pod_template) = refusals.finish(choices.zip(pod_template))?;
@@ -153,6 +165,8 @@ pub fn validate_spec(
         rotate_ca_without: parse_rotate_ca_without(cluster),
         platform: defaults.platform.clone(),
         volume_size: spec.storage.size,
+        pools: spec.pools.iter().map(|it| pool::validate(spec, it)).collect(),
+        observed_pools: Vec::new(),
         has_proxy: spec.proxy.is_some(),
         spec: spec.clone(),
         name,
@@ -168,10 +182,15 @@ pub fn validate_spec(
 fn check_acks(spec: &PostgresClusterSpec) -> Result<(), SpecRefusal> {
     let (acks, instances) = (spec.durability.acks, spec.instances);
     let is_quorum = spec.durability.mode == api::DurabilityMode::Quorum;
-    if is_quorum && instances > 1 && acks >= instances {
-        return Err(SpecRefusal::TooManyAcks { acks, instances });
+    let spares = spec.pools.iter().filter(|pool| pool.role == PoolRole::Spare);
+    let members = instances + spares.map(|pool| pool.instances).sum::<i32>();
+    if !is_quorum || instances == 0 || members == 1 || acks < members {
+        Ok(())
+    } else if members == instances {
+        Err(SpecRefusal::TooManyAcks { acks, instances })
+    } else {
+        Err(SpecRefusal::TooManyAcksWithSpares { acks, members })
     }
-    Ok(())
 }
 
 fn check_hba_line(index: usize, line: &str, has_secret: bool) -> Result<(), SpecRefusal> {

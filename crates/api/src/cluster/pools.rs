@@ -13,6 +13,12 @@ use crate::{Duration, Scalar, duration::cel_between, parameters};
 /// A group of members with a special task. It has its own StatefulSet, `<cluster>--<name>`.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("self.role != 'delayed' || has(self.delay)")
+        .message("pools.delay: a pool with role: delayed needs it; write for example delay: 1h"),
+    validation = Rule::new("self.role == 'delayed' || !has(self.delay)")
+        .message("pools.delay: only a pool with role: delayed stays behind; remove it"),
+)]
 pub struct Pool {
     /// Name of the pool, which becomes part of the names of its pods.
     #[schemars(length(max = 63))]
@@ -47,7 +53,8 @@ pub struct Pool {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduling: Option<Scheduling>,
 
-    /// Replaces `spec.storage` for these members. The size must not be smaller.
+    /// Replaces `spec.storage` for these members. The size must not be smaller. Without `storageClass`, the
+    /// cluster's class is used. A changed class applies only to new volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 }

@@ -12,15 +12,16 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, ErrorClass, FieldManager};
 
 use crate::{
     admission::fits_without,
     build::DesiredMembers,
-    dereference::{facts::template_hash, objects::ObservedObjects},
+    dereference::{facts::template_hash, objects::ObservedObjects, pool_id::PoolId},
 };
 
-/// Returns why the API server refuses the pod template. Returns `None` if the template is accepted or already
+/// Returns why the API server refuses the pod template of a pool. Returns `None` if the template is accepted or already
 /// in use, or if there is no StatefulSet yet.
 ///
 /// # Errors
@@ -30,12 +31,26 @@ pub async fn find_refusal(
     observed: &ObservedObjects,
     members: &DesiredMembers,
 ) -> Result<Option<String>, CallError> {
-    let existing = observed.stateful_set.as_ref();
-    let Some(existing) = existing.filter(|existing| hash_of(existing) != hash_of(&members.stateful_set))
-    else {
-        return Ok(None);
-    };
-    let mut wanted = members.stateful_set.clone();
+    let named = members.pools.iter().map(|(id, pool)| (id.clone(), &pool.stateful_set));
+    let all: Vec<_> = [(PoolId::Default, &members.stateful_set)].into_iter().chain(named).collect();
+    for (pool, wanted) in all {
+        let existing =
+            observed.stateful_set_of(&pool).filter(|existing| hash_of(existing) != hash_of(wanted));
+        if let Some(existing) = existing
+            && let Some(why) = find_set_refusal(calls, existing, wanted.clone(), &observed.pods).await?
+        {
+            return Ok(Some(why));
+        }
+    }
+    Ok(None)
+}
+
+async fn find_set_refusal(
+    calls: &Calls,
+    existing: &StatefulSet,
+    mut wanted: StatefulSet,
+    pods: &[Pod],
+) -> Result<Option<String>, CallError> {
     // The API server refuses any change to a claim template, which says nothing about the pods (K13).
     wanted.spec.volume_claim_templates.clone_from(&existing.spec.volume_claim_templates);
     match calls.apply_dry_run(FieldManager::OPERATOR, &wanted).await {
@@ -44,10 +59,12 @@ pub async fn find_refusal(
         Err(error) => return Err(error),
     }
     // Test the last pod, because a roll-out replaces it first. For a stopped cluster without pods, use pod 0.
-    let name = existing.metadata.name.as_deref().map(|cluster| names::pod(cluster, 0));
+    let set = existing.name_any();
+    let name = Some(names::pod(&set, 0));
     let first = Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() };
     let is_stopped = existing.spec.replicas == Some(0);
-    let Some(replaced) = observed.pods.last().or(is_stopped.then_some(&first)) else { return Ok(None) };
+    let last = pods.iter().rfind(|pod| names::ordinal(&set, &pod.name_any()).is_some());
+    let Some(replaced) = last.or(is_stopped.then_some(&first)) else { return Ok(None) };
     find_pod_refusal(calls, &wanted, replaced).await
 }
 

@@ -101,7 +101,7 @@ async fn remove(calls: &Calls, cluster: &ValidatedCluster, there: &ObservedProxy
     delete_own::<Secret>(calls, cluster, names::proxy_server_secret(&cluster.name)).await
 }
 
-async fn delete_own<K: Object>(
+pub(super) async fn delete_own<K: Object>(
     calls: &Calls,
     cluster: &ValidatedCluster,
     name: String,

@@ -95,7 +95,10 @@ pub fn build(
 
 fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     let (write, read) = (cluster.write_service(), cluster.read_service());
-    let mut server_names = pki::names::server_names(&cluster.name, &cluster.namespace, &[&write, &read]);
+    let reporting =
+        cluster.observed_pools.iter().filter(|pool| pool.has_service()).map(|pool| &pool.stateful_set);
+    let services: Vec<&str> = [&write, &read].into_iter().chain(reporting).map(String::as_str).collect();
+    let mut server_names = pki::names::server_names(&cluster.name, &cluster.namespace, &services);
     if let Some(domain) = &cluster.platform.cluster_domain {
         pki::names::add_domain(&mut server_names, domain);
     }

@@ -6,14 +6,17 @@ use std::collections::BTreeMap;
 use api::{
     MemberSettings, names,
     settings::{
-        ClusterIdentity, DurabilitySettings, FORMAT, FailoverSettings, MemberPlan, PostgresSettings,
-        ProxySettings, ServiceSettings, SettingsError,
+        ClusterIdentity, DurabilitySettings, FORMAT, FailoverSettings, MemberPlan, PoolSettings,
+        PostgresSettings, ProxySettings, ServiceSettings, SettingsError,
     },
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::{backup, metadata, plan::actions::MemberInstructions};
-use crate::validate::cluster::ValidatedCluster;
+use crate::{
+    dereference::pool_facts::PoolFacts,
+    validate::{cluster::ValidatedCluster, pool::own_parameters},
+};
 
 /// `families` are the IP families of the Services.
 pub fn member_settings(
@@ -22,13 +25,16 @@ pub fn member_settings(
     families: &[String],
 ) -> MemberSettings {
     let spec = &cluster.spec;
-    let member_plan = |pod: &String| MemberPlan {
-        pool: names::DEFAULT_POOL.to_owned(),
-        electable: !instructions.unelectable.contains(pod),
-        serves_reads: true,
-        priority: spec.failover.priorities.get(pod).copied().unwrap_or_default(),
-        zone: instructions.zones.get(pod).cloned(),
-        host: names::member_host(&cluster.name, &cluster.namespace, pod),
+    let member_plan = |pod: &String| {
+        let pool = cluster.observed_pools.iter().find(|pool| pool.ordinal(pod).is_some());
+        MemberPlan {
+            pool: pool.map_or(names::DEFAULT_POOL, |pool| pool.id.name()).to_owned(),
+            electable: !instructions.unelectable.contains(pod) && !pool.is_some_and(PoolFacts::is_passive),
+            serves_reads: pool.is_none(),
+            priority: spec.failover.priorities.get(pod).copied().unwrap_or_default(),
+            zone: instructions.zones.get(pod).cloned(),
+            host: names::member_host(&cluster.name, &cluster.namespace, pod),
+        }
     };
     MemberSettings {
         format: FORMAT,
@@ -78,8 +84,20 @@ pub fn member_settings(
         promote: instructions.promote.clone(),
         switchover: instructions.switchover.clone(),
         proxy: cluster.has_proxy.then(|| ProxySettings { service: names::proxy(&cluster.name) }),
-        pools: std::collections::BTreeMap::new(),
+        pools: cluster.observed_pools.iter().filter_map(|pool| pool_settings(cluster, pool)).collect(),
     }
+}
+
+/// A pool that is leaving has no settings, so its shadows stay where they are until they end.
+fn pool_settings(cluster: &ValidatedCluster, pool: &PoolFacts) -> Option<(String, PoolSettings)> {
+    let spec = cluster.spec.pools.iter().find(|spec| spec.name == pool.id.name() && !pool.is_leaving())?;
+    let settings = PoolSettings {
+        parameters: own_parameters(spec),
+        storage_bytes: cluster.pools.iter().find(|it| it.id == pool.id).map(|it| it.volume_size.as_bytes()),
+        delay_ms: spec.delay.map(api::Duration::as_millis),
+        replay: pool.replay,
+    };
+    Some((spec.name.clone(), settings))
 }
 
 pub fn settings(cluster: &ValidatedCluster, settings: &MemberSettings) -> Result<ConfigMap, SettingsError> {

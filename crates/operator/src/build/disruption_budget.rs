@@ -1,4 +1,4 @@
-//! The PodDisruptionBudget: how many members a node drain may evict at a time (K16).
+//! The disruption budgets: how many members a node drain may evict at a time (K16).
 
 use api::names;
 use k8s_openapi::{
@@ -7,11 +7,21 @@ use k8s_openapi::{
 };
 
 use super::metadata;
-use crate::validate::cluster::ValidatedCluster;
+use crate::{dereference::pool_facts::PoolFacts, validate::cluster::ValidatedCluster};
 
 /// Allows one eviction at a time, even with a single member. An unready member may always be evicted.
 pub fn build(cluster: &ValidatedCluster) -> PodDisruptionBudget {
-    one_at_a_time(cluster, names::disruption_budget(&cluster.name), metadata::member_selector(cluster))
+    let spares = cluster.observed_pools.iter().filter(|pool| !pool.is_passive()).map(|pool| &pool.id);
+    one_at_a_time(
+        cluster,
+        names::disruption_budget(&cluster.name),
+        metadata::default_pool_and(cluster, spares),
+    )
+}
+
+/// A passive pool has its own budget, so that a dead member of it blocks no other member's eviction.
+pub(super) fn of_pool(cluster: &ValidatedCluster, pool: &PoolFacts) -> PodDisruptionBudget {
+    one_at_a_time(cluster, pool.stateful_set.clone(), metadata::pool_selector(cluster, &pool.id))
 }
 
 pub(super) fn one_at_a_time(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::names::labels;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 
 use crate::{dereference::pool_id::PoolId, validate::cluster::ValidatedCluster};
 
@@ -32,8 +32,28 @@ pub fn retained(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
     ObjectMeta { annotations: Some(retaining_annotations()), ..named(cluster, name) }
 }
 
+/// Selects the members of all pools, including pools that are being removed.
 pub(super) fn member_selector(cluster: &ValidatedCluster) -> LabelSelector {
-    pool_selector(cluster, &PoolId::Default)
+    default_pool_and(cluster, cluster.observed_pools.iter().map(|pool| &pool.id))
+}
+
+/// Selects the members of the default pool and of `others`.
+pub(super) fn default_pool_and<'a>(
+    cluster: &ValidatedCluster,
+    others: impl IntoIterator<Item = &'a PoolId>,
+) -> LabelSelector {
+    let mut pools: Vec<String> = others.into_iter().map(|pool| pool.name().to_owned()).collect();
+    if pools.is_empty() {
+        return pool_selector(cluster, &PoolId::Default);
+    }
+    pools.insert(0, PoolId::Default.name().to_owned());
+    let in_pools = LabelSelectorRequirement {
+        key: labels::POOL.to_owned(),
+        operator: "In".to_owned(),
+        values: Some(pools),
+    };
+    let match_labels = Some([(labels::CLUSTER.to_owned(), cluster.name.clone())].into());
+    LabelSelector { match_labels, match_expressions: Some(vec![in_pools]) }
 }
 
 pub(super) fn pool_selector(cluster: &ValidatedCluster, pool: &PoolId) -> LabelSelector {

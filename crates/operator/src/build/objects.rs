@@ -20,7 +20,7 @@ use super::{
     resize, routes, secrets, services, volume_note,
 };
 use crate::{
-    dereference::{ObservedCluster, volume_note::VolumeNote},
+    dereference::{ObservedCluster, pool_id::PoolId, volume_note::VolumeNote},
     validate::cluster::ValidatedCluster,
 };
 
@@ -37,13 +37,15 @@ pub struct DesiredObjects {
     pub read: Service,
     /// The EndpointSlices of `write` and `read`.
     pub routes: [SliceRoute; 2],
+    /// The Services of the reporting pools.
+    pub reporting: Vec<Service>,
     pub disruption_budget: PodDisruptionBudget,
     /// `None` if `spec.networkPolicy.enabled` is false.
     pub network_policy: Option<NetworkPolicy>,
     pub proxy: Option<DesiredProxy>,
     pub repository: Option<VolumeRepository>,
-    /// The existing claims that should ask for another size, each with that size.
-    pub resized_claims: Vec<(PersistentVolumeClaim, api::Size)>,
+    /// The existing claims that should ask for another size, each with that size and its field in the spec.
+    pub resized_claims: Vec<(PersistentVolumeClaim, api::Size, &'static str)>,
     pub volume_note: VolumeNote,
     pub create_record: bool,
 }
@@ -64,7 +66,14 @@ pub fn build_objects(
     backup::allow_secrets(&mut role, cluster);
     let has_policy = cluster.spec.network_policy.enabled;
     let resized = |claim: &PersistentVolumeClaim| {
-        resize::new_request(claim, cluster.spec.storage.size).map(|size| (claim.clone(), size))
+        let own = match PoolId::of_claim(&cluster.name, claim).unwrap_or_default() {
+            PoolId::Default => None,
+            // The claims of a removed pool stay as they are.
+            PoolId::Named(name) => cluster.spec.pools.iter().find(|pool| pool.name == name)?.storage.as_ref(),
+        };
+        let field = if own.is_some() { "pools.storage.size" } else { "storage.size" };
+        resize::new_request(claim, own.unwrap_or(&cluster.spec.storage).size)
+            .map(|size| (claim.clone(), size, field))
     };
     Ok(DesiredObjects {
         service_account: rbac::service_account(cluster),
@@ -77,6 +86,7 @@ pub fn build_objects(
         write: services::write(cluster),
         read: services::read(cluster),
         routes: routes::routes(cluster),
+        reporting: services::reporting(cluster),
         disruption_budget: disruption_budget::build(cluster),
         network_policy: has_policy.then(|| network_policy::build(cluster, operator_pods)),
         proxy: proxy::build(cluster, existing),

@@ -1,33 +1,41 @@
 //! Decides the next step for the members of a cluster.
 //!
-//! A plan says how many replicas the StatefulSet has, which member must restart or leave the electorate, and
+//! A plan says how many replicas each StatefulSet has, which member must restart or leave the electorate, and
 //! which pod is deleted. A plan depends only on the observed objects, never on state in memory. So the
 //! operator can continue after a crash. The operator never elects a leader. It never deletes the pod of a
 //! ready leader while another member could lead (K16).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{WhenShort, names};
 
-use crate::dereference::facts::ClusterFacts;
+use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts, pool_id::PoolId};
 
 pub mod actions;
 pub mod missing_pods;
+mod passive;
+mod pool_changes;
 pub mod replacement;
 pub mod restart;
 pub mod roll_out;
 pub mod scaling;
 pub mod stop;
+pub mod targets;
 pub mod template;
 
 use actions::{MemberInstructions, PodDeletion, Progress};
 use replacement::{Cause, Replacement, ReplacementStep};
 use restart::RestartStep;
 use roll_out::RollOutStep;
+use targets::Targets;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterPlan {
     pub replicas: u32,
+    /// The replicas of all pools but the default one.
+    pub pool_replicas: BTreeMap<PoolId, u32>,
+    /// Removed pools whose objects are deleted now. Their claims stay.
+    pub finished_pools: BTreeSet<PoolId>,
     pub instructions: MemberInstructions,
     pub delete: Option<PodDeletion>,
     /// Name and UID of a volume claim to delete before the pod in `delete` (K14), and the cause.
@@ -35,6 +43,8 @@ pub struct ClusterPlan {
     /// The pod name of a member whose replacement is blocked, and the reason.
     pub held: Option<(String, String)>,
     pub progress: Progress,
+    /// Why a shadow that is held does not match the spec.
+    pub postponed: Option<String>,
 }
 
 impl ClusterPlan {
@@ -43,6 +53,21 @@ impl ClusterPlan {
         self.delete_claim = Some((replacement.claim, replacement.cause));
         self.delete = Some(replacement.pod);
         self
+    }
+
+    /// Any other deletion goes first, so that the members that can lead do not wait.
+    pub fn add_passive_replacement(&mut self, Replacement { claim, pod, cause }: Replacement) {
+        self.report(Progress::Replacing(format!("{}: {}", pod.pod, pod.why)));
+        if self.delete.is_none() {
+            (self.delete, self.delete_claim) = (Some(pod), Some((claim, cause)));
+        }
+    }
+
+    /// Reports `progress` unless the plan has more important work to report.
+    fn report(&mut self, progress: Progress) {
+        if self.progress == Progress::Settled {
+            self.progress = progress;
+        }
     }
 
     /// Puts a requested reclone in the place of a roll-out or a restart, so that only one member is away at a
@@ -72,17 +97,20 @@ impl ClusterPlan {
     /// The pods that the members' RBAC Role must name, including those about to be created or removed (K17).
     pub fn role_pods(&self, facts: &ClusterFacts) -> BTreeSet<String> {
         let most = self.replicas.max(facts.instances).max(facts.replicas.unwrap_or_default());
-        facts.pod_names(0..most).chain(self.instructions.members.iter().cloned()).collect()
+        let of_pools = facts.pools.iter().flat_map(PoolFacts::known_pods);
+        facts.pod_names(0..most).chain(of_pools).chain(self.instructions.members.iter().cloned()).collect()
     }
 }
 
-/// `target` is the hash of the pod template that the StatefulSet will use. `given_up` is the hash of a
-/// template that was rolled back.
-pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
-    let mut plan = decide_step(facts, target, given_up);
+pub fn make_plan(facts: &ClusterFacts, targets: &Targets) -> ClusterPlan {
+    let mut plan = decide_step(facts, targets);
     if let Some(deletion) = plan.delete.take_if(|deletion| would_lose_copy(facts, &deletion.pod)) {
         plan.delete_claim = None;
         plan.keep_copy(deletion.pod);
+    }
+    if facts.instances > 0 {
+        passive::add_steps(&mut plan, facts, targets);
+        plan.report(pool_changes::progress(facts));
     }
     plan
 }
@@ -91,12 +119,12 @@ pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> 
 /// its pod exists, so deleting the pod would lose a good copy of the data (S6).
 fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
     facts
-        .members
-        .get(pod)
+        .member(pod)
         .is_some_and(|member| member.ready && member.claim.as_ref().is_some_and(|claim| claim.terminating))
 }
 
-fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
+/// Decides the replicas of all pools, and the next step for the members that can lead.
+fn decide_step(facts: &ClusterFacts, targets: &Targets) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
     // Decide whether to mark the leaving standbys as unelectable. Suppose that a cluster with
@@ -106,15 +134,21 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
     //
     // Now suppose that the leader accepts no writes, and a leaving standby is ready. The leader may have
     // failed, and that standby could replace it. So in this case the standbys stay electable.
-    let stays_alone = facts.instances == 1
+    let stays_alone = facts.wanted_electable().len() == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
         && facts.leader == Some(names::pod(&facts.cluster, 0));
     let members = |replicas| facts.pod_names(0..replicas).collect::<BTreeSet<_>>();
+    let in_pool = |pool: &PoolFacts| {
+        pool.pod_names(0..scaling.pool_replicas.get(&pool.id).copied().unwrap_or_default())
+    };
+    let in_pools: BTreeSet<String> = facts.pools.iter().flat_map(in_pool).collect();
     let mut plan = ClusterPlan {
         replicas: scaling.replicas,
+        pool_replicas: scaling.pool_replicas,
+        finished_pools: pool_changes::find_finished(facts),
         instructions: MemberInstructions {
-            members: members(scaling.replicas),
+            members: &members(scaling.replicas) | &in_pools,
             unelectable: if stays_alone { scaling.leaving.clone() } else { BTreeSet::new() },
             handover_away: scaling.leaving,
             restart: BTreeSet::new(),
@@ -126,15 +160,20 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
         delete_claim: None,
         held: None,
         progress: scaling.progress,
+        postponed: None,
     };
     if stops {
         // The cluster is scaled to zero. Keep the members in the plan, so that their replication slots and
         // replication roles survive the stop.
+        let is_known =
+            |pod: &&String| names::ordinal(&facts.cluster, pod).is_some() || facts.pool_of(pod).is_some();
+        let planned = facts.planned_members.iter().filter(is_known).cloned();
+        let of_pools = facts.pools.iter().flat_map(PoolFacts::known_pods);
         plan.instructions.members =
-            &facts.planned_members | &members(facts.replicas.unwrap_or_default().max(1));
+            planned.chain(of_pools).chain(members(facts.replicas.unwrap_or_default().max(1))).collect();
         return plan;
     }
-    if let Some(broken) = roll_out::find_broken_pod(facts, target, given_up) {
+    if let Some(broken) = roll_out::find_broken_pod(facts, targets) {
         plan.delete = Some(broken);
     }
     if plan.progress != Progress::Settled {
@@ -153,7 +192,7 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
         }
         ReplacementStep::Replace(replacement) => return plan.with_replacement(replacement),
     }
-    match roll_out::decide_roll_out(facts, target) {
+    match roll_out::decide_roll_out(facts, targets) {
         RollOutStep::Done => {}
         RollOutStep::Wait(why) => plan.progress = Progress::Rolling(why),
         // `make_plan` would block this deletion anyway. Check here already, so that the member does not leave
@@ -225,7 +264,7 @@ pub(crate) mod tests {
     #[test]
     fn a_healthy_cluster_needs_nothing() {
         let facts = healthy(3);
-        let plan = make_plan(&facts, "old", None);
+        let plan = make_plan(&facts, &Targets::of_default_pool("old", None));
         assert_eq!(plan.progress, Progress::Settled);
         assert_eq!(plan.delete, None);
         assert!(plan.instructions.handover_away.is_empty() && plan.instructions.restart.is_empty());
@@ -239,10 +278,10 @@ pub(crate) mod tests {
             if out {
                 leave_electorates(&mut facts, "pg-2");
             }
-            let free = make_plan(&facts, "new", None);
+            let free = make_plan(&facts, &Targets::of_default_pool("new", None));
             assert_eq!(free.delete.is_some(), out);
             facts.members.get_mut("pg-2").unwrap().claim = Some(ClaimFacts { terminating: true, ..claim() });
-            let held = make_plan(&facts, "new", None);
+            let held = make_plan(&facts, &Targets::of_default_pool("new", None));
             assert_eq!(held.delete, None);
             assert!(held.instructions.handover_away.is_empty(), "nor does it leave the electorate for that");
             let (pod, why) = held.held.unwrap();
@@ -258,7 +297,7 @@ pub(crate) mod tests {
             uninitialised: true,
             ..ClusterFacts::default()
         };
-        let plan = make_plan(&facts, "old", None);
+        let plan = make_plan(&facts, &Targets::of_default_pool("old", None));
         assert_eq!(plan.replicas, 3);
         assert_eq!(plan.role_pods(&facts).len(), 3);
     }
@@ -267,7 +306,10 @@ pub(crate) mod tests {
     fn with_block_leaving_standbys_stay_electable_while_the_leader_does_not_write() {
         for (writable, unelectable) in [(true, 2), (false, 0)] {
             let facts = ClusterFacts { instances: 1, when_short: WhenShort::Block, writable, ..healthy(3) };
-            assert_eq!(make_plan(&facts, "old", None).instructions.unelectable.len(), unelectable);
+            assert_eq!(
+                make_plan(&facts, &Targets::of_default_pool("old", None)).instructions.unelectable.len(),
+                unelectable
+            );
         }
     }
 }

@@ -10,7 +10,10 @@
 
 use std::collections::BTreeMap;
 
-use api::names::{self, CONTAINER, DATA_CLAIM, INSTALL_CONTAINER, labels, paths, ports};
+use api::{
+    PoolRole,
+    names::{self, CONTAINER, DATA_CLAIM, INSTALL_CONTAINER, labels, paths, ports},
+};
 use k8s_openapi::{
     DeepMerge as _,
     api::core::v1::{
@@ -25,7 +28,10 @@ use k8s_openapi::{
     },
 };
 
-use super::{backup, metadata::pool_selector};
+use super::{
+    backup,
+    metadata::{default_pool_and, pool_selector},
+};
 use crate::{
     digest,
     validate::{cluster::ValidatedCluster, memory, pool::ValidatedPool},
@@ -88,6 +94,7 @@ pub fn inputs_hash(cluster: &ValidatedCluster, pool: &ValidatedPool) -> String {
     if spec.backup.is_some() {
         inputs.push("backup".into());
     }
+    inputs.extend(pool.role.map(|role| serde_json::json!([pool.id.name(), role])));
     let inputs: String = inputs.iter().map(ToString::to_string).collect();
     digest::short_digest(&inputs)
 }
@@ -107,6 +114,11 @@ fn metadata(cluster: &ValidatedCluster, pool: &ValidatedPool) -> ObjectMeta {
 
 pub(super) fn pod(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodSpec {
     let scheduling = pool.scheduling.clone().unwrap_or_default();
+    // A spare stands in for the members of the default pool, so it should not share their nodes.
+    let spread = match pool.role {
+        Some(PoolRole::Spare) => default_pool_and(cluster, [&pool.id]),
+        _ => pool_selector(cluster, &pool.id),
+    };
     PodSpec {
         service_account_name: Some(names::member_role(&cluster.name)),
         automount_service_account_token: Some(false),
@@ -126,7 +138,7 @@ pub(super) fn pod(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodSpec {
         ]),
         topology_spread_constraints: scheduling
             .topology_spread_constraints
-            .or_else(|| Some(default_spread(&pool_selector(cluster, &pool.id)))),
+            .or_else(|| Some(default_spread(&spread))),
         node_selector: (!scheduling.node_selector.is_empty()).then_some(scheduling.node_selector),
         tolerations: (!scheduling.tolerations.is_empty()).then_some(scheduling.tolerations),
         affinity: scheduling.affinity,
@@ -187,7 +199,7 @@ fn postgres_container(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Conta
         image: Some(cluster.image.clone()),
         image_pull_policy: Some(cluster.spec.image_pull_policy.as_str().to_owned()),
         command: Some(vec![paths::AGENT.to_owned(), "supervise".to_owned()]),
-        env: Some(environment(cluster)),
+        env: Some(environment(cluster, pool)),
         ports: Some(vec![
             port(ports::POSTGRES_NAME, ports::POSTGRES),
             port(ports::LIVE_NAME, ports::LIVE),
@@ -246,10 +258,10 @@ fn field_selector(path: &str) -> ObjectFieldSelector {
     ObjectFieldSelector { api_version: Some("v1".to_owned()), field_path: path.to_owned() }
 }
 
-fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
+fn environment(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Vec<EnvVar> {
     let value =
         |name: &str, value: String| EnvVar { name: name.to_owned(), value: Some(value), ..EnvVar::default() };
-    vec![
+    let mut variables = vec![
         field("POD_NAME", "metadata.name"),
         field("POD_NAMESPACE", "metadata.namespace"),
         field("POD_UID", "metadata.uid"),
@@ -260,7 +272,12 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
         value("CLUSTER_UID", cluster.identity.clone()),
         value("PGDATA", paths::PGDATA.to_owned()),
         value("MATRIARCH_TERMINATION_GRACE_SECONDS", grace_seconds(cluster).to_string()),
-    ]
+    ];
+    if let Some(role) = pool.role {
+        variables.push(value(names::POOL_VARIABLE, pool.id.name().to_owned()));
+        variables.push(value(names::POOL_ROLE_VARIABLE, role.as_str().to_owned()));
+    }
+    variables
 }
 
 /// The pod's termination grace period, which `spec.podTemplate` may override. The supervisor must know it, so

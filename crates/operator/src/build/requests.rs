@@ -90,10 +90,18 @@ fn how_to_ask<R: Request>(observed: &ObservedCluster, request: &R) -> String {
 }
 
 fn is_member(facts: &ClusterFacts, name: &str) -> bool {
-    facts.pod_names(0..facts.instances).any(|pod| pod == name)
+    wanted_members(facts).iter().any(|pod| pod == name)
+}
+
+fn wanted_members(facts: &ClusterFacts) -> Vec<String> {
+    [facts.wanted_electable(), facts.wanted_passive()].concat()
+}
+
+fn passive_member(name: &str) -> String {
+    format!("{name} is a reporting member or a shadow, and those never lead")
 }
 
 fn unknown_member(facts: &ClusterFacts, name: &str) -> String {
-    let members: Vec<String> = facts.pod_names(0..facts.instances).collect();
+    let members = wanted_members(facts);
     format!("{name:?} was not a member when the request was made; the members are {}", members.join(", "))
 }

@@ -64,9 +64,20 @@ const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 /// `LIBPQ_CONNECT_TIMEOUT`.
 const ENVIRONMENT_CONNECT_TIMEOUT: u64 = 5;
 
-/// The keys that a Secret has only with a session proxy, in the order of [`Login::entries`].
-pub const PROXY_KEYS: [&str; 4] = [PROXY_HOST, "proxy-uri", "proxy-libpq-uri", "proxy-jdbc-uri"];
+/// The endings of the keys for a Service other than the ordinary one, in the order of `host_and_uris`.
+const KEY_ENDINGS: [&str; 4] = ["-host", "-uri", "-libpq-uri", "-jdbc-uri"];
+const PROXY_PREFIX: &str = "proxy";
 const PROXY_HOST: &str = "proxy-host";
+
+fn pool_prefix(pool: &str) -> String {
+    format!("pool-{pool}")
+}
+
+/// Whether a Secret has this key only while the cluster has a session proxy or a certain reporting pool.
+pub fn is_optional_key(key: &str) -> bool {
+    let is_prefix = |prefix: &str| prefix == PROXY_PREFIX || prefix.starts_with(&pool_prefix(""));
+    KEY_ENDINGS.iter().filter_map(|ending| key.strip_suffix(ending)).any(is_prefix)
+}
 
 /// Encrypts without verifying the server. To verify it, a program must load the cluster's own CA, `ca.crt`.
 const SSL_MODE: &str = "require";
@@ -90,7 +101,11 @@ pub fn app(
         proxy.is_some_and(|proxy| proxy.is_default)
             && (is_proxy_routed || before.as_ref().is_none_or(|before| *before == at_proxy.host))
     };
+    let reporting = cluster.observed_pools.iter().filter(|pool| pool.has_service() && !pool.is_leaving());
     let address = ClusterAddress {
+        reporting: reporting
+            .map(|it| (pool_prefix(it.id.name()), Destination::direct(host_of(it.stateful_set.clone()))))
+            .collect(),
         ordinary: at_proxy
             .clone()
             .filter(is_default)
@@ -112,17 +127,24 @@ pub fn names_proxy(secret: &Secret) -> bool {
 pub struct ClusterAddress {
     ordinary: Destination,
     proxy: Option<Destination>,
+    /// The Services of the reporting pools, by the prefix of their keys.
+    reporting: BTreeMap<String, Destination>,
     authority: String,
 }
 
 impl ClusterAddress {
     /// Reads the address from the Secret `<cluster>-app`.
-    pub fn from_app_secret(app: &Secret, proxy: Option<&api::Proxy>) -> Option<Self> {
-        let spec = proxy.cloned().unwrap_or_default();
+    pub fn from_app_secret(app: &Secret, spec: &api::PostgresClusterSpec) -> Option<Self> {
+        let at_pool = |prefix: String| {
+            let host = text(app, &format!("{prefix}-host"))?;
+            Some((prefix, Destination::direct(host)))
+        };
+        let reporting = spec.pools.iter().map(|pool| pool_prefix(&pool.name)).filter_map(at_pool).collect();
+        let spec = spec.proxy.clone().unwrap_or_default();
         let proxy = text(app, PROXY_HOST).map(|host| Destination::proxy(host, &spec));
         let direct = Destination::direct(text(app, "host")?);
         let ordinary = proxy.clone().filter(|_| names_proxy(app)).unwrap_or(direct);
-        Some(Self { ordinary, proxy, authority: text(app, "ca.crt")? })
+        Some(Self { ordinary, proxy, reporting, authority: text(app, "ca.crt")? })
     }
 }
 
@@ -158,7 +180,7 @@ impl Login<'_> {
     /// server, and the server then refuses the connection.
     pub fn entries(self, address: &ClusterAddress) -> BTreeMap<String, ByteString> {
         let Login { user, password, database } = self;
-        let ClusterAddress { ordinary, proxy, authority } = address;
+        let ClusterAddress { ordinary, proxy, reporting, authority } = address;
         let port = ports::POSTGRES.to_string();
         let [host, uri, libpq_uri, jdbc_uri] = self.host_and_uris(ordinary);
         let connect_timeout = (ENVIRONMENT_CONNECT_TIMEOUT + ordinary.hold_seconds).to_string();
@@ -187,8 +209,13 @@ impl Login<'_> {
             ("PGSSLMODE", SSL_MODE),
             ("PGCONNECT_TIMEOUT", &connect_timeout),
         ];
-        let of_proxy = proxy.iter().flat_map(|proxy| PROXY_KEYS.into_iter().zip(self.host_and_uris(proxy)));
-        bytes(data.into_iter().map(|(key, value)| (key, value.to_owned())).chain(of_proxy))
+        let mut entries = bytes(data.map(|(key, value)| (key, value.to_owned())));
+        let at_pools = reporting.iter().map(|(prefix, at)| (prefix.as_str(), at));
+        for (prefix, destination) in proxy.iter().map(|at| (PROXY_PREFIX, at)).chain(at_pools) {
+            let keys = KEY_ENDINGS.map(|ending| format!("{prefix}{ending}"));
+            entries.extend(bytes(keys.iter().map(String::as_str).zip(self.host_and_uris(destination))));
+        }
+        entries
     }
 
     /// The host, and the URIs for most drivers, for libpq and for pgjdbc.

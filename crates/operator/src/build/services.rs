@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use api::{
     ServiceType,
-    names::{self, DEFAULT_POOL, labels, ports},
+    names::{self, labels, ports},
 };
 use k8s_openapi::{
     api::core::v1::{Service, ServicePort, ServiceSpec},
@@ -15,7 +15,7 @@ use k8s_openapi::{
 };
 
 use super::metadata;
-use crate::validate::cluster::ValidatedCluster;
+use crate::{dereference::pool_facts::PoolFacts, validate::cluster::ValidatedCluster};
 
 /// The Service that gives members stable host names. The names resolve even before a member is ready.
 pub fn headless(cluster: &ValidatedCluster) -> Service {
@@ -28,7 +28,8 @@ pub fn headless(cluster: &ValidatedCluster) -> Service {
         spec: Some(ServiceSpec {
             cluster_ip: Some("None".to_owned()),
             publish_not_ready_addresses: Some(true),
-            selector: Some(labels::pool_selector(&cluster.name, DEFAULT_POOL)),
+            // A Service cannot list pools. With several, these labels select every pod of the cluster.
+            selector: metadata::member_selector(cluster).match_labels,
             ports: Some(vec![
                 port(ports::POSTGRES_NAME, ports::POSTGRES),
                 port(ports::HTTP_NAME, ports::HTTP),
@@ -52,6 +53,18 @@ pub fn read(cluster: &ValidatedCluster) -> Service {
 
 pub fn proxy(cluster: &ValidatedCluster) -> Service {
     routed(cluster, names::proxy(&cluster.name), ServiceType::default(), &BTreeMap::new())
+}
+
+/// The Services of the reporting pools. Kubernetes routes each to the ready members of its pool.
+pub fn reporting(cluster: &ValidatedCluster) -> Vec<Service> {
+    let build = |pool: &PoolFacts| {
+        let mut service =
+            routed(cluster, pool.stateful_set.clone(), ServiceType::default(), &BTreeMap::new());
+        service.spec.get_or_insert_default().selector =
+            Some(labels::pool_selector(&cluster.name, pool.id.name()));
+        service
+    };
+    cluster.observed_pools.iter().filter(|pool| pool.has_service()).map(build).collect()
 }
 
 fn routed(

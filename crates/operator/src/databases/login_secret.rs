@@ -12,7 +12,7 @@ use kube::ResourceExt as _;
 use postgres::scram::Verifier;
 
 use super::resource::ResourceRefusal;
-use crate::build::secrets::{ClusterAddress, Login, PROXY_KEYS, password_of, random_password, text};
+use crate::build::secrets::{ClusterAddress, Login, is_optional_key, password_of, random_password, text};
 
 /// The Secret's key for the SCRAM verifier. PostgreSQL stores this verifier instead of the password.
 const VERIFIER: &str = "verifier";
@@ -117,7 +117,7 @@ pub(super) fn user_password(
 }
 
 /// Whether the existing Secret has every wanted entry, label and annotation. It may have others too,
-/// except for the entries of a session proxy that was removed.
+/// except for the entries of a session proxy or a reporting pool that was removed.
 pub(super) fn is_current(there: Option<&Secret>, wanted: &Secret) -> bool {
     let Some(there) = there else { return false };
     let all = |there: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>| {
@@ -125,7 +125,7 @@ pub(super) fn is_current(there: Option<&Secret>, wanted: &Secret) -> bool {
     };
     let entry = |key: &String| there.data.as_ref().and_then(|data| data.get(key));
     wanted.data.iter().flatten().all(|(key, value)| entry(key) == Some(value))
-        && PROXY_KEYS.iter().all(|key| text(there, key) == text(wanted, key))
+        && there.data.iter().flatten().all(|(key, _)| !is_optional_key(key) || text(wanted, key).is_some())
         && all(there.labels(), wanted.labels())
         && all(there.annotations(), wanted.annotations())
 }

@@ -147,7 +147,7 @@ impl Round<'_> {
         let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
         // The format of the list depends on the members' agents, which the status names.
         let knows_agents = cluster.status.as_ref().is_some_and(|status| status.pinned.is_some());
-        let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, cluster.spec.proxy.as_ref()));
+        let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, &cluster.spec));
         let Some(address) = address.filter(|_| knows_agents) else {
             return Ok(Some(Action::requeue(SHORT_INTERVAL)));
         };

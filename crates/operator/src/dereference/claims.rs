@@ -3,13 +3,18 @@
 use api::Size;
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 
-use super::{ObservedCluster, facts::is_bound};
+use super::{ObservedCluster, facts::is_bound, pool_id::PoolId};
 
 impl ObservedCluster {
     /// The size of a new member's volume. It must hold a copy of what the largest existing volume holds.
+    /// Only the default pool counts, because the volumes of other pools are larger for reasons of their own.
     pub fn new_volume_size(&self) -> Size {
-        let existing = self.objects.claims.iter().filter(|_| self.has_data());
-        existing.filter_map(capacity).fold(self.cluster.spec.storage.size, Size::max)
+        self.new_volume_size_in(&PoolId::Default, self.cluster.spec.storage.size)
+    }
+
+    pub fn new_volume_size_in(&self, pool: &PoolId, least: Size) -> Size {
+        let existing = self.objects.claims_of(&self.facts.cluster, pool).filter(|_| self.has_data());
+        existing.filter_map(capacity).fold(least, Size::max)
     }
 }
 

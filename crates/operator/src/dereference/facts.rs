@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use api::{PostgresCluster, WhenShort, names, names::labels::TEMPLATE_HASH};
+use api::{PostgresCluster, WhenShort, names, names::labels::TEMPLATE_HASH, settings::Replay};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, Pod, PodCondition},
@@ -20,19 +20,29 @@ use kubernetes::{
     pods::PodFacts,
 };
 
-use super::{claims, objects::ObservedObjects, obstacle::PodObstacle};
+use super::{
+    claims,
+    objects::ObservedObjects,
+    obstacle::PodObstacle,
+    pool_facts::{self, PoolFacts},
+    pool_id::PoolId,
+};
 
 #[derive(Clone, Debug, Default)]
 pub struct ClusterFacts {
     pub cluster: String,
-    /// How many members the user wants; 0 stops the cluster.
+    /// How many members the user wants in the default pool; 0 stops the cluster.
     pub instances: u32,
     /// The members that the settings ConfigMap lists now. They stay listed while `instances` is 0.
     pub planned_members: BTreeSet<String>,
-    /// `spec.replicas` of the StatefulSet, or `None` if there is no StatefulSet.
+    /// `spec.replicas` of the default pool's StatefulSet, or `None` if there is no StatefulSet.
     pub replicas: Option<u32>,
-    /// Members by pod name.
+    /// All pools but the default one, including those that are being removed.
+    pub pools: Vec<PoolFacts>,
+    /// The members that can lead, by pod name: the default pool and the spares.
     pub members: BTreeMap<String, MemberFacts>,
+    /// Reporting members and shadows, by pod name. They are kept apart, because nothing may wait for them.
+    pub passive: BTreeMap<String, MemberFacts>,
     /// Why Kubernetes refuses to create each missing pod, by pod name.
     pub refused_pods: BTreeMap<String, PodObstacle>,
     /// The leader in the record; `None` when there is none or the record is not known.
@@ -44,6 +54,8 @@ pub struct ClusterFacts {
     /// Whether no pod template has ever had all members ready, so that there is none to roll back to.
     pub lacks_good_template: bool,
     pub in_any_electorate: BTreeSet<String>,
+    /// The members that led when an electorate of the record was made.
+    pub electorate_leaders: BTreeSet<String>,
     /// While the record is unknown, every current or former member that has a volume, because any of them may
     /// have the newest data. Empty if the record is known.
     pub unrecorded_copies: BTreeSet<String>,
@@ -67,6 +79,9 @@ pub struct ClusterFacts {
 #[expect(clippy::struct_excessive_bools, reason = "independent observations of one member, not a state")]
 pub struct MemberFacts {
     pub uid: String,
+    pub pool: PoolId,
+    /// A shadow whose replay is held. A user may be reading from it.
+    pub is_held: bool,
     /// The hash of the pod's template, or `None` if `kubectl rollout restart` has requested a new pod.
     pub hash: Option<String>,
     pub ready: bool,
@@ -141,18 +156,23 @@ impl ClusterFacts {
             electorate.members.iter().map(|member| member.name.0.clone()).collect::<Vec<_>>()
         };
         let current = electorates.last();
-        let in_current_electorate = match record {
+        let pools = pool_facts::find(cluster, observed, now);
+        let is_passive =
+            |pod: &str| pools.iter().any(|pool| pool.is_passive() && pool.ordinal(pod).is_some());
+        let mut in_current_electorate = match record {
             Some(record) if record.has_lease() => streaming_standbys(cluster, record),
             _ => current.map(names_in).unwrap_or_default().into_iter().collect(),
         };
+        in_current_electorate.retain(|pod| !is_passive(pod));
         let replicas = observed
             .stateful_set
             .as_ref()
             .and_then(|set| set.spec.replicas)
             .and_then(|replicas| u32::try_from(replicas).ok());
         let refused = observed.warnings.iter().filter(|(pod, _)| observed.pod(pod).is_none());
-        let members = member_facts(cluster, observed, now);
-        Self {
+        let (passive, members) =
+            member_facts(cluster, observed, &pools, now).into_iter().partition(|(pod, _)| is_passive(pod));
+        let facts = Self {
             instances: u32::try_from(cluster.spec.instances).unwrap_or(1),
             planned_members: observed
                 .member_settings()
@@ -161,6 +181,9 @@ impl ClusterFacts {
             replicas,
             writable: is_writable(cluster, observed, &members),
             members,
+            passive,
+            pools,
+            electorate_leaders: electorates.iter().map(|it| it.leader.name.0.clone()).collect(),
             refused_pods: refused.map(|(pod, why)| (pod.clone(), PodObstacle::of_refused_pod(why))).collect(),
             leader: record.and_then(|record| record.leader.as_ref()).map(|leader| leader.name.0.clone()),
             uninitialised: record.is_some_and(|record| record.phase == ha::Phase::Uninitialised),
@@ -170,18 +193,71 @@ impl ClusterFacts {
             in_current_electorate,
             acks: current.map(|electorate| electorate.acks).unwrap_or_default(),
             when_short: cluster.spec.durability.when_short,
-            certificates: reported_certificates(cluster, replicas),
+            certificates: BTreeMap::new(),
             replace_after: cluster.spec.failover.replace_after.map(api::Duration::as_std),
             zones: zones(observed),
             references: observed.references.clone(),
             cluster: name,
+        };
+        Self { certificates: reported_certificates(cluster, &facts), ..facts }
+    }
+
+    pub fn default_pool(&self) -> PoolFacts {
+        let (instances, replicas) = (self.instances, self.replicas);
+        PoolFacts {
+            stateful_set: names::stateful_set(&self.cluster),
+            instances,
+            replicas,
+            ..PoolFacts::default()
         }
+    }
+
+    /// The pools whose members can lead. The default pool comes first.
+    pub fn electable_pools(&self) -> Vec<PoolFacts> {
+        let spares = self.pools.iter().filter(|pool| !pool.is_passive()).cloned();
+        [self.default_pool()].into_iter().chain(spares).collect()
+    }
+
+    pub fn passive_pools(&self) -> impl Iterator<Item = &PoolFacts> {
+        self.pools.iter().filter(|pool| pool.is_passive())
+    }
+
+    /// Returns `None` for a member of the default pool.
+    pub fn pool_of(&self, pod: &str) -> Option<&PoolFacts> {
+        self.pools.iter().find(|pool| pool.ordinal(pod).is_some())
+    }
+
+    pub fn is_passive(&self, pod: &str) -> bool {
+        self.pool_of(pod).is_some_and(PoolFacts::is_passive)
+    }
+
+    /// The names of the pods that should exist and can lead.
+    pub fn wanted_electable(&self) -> Vec<String> {
+        self.electable_pools().iter().flat_map(PoolFacts::wanted_pods).collect()
+    }
+
+    pub fn wanted_passive(&self) -> Vec<String> {
+        self.passive_pools().flat_map(PoolFacts::wanted_pods).collect()
+    }
+
+    pub fn all_members(&self) -> impl Iterator<Item = (&String, &MemberFacts)> {
+        self.members.iter().chain(&self.passive)
+    }
+
+    /// Finds a member of any pool.
+    pub fn member(&self, pod: &str) -> Option<&MemberFacts> {
+        self.members.get(pod).or_else(|| self.passive.get(pod))
+    }
+
+    /// The members that the record names. An election may need any of them.
+    pub fn recorded_members(&self) -> impl Iterator<Item = &String> {
+        self.in_any_electorate.iter().chain(&self.leader).chain(&self.electorate_leaders)
     }
 
     /// Returns the obstacles that keep members from becoming ready, each with the name of its pod.
     pub fn obstacles(&self) -> impl Iterator<Item = (&str, &PodObstacle)> {
         let of_members =
-            self.members.iter().filter_map(|(pod, member)| Some((pod, member.obstacle.as_ref()?)));
+            self.all_members().filter_map(|(pod, member)| Some((pod, member.obstacle.as_ref()?)));
         of_members.chain(&self.refused_pods).map(|(pod, obstacle)| (pod.as_str(), obstacle))
     }
 
@@ -189,6 +265,7 @@ impl ClusterFacts {
         self.obstacles().find(|(name, _)| *name == pod).map(|(_, obstacle)| obstacle)
     }
 
+    /// Names of pods in the default pool.
     pub fn pod_names(&self, ordinals: Range<u32>) -> impl Iterator<Item = String> {
         ordinals.map(|ordinal| names::pod(&self.cluster, ordinal))
     }
@@ -197,11 +274,19 @@ impl ClusterFacts {
         self.members.get(pod).is_some_and(|member| member.ready)
     }
 
-    /// Names of the pods that should exist but are absent, unready or terminating.
+    /// Names of the pods that should exist and can lead, but are absent, unready or terminating.
     pub fn missing_members(&self) -> Vec<String> {
-        self.pod_names(0..self.instances)
-            .filter(|pod| !self.members.get(pod).is_some_and(|member| member.ready && !member.terminating))
-            .collect()
+        self.missing_among(self.wanted_electable())
+    }
+
+    /// Like [`Self::missing_members`], but includes passive members.
+    pub fn missing_in_any_pool(&self) -> Vec<String> {
+        self.missing_among([self.wanted_electable(), self.wanted_passive()].concat())
+    }
+
+    fn missing_among(&self, mut pods: Vec<String>) -> Vec<String> {
+        pods.retain(|pod| !self.member(pod).is_some_and(|member| member.ready && !member.terminating));
+        pods
     }
 }
 
@@ -268,16 +353,23 @@ fn claim_owners(observed: &ObservedObjects) -> BTreeSet<String> {
     claims.filter_map(|claim| claim.strip_prefix(&prefix)).map(str::to_owned).collect()
 }
 
-fn claim_facts(observed: &ObservedObjects, pod: &str) -> Option<ClaimFacts> {
+fn claim_facts(observed: &ObservedObjects, pool: &PoolId, pod: &str) -> Option<ClaimFacts> {
     let name = names::data_claim(pod);
     let claim = observed.claims.iter().find(|claim| claim.metadata.name.as_deref() == Some(name.as_str()))?;
     let location = observed.hosts.get(&name).map(|(host, node)| VolumeLocation::new(&host.name, node));
-    let template = observed.stateful_set.as_ref().and_then(claims::claim_template);
+    let set = observed.stateful_set_of(pool);
+    let withdrawn = match pool {
+        PoolId::Default => set
+            .and_then(claims::claim_template)
+            .is_some_and(|template| claims::awaits_withdrawn_volume(claim, template)),
+        // A pool's class can also be removed, and the claim does not show whether it got its class by default.
+        PoolId::Named(_) => claims::awaits_empty_volume(claim),
+    };
     Some(ClaimFacts {
         uid: claim.metadata.uid.clone()?,
         bound: is_bound(claim),
-        outdated: claims::is_outdated(claim, observed.stateful_set.as_ref()),
-        withdrawn: template.is_some_and(|template| claims::awaits_withdrawn_volume(claim, template)),
+        outdated: claims::is_outdated(claim, set),
+        withdrawn,
         terminating: claim.metadata.deletion_timestamp.is_some(),
         location: location.unwrap_or_default(),
     })
@@ -296,16 +388,20 @@ fn zones(observed: &ObservedObjects) -> BTreeMap<String, String> {
     observed.pods.iter().filter_map(zone).collect()
 }
 
-/// A member's last report still counts while its pod is gone.
+/// A member's last report still counts while its pod is gone. A passive member counts only while it is ready,
+/// so that a dead one holds up no rotation. It reads the current Secrets when it returns.
 fn reported_certificates(
     cluster: &PostgresCluster,
-    replicas: Option<u32>,
+    facts: &ClusterFacts,
 ) -> BTreeMap<String, Option<String>> {
     let reported = cluster.status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
-    let wanted = u32::try_from(cluster.spec.instances).unwrap_or(1);
-    (0..wanted.max(replicas.unwrap_or_default()))
-        .map(|ordinal| {
-            let name = names::pod(&cluster.name_any(), ordinal);
+    let passive = facts.passive.iter().filter(|(_, member)| member.ready && !member.terminating);
+    facts
+        .electable_pools()
+        .iter()
+        .flat_map(PoolFacts::known_pods)
+        .chain(passive.map(|(pod, _)| pod.clone()))
+        .map(|name| {
             let reported = reported.iter().find(|member| member.name == name);
             let digest = reported.and_then(|member| member.certificates.clone());
             (name, digest)
@@ -320,8 +416,8 @@ const KUBECTL_RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 const MAX_RESTART_REQUEST_AGE: SignedDuration = SignedDuration::from_hours(24);
 
 /// The timestamp of a recent `kubectl rollout restart`, if there was one.
-fn requested_restart(observed: &ObservedObjects, now: Timestamp) -> Option<&String> {
-    let template = &observed.stateful_set.as_ref()?.spec.template;
+fn requested_restart<'a>(observed: &'a ObservedObjects, pool: &PoolId, now: Timestamp) -> Option<&'a String> {
+    let template = &observed.stateful_set_of(pool)?.spec.template;
     let text = template.metadata.as_ref()?.annotations.as_ref()?.get(KUBECTL_RESTARTED_AT)?;
     let at: Timestamp = text.parse().ok()?;
     (now.duration_since(at) < MAX_RESTART_REQUEST_AGE).then_some(text)
@@ -330,15 +426,17 @@ fn requested_restart(observed: &ObservedObjects, now: Timestamp) -> Option<&Stri
 fn member_facts(
     cluster: &PostgresCluster,
     observed: &ObservedObjects,
+    pools: &[PoolFacts],
     now: Timestamp,
 ) -> BTreeMap<String, MemberFacts> {
-    let restart = requested_restart(observed, now);
     let reported = cluster.status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
     observed
         .pods
         .iter()
         .filter_map(|pod| {
             let seen = PodFacts::of(pod)?;
+            let pool = PoolId::of_pod(&cluster.name_any(), &seen.name).unwrap_or_default();
+            let restart = requested_restart(observed, &pool, now);
             let since = |at: &Time| now.duration_since(at.0).try_into().unwrap_or(Duration::ZERO);
             let age = pod.metadata.creation_timestamp.as_ref().map_or(Duration::ZERO, since);
             let ready = seen.ready == Some(true) && !seen.finished;
@@ -355,6 +453,8 @@ fn member_facts(
             let hash = template_hash(Some(&pod.metadata)).filter(|_| is_current);
             let member = MemberFacts {
                 uid: seen.uid,
+                is_held: pools.iter().any(|it| it.id == pool && it.replay != Replay::Delayed)
+                    || report.is_some_and(|member| member.replay.as_ref().is_some_and(|replay| replay.held)),
                 hash: hash.map(str::to_owned),
                 ready,
                 terminating: seen.terminating,
@@ -365,7 +465,8 @@ fn member_facts(
                 unready_for: unready_since(pod).map_or(Duration::ZERO, since),
                 recovering: report.is_some_and(|member| member.recovering),
                 unscheduled: is_unscheduled(pod),
-                claim: claim_facts(observed, &seen.name),
+                claim: claim_facts(observed, &pool, &seen.name),
+                pool,
                 pending_restart: pending,
             };
             Some((seen.name, member))

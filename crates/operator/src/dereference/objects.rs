@@ -1,9 +1,9 @@
 //! The Kubernetes objects of one cluster, as they were read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
-    MemberSettings,
+    MemberSettings, PoolRole,
     names::{self, labels},
 };
 use k8s_openapi::api::{
@@ -18,6 +18,9 @@ use kubernetes::{
 };
 
 use super::{
+    pool_facts::role_of,
+    pool_id::PoolId,
+    pool_objects::PoolObjects,
     proxy::{ObservedProxy, ProxySecrets},
     template_memory::{self, TemplateMemory},
 };
@@ -26,7 +29,10 @@ use crate::host_access::host_access;
 #[derive(Clone, Debug)]
 pub struct ObservedObjects {
     pub record: RecordRead,
+    /// The StatefulSet of the default pool.
     pub stateful_set: Option<StatefulSet>,
+    pub pools: PoolObjects,
+    /// The pods of all pools.
     pub pods: Vec<Pod>,
     /// Volume claims of members and of former members.
     pub claims: Vec<PersistentVolumeClaim>,
@@ -86,6 +92,31 @@ impl ObservedObjects {
         self.pods.iter().find(|pod| pod.metadata.name.as_deref() == Some(name))
     }
 
+    pub fn stateful_set_of(&self, pool: &PoolId) -> Option<&StatefulSet> {
+        match pool {
+            PoolId::Default => self.stateful_set.as_ref(),
+            PoolId::Named(_) => self.pools.stateful_sets.get(pool),
+        }
+    }
+
+    pub fn pods_of(&self, cluster: &str, pool: &PoolId) -> impl Iterator<Item = &Pod> {
+        self.pods.iter().filter(move |pod| {
+            pod.metadata.name.as_deref().and_then(|pod| PoolId::of_pod(cluster, pod)).as_ref() == Some(pool)
+        })
+    }
+
+    pub fn claims_of(&self, cluster: &str, pool: &PoolId) -> impl Iterator<Item = &PersistentVolumeClaim> {
+        self.claims.iter().filter(move |claim| PoolId::of_claim(cluster, claim).unwrap_or_default() == *pool)
+    }
+
+    /// The pod names of all members that the record names. An election may need any of them.
+    pub fn recorded_members(&self) -> BTreeSet<String> {
+        let Some(record) = self.known_record() else { return BTreeSet::new() };
+        let voters = record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
+        let leader = record.leader.iter().map(|leader| &leader.name);
+        voters.map(|voter| &voter.name).chain(leader).map(|name| name.0.clone()).collect()
+    }
+
     pub fn member_settings(&self) -> Option<MemberSettings> {
         MemberSettings::from_json(self.settings.as_ref()?.data.as_ref()?.get(names::SETTINGS_KEY)?).ok()
     }
@@ -119,9 +150,24 @@ impl ObservedObjects {
         self.claims.iter().find_map(of_claim)
     }
 
+    /// The stored templates of the default pool.
     pub fn template_memory(&self) -> TemplateMemory {
-        let data = self.templates.as_ref().and_then(|map| map.data.as_ref());
-        data.map(TemplateMemory::from_data).unwrap_or_default()
+        self.pool_memory(&PoolId::Default, None)
+    }
+
+    /// Ignores what an earlier pool of the same name has left, because a rollback must not change a role.
+    pub fn pool_memory(&self, pool: &PoolId, role: Option<PoolRole>) -> TemplateMemory {
+        let memory = self.stored_memory(pool);
+        let good = memory.last_good.as_ref().and_then(|good| good.spec.as_ref());
+        if role.is_none() || good.and_then(role_of) == role { memory } else { TemplateMemory::default() }
+    }
+
+    fn stored_memory(&self, pool: &PoolId) -> TemplateMemory {
+        let prefix = pool.key_prefix();
+        let data = self.templates.iter().flat_map(|map| map.data.iter().flatten());
+        let own =
+            data.filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value.clone())));
+        TemplateMemory::from_data(&own.collect())
     }
 
     /// The pod spec of the last template with which every member was ready.
@@ -129,21 +175,24 @@ impl ObservedObjects {
         self.template_memory().last_good?.spec
     }
 
-    /// Discards the pod template that is stored for rollbacks, if it grants more access to the node than the
+    /// Discards each pod template that is stored for rollbacks, if it grants more access to the node than the
     /// running members have. Any user who may write ConfigMaps could have forged that template.
-    pub fn forget_untrusted_template(&mut self) {
-        let Some(last_good) = self.template_memory().last_good else { return };
-        let in_force = self.stateful_set.as_ref().map(|set| set.spec.template.clone());
+    pub fn forget_untrusted_templates(&mut self) {
+        let sets = self.stateful_set.iter().chain(self.pools.stateful_sets.values());
+        let in_force = sets.map(|set| set.spec.template.clone());
         // Compare with the pods too, because the StatefulSet is missing while it is being recreated.
         let of_pods = self
             .pods
             .iter()
             .map(|pod| PodTemplateSpec { metadata: Some(pod.metadata.clone()), spec: pod.spec.clone() });
         let running: Vec<String> =
-            in_force.into_iter().chain(of_pods).flat_map(|template| host_access(&template)).collect();
-        let is_trusted = host_access(&last_good).iter().all(|field| running.contains(field));
-        if !is_trusted && let Some(data) = self.templates.as_mut().and_then(|map| map.data.as_mut()) {
-            data.remove(template_memory::LAST_GOOD);
+            in_force.chain(of_pods).flat_map(|template| host_access(&template)).collect();
+        let is_trusted = |text: &str| {
+            serde_json::from_str::<PodTemplateSpec>(text)
+                .is_ok_and(|template| host_access(&template).iter().all(|field| running.contains(field)))
+        };
+        if let Some(data) = self.templates.as_mut().and_then(|map| map.data.as_mut()) {
+            data.retain(|key, text| !key.ends_with(template_memory::LAST_GOOD) || is_trusted(text));
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api::names;
+use api::names::{self, DEFAULT_POOL, labels};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 
 use super::{
@@ -129,7 +129,11 @@ fn missing_volume(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
         || "there is no default StorageClass".to_owned(),
         |class| format!("the StorageClass {class} does not exist or makes none"),
     );
-    Some(format!("the claim {name} has no volume: {class}; correct spec.storage"))
+    let pool = pod.metadata.labels.as_ref().and_then(|all| all.get(labels::POOL));
+    let field = pool
+        .filter(|pool| *pool != DEFAULT_POOL)
+        .map_or_else(|| "spec.storage".to_owned(), |pool| format!("the storage of the pool {pool}"));
+    Some(format!("the claim {name} has no volume: {class}; correct {field}"))
 }
 
 /// Returns the reason why a scheduled pod is still starting. The kubelet sets up volumes and the network

@@ -9,12 +9,12 @@ use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, nodes::NodeLookup, record::RecordRead};
 
 use super::{
-    agent_revision, backup, image_conditions, inputs::StatusInputs, proxy, restore, restore_drill,
+    agent_revision, backup, image_conditions, inputs::StatusInputs, pools, proxy, restore, restore_drill,
     restore_skipped,
 };
 use crate::{
     build::{foreign_certificate, plan::actions::Progress, secrets::text},
-    dereference::{ObservedCluster, claims, obstacle::PodObstacle, older_messages},
+    dereference::{ObservedCluster, claims, obstacle::PodObstacle, older_messages, pool_id::PoolId},
     validate::memory,
 };
 
@@ -175,9 +175,10 @@ fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
         _ if cluster.metadata.deletion_timestamp.is_some() => {
             (true, reasons::DELETING, "members are stopping")
         }
-        Progress::Settled => match &ignored {
-            Some(why) => (false, reasons::AGENT_TOO_OLD, why.as_str()),
-            None => (false, reasons::SETTLED, "everything is as the spec says"),
+        Progress::Settled => match (&ignored, &inputs.postponed) {
+            (Some(why), _) => (false, reasons::AGENT_TOO_OLD, why.as_str()),
+            (None, Some(why)) => (false, reasons::SHADOW_HELD, why.as_str()),
+            (None, None) => (false, reasons::SETTLED, "everything is as the spec says"),
         },
         Progress::Scaling(what) => (true, reasons::SCALING, what.as_str()),
         Progress::Rolling(what) => (true, reasons::ROLLING, what.as_str()),
@@ -192,9 +193,9 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         let message = "spec.instances is 0, so the members stop";
         return WantedCondition::new(types::DEGRADED, false, reasons::STOPPED, message);
     }
-    let missing = inputs.observed.facts.missing_members();
+    let missing = inputs.observed.facts.missing_in_any_pool();
     if missing.is_empty() {
-        let pods = inputs.observed.facts.members.keys();
+        let pods = inputs.observed.facts.all_members().map(|(pod, _)| pod);
         let troubled: Vec<String> =
             pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
         if troubled.is_empty() {
@@ -240,8 +241,8 @@ fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
     let (has_quorum, message) = if record.is_some_and(ha::Record::has_lease) {
         let ready = facts.in_current_electorate.iter().filter(|pod| facts.is_ready(pod)).count();
         let message = format!("asynchronous: {ready} standbys stream, a commit waits for none");
-        (ready > 0 || facts.instances == 1, message)
-    } else if current.members.is_empty() && facts.instances > 1 {
+        (ready > 0 || facts.wanted_electable().len() == 1, message)
+    } else if current.members.is_empty() && facts.wanted_electable().len() > 1 {
         // The spec asks for standbys, but none is in the electorate, so losing the leader loses data.
         let message =
             "the leader has no synchronous standby: a failover is not possible until a standby streams";
@@ -257,16 +258,27 @@ fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
 }
 
 fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
+    let of_pools = pools::find_refusal(inputs.observed);
+    let no = |reason, message: String| {
+        let more = of_pools.as_ref().map(|(_, why)| format!("; also, {why}")).unwrap_or_default();
+        WantedCondition::new(types::SPEC_VALID, false, reason, message + &more)
+    };
     match (&inputs.refusal, refused_parameters(inputs)) {
         (None, Some((pod, (code, why)))) => {
             let in_force =
                 inputs.observed.objects.known_record().is_some_and(|record| record.leader.is_some());
-            let message = refused_parameters_message(pod, code, why, in_force);
-            WantedCondition::new(types::SPEC_VALID, false, reasons::PARAMETERS_REFUSED, message)
+            let mut message = refused_parameters_message(pod, code, why, in_force);
+            if code == RefusalCode::Parameters && inputs.observed.facts.is_passive(pod) {
+                message.push_str(" or the parameters of its pool");
+            }
+            no(reasons::PARAMETERS_REFUSED, message)
         }
         (None, None) => {
             if let Some(why) = inputs.ignored_fields() {
-                return WantedCondition::new(types::SPEC_VALID, false, reasons::AGENT_TOO_OLD, why);
+                return no(reasons::AGENT_TOO_OLD, why);
+            }
+            if let Some((reason, why)) = &of_pools {
+                return WantedCondition::new(types::SPEC_VALID, false, *reason, why.clone());
             }
             let nodes = inputs.observed.objects.nodes.iter().filter_map(|(name, node)| match node {
                 NodeLookup::Known(node) => Some((name.as_str(), node.allocatable_memory.as_deref()?)),
@@ -278,6 +290,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
                 clear_text_warning(spec),
                 size_warning(inputs.observed),
                 origin_warning(inputs.observed),
+                pools::class_warning(inputs.observed),
             ]
             .into_iter()
             .flatten()
@@ -289,9 +302,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             };
             WantedCondition::new(types::SPEC_VALID, true, reasons::ACCEPTED, message)
         }
-        (Some((reason, message)), _) => {
-            WantedCondition::new(types::SPEC_VALID, false, *reason, message.clone())
-        }
+        (Some((reason, message)), _) => no(*reason, message.clone()),
     }
 }
 
@@ -299,7 +310,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
 fn size_warning(observed: &ObservedCluster) -> Option<String> {
     let (wanted, new) = (observed.cluster.spec.storage.size, observed.new_volume_size());
     let is_larger = |claim| claims::request(claim).min(claims::capacity(claim)) > Some(wanted);
-    (new > wanted && observed.objects.claims.iter().any(is_larger))
+    (new > wanted && observed.objects.claims_of(&observed.facts.cluster, &PoolId::Default).any(is_larger))
         .then(|| format!("storage.size is {wanted} and volumes do not shrink, so new ones get {new}, too"))
 }
 
@@ -308,8 +319,10 @@ fn origin_warning(observed: &ObservedCluster) -> Option<String> {
     let spec = &observed.cluster.spec;
     let Some(origin) = observed.data_origin() else {
         let wanted = spec.storage.storage_class.as_ref()?;
-        let mut classes =
-            observed.objects.claims.iter().filter_map(|it| it.spec.as_ref()?.storage_class_name.as_ref());
+        let mut classes = observed
+            .objects
+            .claims_of(&observed.facts.cluster, &PoolId::Default)
+            .filter_map(|it| it.spec.as_ref()?.storage_class_name.as_ref());
         let other = classes.find(|class| *class != wanted)?;
         return Some(format!(
             "existing volumes keep the class {other}, so storage.storageClass applies only to new ones"
@@ -387,7 +400,7 @@ fn passwords(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
 }
 
 fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
-    let members = inputs.observed.facts.members.iter();
+    let members = inputs.observed.facts.all_members();
     let waiting = members.filter(|(_, member)| member.pending_restart == Some(true));
     let waiting: Vec<&str> = waiting.map(|(pod, _)| pod.as_str()).collect();
     if waiting.is_empty() {

@@ -59,7 +59,11 @@ pub(super) async fn send_events(
         };
         let Some(now) = of(status).filter(|condition| condition.status == bad) else { continue };
         let before = cluster.status.as_ref().and_then(of);
-        let known = before.is_some_and(|before| before.status == now.status && before.reason == now.reason);
+        let known = before.is_some_and(|before| {
+            before.status == now.status && before.reason == now.reason
+            // A user who corrects a replay annotation is in a hurry, and must learn of the next mistake.
+            && (now.reason != reasons::REPLAY_REFUSED || before.message == now.message)
+        });
         // Do not warn twice, and do not warn about a new cluster that is not ready yet.
         let is_repeated = type_ == types::READY && now.reason == reasons::RESTORE_SKIPPED;
         if known || is_repeated || now.reason == reasons::INITIALISING {

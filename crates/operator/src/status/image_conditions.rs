@@ -37,7 +37,7 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
         PostgresRelease::parse(member.version.as_deref()?)
     };
     let members: Vec<(&str, Option<PostgresRelease>)> =
-        inputs.observed.facts.members.keys().map(|pod| (pod.as_str(), release(pod))).collect();
+        inputs.observed.facts.all_members().map(|(pod, _)| (pod.as_str(), release(pod))).collect();
     let old: Vec<String> = members
         .iter()
         .filter_map(|(pod, release)| Some((pod, release.filter(|release| *release < newest)?)))
@@ -78,6 +78,9 @@ fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
             "the operator's image does not work here, see the condition {}",
             types::ROLL_OUT_HALTED
         );
+    }
+    if let Some(why) = inputs.postponed.as_ref().filter(|_| inputs.progress == Progress::Settled) {
+        return why.clone();
     }
     if inputs.progress == Progress::Settled {
         return "the operator's image has another version than its tag says, or spec.podTemplate replaces it"

@@ -22,6 +22,8 @@ pub struct StatusInputs<'a> {
     pub halted: Option<String>,
     /// A member whose pod or volume should be replaced but may not be: the pod's name, and the reason.
     pub held: Option<(String, String)>,
+    /// Why a shadow that is held does not match the spec.
+    pub postponed: Option<String>,
     /// Reason and message for the condition `SpecValid`, if the spec or an object of the cluster was refused.
     pub refusal: Option<(&'static str, String)>,
     /// Why a lost record was not restored.
@@ -49,6 +51,7 @@ impl<'a> StatusInputs<'a> {
             progress: Progress::Settled,
             halted: None,
             held: None,
+            postponed: None,
             refusal: None,
             lost_record: None,
             image: ImageReport::default(),
@@ -75,7 +78,10 @@ impl<'a> StatusInputs<'a> {
             requests: super::requests::all(observed, desired, applied),
             ..Self::of_observed(observed)
         };
-        let refuse = |refusal: &SpecRefusal| (reasons::REFUSED, refusal.to_string());
+        let refuse = |refusal: &SpecRefusal| match refusal {
+            SpecRefusal::NameTaken(_) => (reasons::NAME_TAKEN, refusal.to_string()),
+            _ => (reasons::REFUSED, refusal.to_string()),
+        };
         let Some(desired) = desired else {
             return Self { refusal: validation.cluster.as_ref().err().map(refuse), ..inputs };
         };
@@ -87,6 +93,7 @@ impl<'a> StatusInputs<'a> {
             progress: members.plan.progress.clone(),
             halted: members.halted.clone(),
             held: members.plan.held.clone(),
+            postponed: members.plan.postponed.clone(),
             refusal: applied.refusal.clone().or(refused_template),
             superuser: desired.cluster.superuser_over_network(),
             rotation: applied.rotation.state.clone(),
@@ -115,6 +122,6 @@ impl<'a> StatusInputs<'a> {
     }
 
     pub(super) fn is_stopped(&self) -> bool {
-        self.observed.facts.instances == 0 && self.observed.facts.members.is_empty()
+        self.observed.facts.instances == 0 && self.observed.facts.all_members().next().is_none()
     }
 }

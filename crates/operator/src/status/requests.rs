@@ -97,6 +97,9 @@ fn restart(
     match (&members.halted, &members.plan.progress) {
         (Some(why), _) => Verdict::new(Reason::RolledBack, why),
         (None, Progress::Rolling(what)) => Verdict::new(Reason::InProgress, what),
+        (None, Progress::Settled) if members.plan.postponed.is_some() => {
+            Verdict::new(Reason::CopyNeeded, members.plan.postponed.clone().unwrap_or_default())
+        }
         (None, _) => Verdict::new(
             Reason::InProgress,
             "the pods are replaced one at a time; the conditions Progressing and Degraded have details",

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, choices::Choices, facts::template_hash},
+    dereference::{ObservedCluster, choices::Choices, facts::template_hash, pool_id::PoolId},
 };
 
 /// The earlier choices for a cluster, and which of them may change now.
@@ -55,7 +55,14 @@ impl EarlierChoices {
         {
             // An older operator did not note which revision it was replacing.
             let former = choices.former_agent_revision.unwrap_or(AgentRevision::FIRST);
-            choices.former_agent_revision = (proved != choices.agent_image).then_some(former);
+            // The members of other pools may be replaced much later, for example a shadow that is held.
+            let mut in_pools =
+                observed.facts.pools.iter().flat_map(|it| objects.pods_of(&observed.facts.cluster, &it.id));
+            let is_behind = in_pools.any(|pod| {
+                pod.spec.as_ref().and_then(agent_image_of).is_some_and(|image| image != choices.agent_image)
+            });
+            let of_pools = choices.former_agent_revision.filter(|_| is_behind);
+            choices.former_agent_revision = (proved != choices.agent_image).then_some(former).or(of_pools);
         }
         let is_login_forgotten = has_data && stored().is_none() && earlier_login(observed).is_none();
         Self { choices, update: allowed_update(observed), is_login_forgotten }
@@ -141,7 +148,9 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
     let agent_image = agent_image_of(&pod);
     let hash =
         objects.stateful_set.as_ref().and_then(|set| template_hash(set.spec.template.metadata.as_ref()));
-    let is_rolling = objects.pods.iter().any(|pod| template_hash(Some(&pod.metadata)) != hash);
+    let is_rolling = objects
+        .pods_of(&observed.facts.cluster, &PoolId::Default)
+        .any(|pod| template_hash(Some(&pod.metadata)) != hash);
     let is_user_assigned = defaults.platform.openshift
         && pod.security_context.as_ref().is_none_or(|it| it.run_as_user.is_none());
     Choices {

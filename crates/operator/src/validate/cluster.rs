@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{Capability, PostgresClusterSpec, Size, SuperuserLogin, conditions::reasons};
 use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
 
-use crate::{config::Platform, dereference::choices::Choices};
+use super::pool::ValidatedPool;
+use crate::{
+    config::Platform,
+    dereference::{choices::Choices, pool_facts::PoolFacts},
+};
 
 /// A cluster whose spec was accepted, with all omitted values filled in.
 #[derive(Clone, Debug)]
@@ -27,6 +31,10 @@ pub struct ValidatedCluster {
     /// The size of a new member's volume: `spec.storage.size`, or more if an existing volume is larger.
     pub volume_size: Size,
     pub parameters: BTreeMap<String, String>,
+    /// The pools of `spec.pools`.
+    pub pools: Vec<ValidatedPool>,
+    /// The state of these pools, and of removed pools whose members have not ended yet.
+    pub observed_pools: Vec<PoolFacts>,
     pub pod_template: Option<PodTemplateSpec>,
     /// Why `pod_template` is refused. If this is set, members keep the last pod template that worked.
     pub pod_template_refusal: Option<String>,

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{PostgresClusterSpec, Size};
+use api::{PostgresClusterSpec, Resources, Size};
 
 const MIB: u64 = 1 << 20;
 /// The memory that the agent, the supervisor and PostgreSQL use together, with minimal parameters.
@@ -74,9 +74,14 @@ pub fn mebibytes(bytes: u64) -> String {
     format!("{}Mi", bytes.div_ceil(MIB))
 }
 
-/// Returns a message if the memory limit is too small.
-pub fn find_refusal(spec: &PostgresClusterSpec, parameters: &BTreeMap<String, String>) -> Option<String> {
-    let limits = &spec.resources.as_ref()?.limits;
+/// Returns a message if the memory limit is too small. `written_in` tells the user where the parameters are.
+pub fn find_refusal(
+    spec: &PostgresClusterSpec,
+    resources: Option<&Resources>,
+    parameters: &BTreeMap<String, String>,
+    written_in: &str,
+) -> Option<String> {
+    let limits = &resources?.limits;
     if limits.keys().any(|name| name.starts_with("hugepages-")) || template_limits(spec) {
         return None;
     }
@@ -86,7 +91,7 @@ pub fn find_refusal(spec: &PostgresClusterSpec, parameters: &BTreeMap<String, St
     let (needed, how) = sum(parts.get(..SURELY_USED).unwrap_or_default());
     (needed > limit.as_bytes()).then(|| {
         format!(
-            "resources.limits.memory: {written} is less than PostgreSQL surely takes with these parameters ({how}); write more than {}, or lower postgres.parameters",
+            "resources.limits.memory: {written} is less than PostgreSQL surely takes with these parameters ({how}); write more than {}, or lower {written_in}",
             mebibytes(needed)
         )
     })
@@ -130,7 +135,7 @@ mod tests {
 
     fn refused(more: &str) -> Option<String> {
         let spec = spec(more);
-        find_refusal(&spec, &parameters_as_text(&spec))
+        find_refusal(&spec, spec.resources.as_ref(), &parameters_as_text(&spec), "postgres.parameters")
     }
 
     #[test]

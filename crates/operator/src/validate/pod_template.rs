@@ -39,6 +39,10 @@ pub(super) fn check(
     if main.is_some_and(|main| main.command.is_some() || main.args.is_some()) {
         return refused("the command of container postgres");
     }
+    let mut variables = main.into_iter().flat_map(|main| main.env.iter().flatten());
+    if variables.any(|it| [names::POOL_VARIABLE, names::POOL_ROLE_VARIABLE].contains(&it.name.as_str())) {
+        return refused("the environment variable MATRIARCH_POOL or MATRIARCH_POOL_ROLE");
+    }
     if !allow_host_access {
         let fields = host_access(&template);
         if !fields.is_empty() {

@@ -5,7 +5,8 @@ use api::{
     parameters::{self, hba},
 };
 
-use super::maintenance_windows::WindowError;
+use super::{maintenance_windows::WindowError, pool::PoolRefusal};
+use crate::dereference::pool_objects::TakenName;
 
 /// Users see these messages in the condition `SpecValid` and in an Event.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +29,19 @@ pub enum SpecRefusal {
         "durability.acks: {acks} acknowledgements need more than {instances} instances; write acks: {} or less, or instances: {} or more", .instances - 1, .acks + 1
     )]
     TooManyAcks { acks: i32, instances: i32 },
+    #[error(
+        "durability.acks: {acks} acknowledgements need more than {members} members that can lead; write acks: {} or less, or raise instances or the number of spares", .members - 1
+    )]
+    TooManyAcksWithSpares { acks: i32, members: i32 },
+    #[error("pools[{index}].{why}")]
+    Pool { index: usize, why: PoolRefusal },
+    #[error(
+        "postgres.parameters.{name}: is too low for the {members} members of all pools; write {least} or more"
+    )]
+    TooFewSenders { name: &'static str, members: i32, least: u64 },
+    /// The cluster is named like a pool of another cluster.
+    #[error("metadata.name: {0}, whose pool has the same name; create this cluster under another name")]
+    NameTaken(TakenName),
     #[error(transparent)]
     Parameter(parameters::ParameterError),
     #[error("{0}")]

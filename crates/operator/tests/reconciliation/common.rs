@@ -12,6 +12,7 @@ use operator::{
     dereference::{
         ObservedCluster,
         objects::{CertificateSecrets, ObservedObjects},
+        pool_objects::PoolObjects,
         template_memory::TemplateMemory,
     },
     validate::{choices::EarlierChoices, cluster::ValidatedCluster, refusal::SpecRefusal, validate_spec},
@@ -109,6 +110,7 @@ pub(crate) fn nothing() -> ObservedObjects {
     ObservedObjects {
         record: RecordRead::Missing,
         stateful_set: None,
+        pools: PoolObjects::default(),
         pods: Vec::new(),
         claims: Vec::new(),
         certificates: CertificateSecrets::default(),

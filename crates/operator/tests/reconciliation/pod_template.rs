@@ -147,7 +147,7 @@ fn is_trusted(running: &str, remembered: &str) -> bool {
     let (running, remembered) = (accepted(running), accepted(remembered));
     let stateful_set = rolled_out(&running).stateful_set;
     let mut observed = ObservedObjects { stateful_set, ..rolled_out(&remembered) };
-    observed.forget_untrusted_template();
+    observed.forget_untrusted_templates();
     observed.template_memory().last_good.is_some()
 }
 

@@ -176,7 +176,7 @@ fn the_ordinary_keys_move_to_a_default_proxy_once_it_serves() {
     assert_eq!(secrets::app(&plain, Some(&moved), "CA", Some(&routed)).data, direct.data);
 
     // The Secret of a PostgresRole is made from this one.
-    let address = ClusterAddress::from_app_secret(&moved, default.spec.proxy.as_ref()).unwrap();
+    let address = ClusterAddress::from_app_secret(&moved, &default.spec).unwrap();
     let login = Login { user: "app", password: &key(&moved, "password"), database: "app" };
     assert_eq!(Some(login.entries(&address)), moved.data);
 }

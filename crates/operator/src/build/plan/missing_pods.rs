@@ -8,13 +8,13 @@
 
 use jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 
-use crate::dereference::facts::ClusterFacts;
+use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts};
 
 /// Returns a value that changes every minute while a pod is missing, and `None` otherwise.
 ///
 /// A pod that is being deleted does not count as missing, because it still occupies its name.
-pub fn retry_annotation(facts: &ClusterFacts, now: Timestamp) -> Option<String> {
-    let missing = facts.pod_names(0..facts.replicas?).find(|pod| !facts.members.contains_key(pod))?;
+pub fn retry_annotation(facts: &ClusterFacts, pool: &PoolFacts, now: Timestamp) -> Option<String> {
+    let missing = pool.pod_names(0..pool.replicas?).into_iter().find(|pod| facts.member(pod).is_none())?;
     let whole = TimestampRound::new().smallest(Unit::Minute).mode(RoundMode::Trunc);
     let minute = now.round(whole).unwrap_or(now);
     Some(format!("{missing} {minute}"))
@@ -35,20 +35,24 @@ mod tests {
     fn a_missing_pod_changes_the_annotation_once_a_minute() {
         let mut facts = healthy(3);
         let (first, soon) = (at("2026-01-01T00:10:01Z"), at("2026-01-01T00:10:56Z"));
-        assert_eq!(retry_annotation(&facts, first), None);
+        assert_eq!(retry_annotation(&facts, &facts.default_pool(), first), None);
         facts.members.remove("pg-1");
-        let first_value = retry_annotation(&facts, first);
+        let first_value = retry_annotation(&facts, &facts.default_pool(), first);
         assert_eq!(first_value.as_deref(), Some("pg-1 2026-01-01T00:10:00Z"));
-        assert_eq!(retry_annotation(&facts, soon), first_value, "not at every reconciliation");
-        assert_ne!(retry_annotation(&facts, at("2026-01-01T00:11:01Z")), first_value);
+        assert_eq!(
+            retry_annotation(&facts, &facts.default_pool(), soon),
+            first_value,
+            "not at every reconciliation"
+        );
+        assert_ne!(retry_annotation(&facts, &facts.default_pool(), at("2026-01-01T00:11:01Z")), first_value);
     }
 
     #[test]
     fn neither_a_stopping_pod_nor_a_new_cluster_needs_the_annotation() {
         let mut facts = healthy(3);
         facts.members.get_mut("pg-1").unwrap().terminating = true;
-        assert_eq!(retry_annotation(&facts, Timestamp::UNIX_EPOCH), None);
+        assert_eq!(retry_annotation(&facts, &facts.default_pool(), Timestamp::UNIX_EPOCH), None);
         let new = ClusterFacts { replicas: None, members: BTreeMap::new(), ..healthy(3) };
-        assert_eq!(retry_annotation(&new, Timestamp::UNIX_EPOCH), None);
+        assert_eq!(retry_annotation(&new, &new.default_pool(), Timestamp::UNIX_EPOCH), None);
     }
 }

@@ -7,6 +7,8 @@
 //! - The member is in no electorate.
 //! - Enough standbys are ready to acknowledge a commit.
 //!
+//! No commit depends on a passive member, so only the first condition applies to it.
+//!
 //! A pod is left alone if a kubelet may still be running it, for example on an unreachable node.
 
 use api::names;
@@ -46,10 +48,13 @@ pub enum Cause {
 
 /// Decides the next replacement: one member at a time, the lowest ordinal first.
 pub fn decide_replacement(facts: &ClusterFacts) -> ReplacementStep {
+    decide_among(facts, facts.wanted_electable())
+}
+
+pub(super) fn decide_among(facts: &ClusterFacts, pods: Vec<String>) -> ReplacementStep {
     let mut held = ReplacementStep::None;
-    for ordinal in 0..facts.instances {
-        let pod = names::pod(&facts.cluster, ordinal);
-        let Some(member) = facts.members.get(&pod).filter(|member| waits_for_a_node(member)) else {
+    for pod in pods {
+        let Some(member) = facts.member(&pod).filter(|member| waits_for_a_node(member)) else {
             continue;
         };
         let Some(claim) = &member.claim else { continue };
@@ -90,7 +95,7 @@ pub fn replace_uncorrected_claim(facts: &ClusterFacts) -> Option<Replacement> {
     let unfit = |claim: &&ClaimFacts| {
         claim.outdated && !claim.bound && !claim.terminating && (facts.uninitialised || claim.withdrawn)
     };
-    facts.members.iter().filter(|(_, member)| waits_for_a_node(member)).find_map(|(pod, member)| {
+    facts.all_members().filter(|(_, member)| waits_for_a_node(member)).find_map(|(pod, member)| {
         let claim = member.claim.as_ref().filter(unfit)?;
         let why = "its claim has no volume and is older than the last change of spec.storage".to_owned();
         Some(Replacement {
@@ -108,7 +113,10 @@ fn waits_for_a_node(member: &MemberFacts) -> bool {
 
 /// Returns why a member has to be replaced, or `None` if it needs no replacement.
 fn replacement_cause(facts: &ClusterFacts, member: &MemberFacts, claim: &ClaimFacts) -> Option<String> {
-    let waited = facts.replace_after.filter(|bound| member.age >= *bound);
+    // A mistake in a pool's scheduling or resources must not cost a volume.
+    let pool = facts.pools.iter().find(|pool| pool.id == member.pool);
+    let is_proved = pool.is_none_or(|pool| pool.good_hash.is_some() && pool.good_hash == member.hash);
+    let waited = facts.replace_after.filter(|bound| member.age >= *bound && is_proved);
     match claim {
         ClaimFacts { location: VolumeLocation::Gone(node), .. } => Some(format!("its node {node} is gone")),
         ClaimFacts { location: VolumeLocation::OutOfService(node), .. } => {
@@ -127,6 +135,9 @@ fn replacement_cause(facts: &ClusterFacts, member: &MemberFacts, claim: &ClaimFa
 pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(String, bool)> {
     let is_ready =
         |name: &String| facts.members.get(name).is_some_and(|member| member.ready && !member.terminating);
+    if facts.passive.get(pod).is_some_and(|member| member.is_held) {
+        return Some(("its replay is held, and a new copy would begin at the present".to_owned(), false));
+    }
     let Some(leader) = &facts.leader else { return Some(("there is no leader".to_owned(), false)) };
     if leader == pod {
         return Some(("the record says that it leads".to_owned(), false));
@@ -144,7 +155,7 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
     }
     let needed = facts.acks.max(1) as usize;
     let good = facts.in_current_electorate.iter().filter(|name| *name != pod && is_ready(name)).count();
-    (good < needed).then(|| {
+    (good < needed && !facts.is_passive(pod)).then(|| {
         let claim = names::data_claim(pod);
         let why = format!(
             "only the leader surely has a copy of all data ({good} of {needed} standbys are ready); delete the claim {claim} yourself if it is not needed"

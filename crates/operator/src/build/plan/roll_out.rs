@@ -1,12 +1,13 @@
 //! Decides which pod is replaced next when the pod template changes.
 //!
 //! A ready pod is replaced only while all other members are ready and all other standbys are in the
-//! electorate. Standbys go first, starting with the highest ordinal. The leader goes last, after a
+//! electorate. Standbys go first, starting with the highest ordinal, then spares. The leader goes last, after a
 //! switchover. The StatefulSet has the update strategy `OnDelete`, so Kubernetes replaces no pod by itself.
+//! Passive members take no part in this.
 
 use api::WhenShort;
 
-use super::{actions::PodDeletion, template::ROLL_OUT_TIMEOUT};
+use super::{actions::PodDeletion, targets::Targets, template::ROLL_OUT_TIMEOUT};
 use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,20 +28,18 @@ pub enum RollOutStep {
 /// Finds a pod that is not ready and has an outdated template. The pod is replaced without waiting for other
 /// members. This lets a cluster recover after a rollback or a correction of the spec (K12).
 ///
-/// Skips a member that may still be cloning or recovering, unless its template was rolled back. `given_up` is
-/// the hash of the rolled-back template. `target` is the hash of the template that the StatefulSet will use.
-pub fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Option<PodDeletion> {
+/// Skips a member that may still be cloning or recovering, unless its template was rolled back.
+pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDeletion> {
     facts.members.iter().find_map(|(pod, member)| {
-        if !outdated(member, target) || member.ready || member.terminating {
+        if !targets.is_outdated(member) || member.ready || member.terminating {
             return None;
         }
-        let of_given_up = given_up.is_some() && member.hash.as_deref() == given_up;
         let why = match &member.obstacle {
             Some(obstacle) => obstacle.why(),
-            None if of_given_up => "it does not become ready",
+            None if targets.is_given_up(member) => "it does not become ready",
             None if member.never_started => "it never started",
             None if facts.uninitialised => "there is no data yet",
-            None if is_stuck_without_rollback(facts, member) => "it does not become ready",
+            None if is_stuck_without_rollback(facts, pod, member) => "it does not become ready",
             None => return None,
         };
         Some(PodDeletion {
@@ -52,17 +51,18 @@ pub fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str
 }
 
 /// A cluster that adopts volumes with a wrong image or version has data, but no template to roll back to.
-fn is_stuck_without_rollback(facts: &ClusterFacts, member: &MemberFacts) -> bool {
-    facts.lacks_good_template
-        && !facts.writable
+/// Nor has a new pool.
+fn is_stuck_without_rollback(facts: &ClusterFacts, pod: &str, member: &MemberFacts) -> bool {
+    facts.pool_of(pod).map_or(facts.lacks_good_template && !facts.writable, |pool| pool.good_hash.is_none())
         && !member.recovering
         && member.unready_for > ROLL_OUT_TIMEOUT
 }
 
-/// Decides the next step towards the template with the hash `target`.
-pub fn decide_roll_out(facts: &ClusterFacts, target: &str) -> RollOutStep {
-    let wanted: Vec<String> = facts.pod_names(0..facts.instances).collect();
-    let is_outdated = |pod: &&String| facts.members.get(*pod).is_some_and(|member| outdated(member, target));
+/// Decides the next step towards the templates in `targets`.
+pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
+    let wanted = facts.wanted_electable();
+    let is_outdated =
+        |pod: &&String| facts.members.get(*pod).is_some_and(|member| targets.is_outdated(member));
     let old: Vec<&String> = wanted.iter().filter(is_outdated).collect();
     if old.is_empty() {
         return RollOutStep::Done;
@@ -78,7 +78,8 @@ pub fn decide_roll_out(facts: &ClusterFacts, target: &str) -> RollOutStep {
         return RollOutStep::Wait(format!("{pod} {state}{why}"));
     }
     let Some(leader) = &facts.leader else { return RollOutStep::Wait("there is no leader".to_owned()) };
-    let candidate = old.iter().rev().find(|pod| **pod != leader);
+    let candidate =
+        old.iter().rev().filter(|pod| **pod != leader).min_by_key(|pod| facts.pool_of(pod).is_some());
     let pod = candidate.map_or(leader, |pod| *pod);
     let outside = wanted
         .iter()
@@ -97,7 +98,7 @@ pub fn decide_roll_out(facts: &ClusterFacts, target: &str) -> RollOutStep {
 /// Whether a member's pod may be deleted now (K16).
 fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     if pod == leader {
-        return facts.instances == 1;
+        return facts.wanted_electable().len() == 1;
     }
     if !facts.in_any_electorate.contains(pod) {
         return true;
@@ -108,15 +109,19 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     facts.when_short == WhenShort::Block && left < facts.acks as usize
 }
 
-fn outdated(member: &MemberFacts, target: &str) -> bool {
-    member.hash.as_deref() != Some(target)
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::{healthy, leave_electorates};
     use super::*;
     use crate::dereference::obstacle::PodObstacle;
+
+    fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Option<PodDeletion> {
+        super::find_broken_pod(facts, &Targets::of_default_pool(target, given_up))
+    }
+
+    fn decide_roll_out(facts: &ClusterFacts, target: &str) -> RollOutStep {
+        super::decide_roll_out(facts, &Targets::of_default_pool(target, None))
+    }
 
     fn step(facts: &ClusterFacts) -> (String, bool) {
         match decide_roll_out(facts, "new") {

@@ -1,47 +1,70 @@
-//! Decides how many replicas the StatefulSet has.
+//! Decides how many replicas each StatefulSet has.
 //!
 //! New members are added immediately. They clone the data and join the electorate once they stream. Once the
 //! cluster has data, a member is removed only if it is not the leader and has left every electorate. No
 //! member is removed while the record is unknown.
 
-use std::collections::BTreeSet;
-
-use api::names;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::actions::Progress;
-use crate::dereference::facts::ClusterFacts;
+use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts, pool_id::PoolId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scaling {
     pub replicas: u32,
+    /// The replicas of all pools but the default one.
+    pub pool_replicas: BTreeMap<PoolId, u32>,
     pub leaving: BTreeSet<String>,
     pub progress: Progress,
 }
 
+/// The result's `progress` leaves out passive pools, because nothing may wait for them.
 pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
-    let settled = |replicas| Scaling { replicas, leaving: BTreeSet::new(), progress: Progress::Settled };
-    let Some(now) = facts.replicas.filter(|now| *now > 0) else {
+    let mut all = scale_pool(facts, &facts.default_pool());
+    for pool in &facts.pools {
+        let Scaling { replicas, leaving, progress, .. } = scale_pool(facts, pool);
+        all.pool_replicas.insert(pool.id.clone(), replicas);
+        all.leaving.extend(leaving);
+        if all.progress == Progress::Settled && !pool.is_passive() {
+            all.progress = progress;
+        }
+    }
+    all
+}
+
+pub(super) fn scale_pool(facts: &ClusterFacts, pool: &PoolFacts) -> Scaling {
+    let settled = |replicas| Scaling {
+        replicas,
+        pool_replicas: BTreeMap::new(),
+        leaving: BTreeSet::new(),
+        progress: Progress::Settled,
+    };
+    let Some(now) = pool.replicas.filter(|now| *now > 0) else {
         // The StatefulSet is missing or scaled to 0. Start every member that may have the newest data, even
         // beyond `spec.instances`. Later reconciliations remove the surplus members in the usual way.
-        let needed = facts.in_any_electorate.iter().chain(&facts.leader).chain(&facts.unrecorded_copies);
-        let ordinals = needed.filter_map(|pod| names::ordinal(&facts.cluster, pod));
-        return settled(ordinals.map(|ordinal| ordinal + 1).fold(facts.instances, u32::max));
+        let recorded = facts.recorded_members().filter(|_| !pool.is_passive());
+        // In a running cluster, one failed read of the record must not start a pool that has no members.
+        let is_start = facts.replicas.is_none_or(|replicas| replicas == 0);
+        let needed = recorded.chain(facts.unrecorded_copies.iter().filter(|_| is_start));
+        let ordinals = needed.filter(|_| pool.taken.is_none()).filter_map(|pod| pool.ordinal(pod));
+        return settled(ordinals.map(|ordinal| ordinal + 1).fold(pool.instances, u32::max));
     };
-    if now <= facts.instances {
-        let missing: Vec<String> = facts.pod_names(now..facts.instances).collect();
+    if now <= pool.instances {
+        let missing = pool.pod_names(now..pool.instances);
         let progress = if missing.is_empty() {
             Progress::Settled
         } else {
             Progress::Scaling(format!("{} added", missing.join(", ")))
         };
-        return Scaling { progress, ..settled(facts.instances) };
+        return Scaling { progress, ..settled(pool.instances) };
     }
-    let leaving: BTreeSet<String> = facts.pod_names(facts.instances..now).collect();
+    let leaving: BTreeSet<String> = pool.pod_names(pool.instances..now).into_iter().collect();
     let all: Vec<String> = leaving.iter().cloned().collect();
     let leads = facts.leader.as_ref().filter(|leader| leaving.contains(*leader));
     let voting: Vec<String> = leaving.intersection(&facts.in_any_electorate).cloned().collect();
     let waiting = match (leads, &facts.leader) {
         _ if facts.uninitialised => None,
+        (_, Some(_)) if pool.is_passive() => None,
         (Some(leader), _) => Some(format!("{leader} leads; it is removed after a switchover")),
         (None, None) => Some("no member is removed while there is no leader".to_owned()),
         (None, Some(_)) if !voting.is_empty() => {
@@ -50,11 +73,11 @@ pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
         (None, Some(_)) => None,
     };
     match waiting {
-        Some(why) => Scaling { replicas: now, leaving, progress: Progress::Scaling(why) },
+        Some(why) => Scaling { leaving, progress: Progress::Scaling(why), ..settled(now) },
         None => Scaling {
-            replicas: facts.instances,
             leaving,
             progress: Progress::Scaling(format!("{} removed", all.join(", "))),
+            ..settled(pool.instances)
         },
     }
 }

@@ -2,13 +2,17 @@
 //!
 //! The first member (ordinal 0) becomes the leader, then the standbys stop, and the leader stops last. This
 //! leaves the newest data on the first member, so the cluster can start again with any number of members.
+//! Spares leave like other standbys. Passive members stop at once.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use api::{WhenShort, names};
 
 use super::{actions::Progress, scaling::Scaling};
-use crate::dereference::facts::{ClusterFacts, MemberFacts};
+use crate::dereference::{
+    facts::{ClusterFacts, MemberFacts},
+    pool_facts::PoolFacts,
+};
 
 /// How long the operator waits for a standby to terminate before it stops the leader. The limit is needed
 /// because a pod on a lost node never terminates.
@@ -19,14 +23,21 @@ const UNREADY_TOLERANCE: Duration = Duration::from_secs(60);
 
 pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     let (now, first) = (facts.replicas.unwrap_or_default(), names::pod(&facts.cluster, 0));
-    let standbys: BTreeSet<String> = facts.pod_names(1..now).collect();
+    let of_pools = facts.electable_pools().into_iter().flat_map(|pool| pool.known_pods());
+    let standbys: BTreeSet<String> = of_pools.filter(|pod| *pod != first).collect();
     let step = |replicas, what: String| Scaling {
         replicas,
+        pool_replicas: facts.pools.iter().map(|pool| (pool.id.clone(), 0)).collect(),
         leaving: standbys.clone(),
         progress: Progress::Scaling(format!("the cluster stops: {what}")),
     };
-    if facts.members.is_empty() {
-        return Scaling { replicas: 0, leaving: BTreeSet::new(), progress: Progress::Settled };
+    let keep_standbys = |what: String| {
+        let kept = |pool: &PoolFacts| pool.replicas.filter(|_| !pool.is_passive()).unwrap_or_default();
+        let pool_replicas = facts.pools.iter().map(|pool| (pool.id.clone(), kept(pool))).collect();
+        Scaling { pool_replicas, ..step(now, what) }
+    };
+    if facts.all_members().next().is_none() {
+        return Scaling { leaving: BTreeSet::new(), progress: Progress::Settled, ..step(0, String::new()) };
     }
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
     // If the leader or the first member is broken, stop all members at once. The first member may then lack
@@ -34,25 +45,24 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     let Some(leader) =
         facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {
-        let left: Vec<&str> = facts.members.keys().map(String::as_str).collect();
+        let left: Vec<&str> = facts.all_members().map(|(pod, _)| pod.as_str()).collect();
         return step(
             0,
             format!("waiting for the end of {}; a pod on a lost node ends with its Node", left.join(", ")),
         );
     };
     if *leader != first {
-        return step(
-            now,
-            format!("{leader} switches over to {first}, once that has received and replayed its WAL"),
-        );
+        return keep_standbys(format!(
+            "{leader} switches over to {first}, once that has received and replayed its WAL"
+        ));
     }
-    if now > 1 && facts.members.get(&first).is_some_and(|member| !member.ready) {
-        return step(now, format!("{first} becomes the primary"));
+    if !standbys.is_empty() && facts.members.get(&first).is_some_and(|member| !member.ready) {
+        return keep_standbys(format!("{first} becomes the primary"));
     }
     if facts.when_short == WhenShort::Continue && !facts.in_any_electorate.is_empty() {
-        return step(now, "the primary stops waiting for its standbys".to_owned());
+        return keep_standbys("the primary stops waiting for its standbys".to_owned());
     }
-    let mut others = facts.members.iter().filter(|(pod, _)| **pod != first);
+    let mut others = facts.all_members().filter(|(pod, _)| **pod != first);
     if others.any(|(_, member)| member.terminating_for < STANDBY_STOP_TIMEOUT) {
         return step(1, "the standbys end".to_owned());
     }
@@ -66,14 +76,14 @@ fn is_ready_soon(member: &MemberFacts) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{make_plan, tests::healthy};
+    use super::super::{make_plan, targets::Targets, tests::healthy};
     use super::*;
 
     #[test]
     fn the_first_member_leads_and_stops_last_and_all_stay_in_the_plan() {
         let mut facts = ClusterFacts { instances: 0, leader: Some("pg-2".into()), ..healthy(3) };
         let step = |facts: &mut ClusterFacts| {
-            let plan = make_plan(facts, "new", None);
+            let plan = make_plan(facts, &Targets::of_default_pool("new", None));
             assert_eq!(
                 (plan.instructions.members.len(), plan.role_pods(facts).len(), &plan.delete),
                 (3, 3, &None)
@@ -89,7 +99,7 @@ mod tests {
         facts.members.retain(|pod, _| pod == "pg-0");
         assert_eq!((step(&mut facts).0, step(&mut facts).0), (0, 0));
         facts.members.clear();
-        assert_eq!(make_plan(&facts, "new", None).progress, Progress::Settled);
+        assert_eq!(make_plan(&facts, &Targets::of_default_pool("new", None)).progress, Progress::Settled);
     }
 
     #[test]
@@ -100,7 +110,11 @@ mod tests {
         facts.members.clear();
         facts.in_any_electorate.clear();
         assert_eq!(
-            make_plan(&ClusterFacts { instances: 1, replicas: Some(0), ..facts }, "old", None).replicas,
+            make_plan(
+                &ClusterFacts { instances: 1, replicas: Some(0), ..facts },
+                &Targets::of_default_pool("old", None)
+            )
+            .replicas,
             3
         );
     }

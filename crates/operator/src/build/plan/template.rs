@@ -1,4 +1,4 @@
-//! Decides which pod template the StatefulSet uses.
+//! Decides which pod template a pool's StatefulSet uses.
 //!
 //! Pausing a failed roll-out is not enough, because every recreated pod would still get the bad template. So
 //! the operator rolls back to the *last good template*: the last one with which all members were ready (K12).
@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use crate::dereference::{
     facts::{ClusterFacts, MemberFacts, template_hash},
     obstacle::PodObstacle,
+    pool_facts::PoolFacts,
     template_memory::{GivenUpTemplate, TemplateMemory},
 };
 
@@ -34,6 +35,7 @@ pub struct ActiveTemplate {
 /// Chooses between `wanted`, which is the spec's template, and the last good template.
 pub fn decide_template(
     facts: &ClusterFacts,
+    pool: &PoolFacts,
     wanted: PodTemplateSpec,
     memory: &TemplateMemory,
 ) -> ActiveTemplate {
@@ -65,8 +67,8 @@ pub fn decide_template(
         };
     }
     let is_ready_with_it = |member: &MemberFacts| member.ready && member.hash.as_ref() == Some(&hash);
-    let mut pods = facts.pod_names(0..facts.instances.max(1));
-    let is_good = pods.all(|pod| facts.members.get(&pod).is_some_and(is_ready_with_it));
+    let mut pods = pool.pod_names(0..pool.instances.max(1)).into_iter();
+    let is_good = pods.all(|pod| facts.member(&pod).is_some_and(is_ready_with_it));
     let last_good = if is_good { Some(wanted.clone()) } else { memory.last_good.clone() };
     ActiveTemplate {
         template: wanted,
@@ -78,15 +80,18 @@ pub fn decide_template(
 
 /// Makes the last good template active, regardless of the spec. Returns `None` if no template is good yet.
 pub fn keep_last_good(memory: &TemplateMemory) -> Option<ActiveTemplate> {
-    let template = memory.last_good.clone()?;
+    Some(keep(memory.last_good.clone()?, memory.clone()))
+}
+
+pub fn keep(template: PodTemplateSpec, memory: TemplateMemory) -> ActiveTemplate {
     let hash = template_hash(template.metadata.as_ref()).unwrap_or_default().to_owned();
-    Some(ActiveTemplate { template, hash, memory: memory.clone(), halted: None })
+    ActiveTemplate { template, hash, memory, halted: None }
 }
 
 /// If a member with the template `hash` has failed to become ready, returns the reason. Waiting for a node, a
 /// volume or an image is not a failure.
 fn find_failure(facts: &ClusterFacts, hash: &str) -> Option<String> {
-    facts.members.iter().find_map(|(pod, member)| {
+    facts.all_members().find_map(|(pod, member)| {
         if member.hash.as_deref() != Some(hash) || member.ready || member.terminating {
             return None;
         }
@@ -105,6 +110,14 @@ mod tests {
     use super::*;
     use api::names::labels::TEMPLATE_HASH;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+    fn decide_template(
+        facts: &ClusterFacts,
+        wanted: PodTemplateSpec,
+        memory: &TemplateMemory,
+    ) -> ActiveTemplate {
+        super::decide_template(facts, &facts.default_pool(), wanted, memory)
+    }
 
     fn template(hash: &str) -> PodTemplateSpec {
         let annotations = Some([(TEMPLATE_HASH.to_owned(), hash.to_owned())].into());

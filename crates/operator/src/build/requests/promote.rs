@@ -5,7 +5,7 @@ use api::{
     settings::ForcedPromotion,
 };
 
-use super::{Verdict, final_status, how_to_ask, unknown_member};
+use super::{Verdict, final_status, how_to_ask, passive_member, unknown_member};
 use crate::{dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 const EXAMPLE: &str = r#"write for example {"member":"pg-1","epoch":7,"allowDataLoss":true}, with the epoch from status.epoch, or remove it"#;
@@ -44,10 +44,11 @@ fn judge(
     }
     // A member that is about to be removed may have the last copy of the data.
     let most = facts.instances.max(facts.replicas.unwrap_or_default());
-    let is_known = facts.pod_names(0..most).any(|pod| pod == *member);
+    let is_known = facts.electable_pools().iter().any(|pool| pool.known_pods().contains(member));
     let refusal = match record.map(|record| record.epoch.0) {
         Some(current) if *epoch < current => Some(Reason::EpochOver),
         Some(current) if *epoch > current => Some(Reason::EpochAhead),
+        _ if valid.is_some() && facts.is_passive(member) => Some(Reason::NotElectable),
         _ => (!is_known && valid.is_some() && most > 0).then_some(Reason::UnknownMember),
     };
     if let Some(reason) = earlier.map(|earlier| earlier.reason).or(refusal) {
@@ -55,6 +56,7 @@ fn judge(
             Reason::EpochOver => format!(
                 "epoch {epoch} has ended without this promotion; a leader that still serves ends its epoch to refuse one"
             ),
+            Reason::NotElectable => passive_member(member),
             Reason::UnknownMember => unknown_member(facts, member),
             _ => format!("epoch {epoch} had not begun when the request was made"),
         };

@@ -77,10 +77,11 @@ fn judge(
         );
         return Verdict::new(Reason::IsLeader, message);
     }
-    if valid.is_some() && facts.instances < needed_standbys(facts) + 2 {
+    let lacking = (needed_standbys(facts) as usize + 2).saturating_sub(facts.wanted_electable().len());
+    if valid.is_some() && lacking > 0 && !facts.is_passive(member) {
         let message = format!(
             "without {member}, too few standbys would have a copy of the data; raise spec.instances to {}, then {ASK_AGAIN}; or delete the claim {name} and the pod yourself",
-            needed_standbys(facts) + 2
+            facts.instances as usize + lacking
         );
         return Verdict::new(Reason::TooFewMembers, message);
     }
@@ -105,13 +106,12 @@ fn refuse_claim(observed: &ObservedCluster, member: &str, uid: Option<String>) -
 }
 
 fn await_clone(facts: &ClusterFacts, member: &str) -> Verdict<RecloneStep> {
-    if facts.members.get(member).is_some_and(|it| it.ready && !it.terminating && it.claim.is_some()) {
+    if facts.member(member).is_some_and(|it| it.ready && !it.terminating && it.claim.is_some()) {
         return Verdict::new(Reason::Completed, format!("{member} was cloned anew and is ready"));
     }
     if !is_member(facts, member) {
-        let message = format!(
-            "the old claim is deleted; {member} clones the data when spec.instances includes it again"
-        );
+        let message =
+            format!("the old claim is deleted; {member} clones the data when the spec includes it again");
         return Verdict::new(Reason::Completed, message);
     }
     match facts.obstacle(member) {
@@ -130,7 +130,7 @@ fn give_up_copy(facts: &ClusterFacts, request: &Reclone, is_noted: bool) -> Verd
     let member = &request.member;
     let name = names::data_claim(member);
     let step = |delete| RecloneStep { member: member.clone(), delete };
-    let pod = facts.members.get(member).filter(|pod| !pod.terminating);
+    let pod = facts.member(member).filter(|pod| !pod.terminating);
     // Kubernetes removes a deleted claim once no pod on a node uses it.
     let Some(pod) =
         pod.filter(|pod| !(pod.unscheduled && pod.claim.as_ref().is_some_and(|claim| claim.terminating)))
@@ -140,7 +140,9 @@ fn give_up_copy(facts: &ClusterFacts, request: &Reclone, is_noted: bool) -> Verd
         );
         return Verdict::new(Reason::MemberNotReady, message);
     };
-    if facts.replicas != Some(facts.instances) {
+    let is_scaling =
+        facts.electable_pools().iter().any(|pool| pool.replicas.unwrap_or_default() != pool.instances);
+    if is_scaling && !facts.is_passive(member) {
         return Verdict::new(Reason::Scaling, "members are being added or removed");
     }
     // Check the other proofs first, so that the member does not leave the electorate for nothing.
@@ -155,10 +157,12 @@ fn give_up_copy(facts: &ClusterFacts, request: &Reclone, is_noted: bool) -> Verd
             format!("{member} keeps its copy of the data for now: {why}"),
         );
     }
-    let verdict = Verdict::new(
-        Reason::InProgress,
-        format!("{member} leaves the synchronous standbys, then its claim {name} and its pod are deleted"),
-    );
+    let message = if facts.is_passive(member) {
+        format!("the claim {name} and the pod {member} are deleted")
+    } else {
+        format!("{member} leaves the synchronous standbys, then its claim {name} and its pod are deleted")
+    };
+    let verdict = Verdict::new(Reason::InProgress, message);
     let delete = (is_noted && !must_leave).then(|| Replacement {
         claim: (name, request.claim_uid.clone()),
         pod: PodDeletion {

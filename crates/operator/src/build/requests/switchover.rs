@@ -8,7 +8,9 @@ use api::{
 };
 use ha::Record;
 
-use super::{CREATED_WITH_CLUSTER, Verdict, final_status, how_to_ask, is_member, unknown_member};
+use super::{
+    CREATED_WITH_CLUSTER, Verdict, final_status, how_to_ask, is_member, passive_member, unknown_member,
+};
 use crate::{dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 type SwitchoverVerdict = Verdict<RequestedSwitchover>;
@@ -91,6 +93,7 @@ fn find_refusal(
     match &request.to {
         _ if facts.instances == 0 => Some(Reason::Stopped),
         Some(to) if facts.leader.as_ref() == Some(to) => Some(Reason::IsLeader),
+        Some(to) if facts.is_passive(to) => Some(Reason::NotElectable),
         Some(to) if !is_member(facts, to) && facts.members.contains_key(to) => Some(Reason::NotElectable),
         Some(to) if !is_member(facts, to) => Some(Reason::UnknownMember),
         _ => (!valid.members_support(Capability::Switchover)).then_some(Reason::AgentTooOld),
@@ -108,6 +111,10 @@ fn refuse(observed: &ObservedCluster, request: &Switchover, reason: Reason) -> S
         Reason::CreatedWithCluster => CREATED_WITH_CLUSTER.to_owned(),
         Reason::Stopped => "the cluster was stopped with instances: 0".to_owned(),
         Reason::IsLeader => format!("{to} was the leader already"),
+        Reason::NotElectable if observed.facts.is_passive(to) => passive_member(to),
+        Reason::NotElectable if observed.facts.pool_of(to).is_some() => {
+            format!("{to} may not lead, because a change of spec.pools removes it")
+        }
         Reason::NotElectable => format!("{to} may not lead, because a lower spec.instances removes it"),
         Reason::UnknownMember => unknown_member(&observed.facts, to),
         Reason::AgentTooOld => format!(
@@ -125,7 +132,7 @@ fn remedy(observed: &ObservedCluster, to: Option<&str>) -> String {
     let (Some(record), Some(leader)) = (observed.objects.known_record(), &facts.leader) else {
         return r#"when the cluster has a leader, write for example {"epoch":7,"to":"pg-1"} with the epoch from status.epoch"#.to_owned();
     };
-    let to = to.filter(|to| to != leader && is_member(facts, to)).map(str::to_owned);
+    let to = to.filter(|to| to != leader && is_member(facts, to) && !facts.is_passive(to)).map(str::to_owned);
     let whom = to.as_deref().unwrap_or("any standby");
     let how = how_to_ask(observed, &Switchover { epoch: record.epoch.0, to: to.clone() });
     format!("{leader} leads in the current epoch {}; to switch over to {whom}, {how}", record.epoch)
@@ -139,7 +146,7 @@ fn await_successor(observed: &ObservedCluster, request: &Switchover) -> Switchov
         return Verdict::new(Reason::NoLeader, "no member accepts writes; the condition Ready says why");
     };
     let is_candidate = |pod: &String| pod != leader && request.to.as_ref().is_none_or(|to| to == pod);
-    let candidates: Vec<String> = facts.pod_names(0..facts.instances).filter(is_candidate).collect();
+    let candidates: Vec<String> = facts.wanted_electable().into_iter().filter(is_candidate).collect();
     if candidates.is_empty() {
         let message = format!(
             "{leader} is the only member; the switchover runs when a higher spec.instances adds a standby"

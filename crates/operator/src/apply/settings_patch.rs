@@ -1,0 +1,46 @@
+//! Changes single values in the members' settings while the operator cannot rebuild them, for example because
+//! the spec is refused.
+
+use api::{MemberSettings, PostgresCluster, names};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt as _;
+use kubernetes::Calls;
+use serde_json::json;
+
+use super::ApplyError;
+use crate::{ownership::is_owned_by, writes::merge_patch};
+
+/// Takes a switchover or a forced promotion back. Otherwise the members would keep a request whose annotation
+/// the user has removed.
+pub(super) async fn withdraw_requests(calls: &Calls, cluster: &PostgresCluster) -> Result<(), ApplyError> {
+    let action = "take a request out of the members' settings";
+    edit(calls, cluster, action, |settings| (settings.switchover, settings.promote) = (None, None)).await
+}
+
+/// Writes only if `change` changes something. `action` describes the change in an error.
+pub(super) async fn edit(
+    calls: &Calls,
+    cluster: &PostgresCluster,
+    action: &'static str,
+    change: impl FnOnce(&mut MemberSettings),
+) -> Result<(), ApplyError> {
+    let (namespace, name) = (cluster.namespace().unwrap_or_default(), names::settings(&cluster.name_any()));
+    let map = calls.get::<ConfigMap>(&namespace, &name).await.map_err(ApplyError::failed_to(action))?;
+    let Some(map) = map.filter(|map| is_owned_by(map, cluster.metadata.uid.as_deref())) else {
+        return Ok(());
+    };
+    let text = map.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
+    let Some(before) = text.and_then(|text| MemberSettings::from_json(text).ok()) else { return Ok(()) };
+    let mut settings = before.clone();
+    change(&mut settings);
+    if settings == before {
+        return Ok(());
+    }
+    let patch = json!({
+        "metadata": {"resourceVersion": map.metadata.resource_version},
+        "data": {names::SETTINGS_KEY: settings.to_json().map_err(ApplyError::Settings)?},
+    });
+    merge_patch(calls, "patch the settings ConfigMap", &map, &patch)
+        .await
+        .map_err(ApplyError::failed_to(action))
+}

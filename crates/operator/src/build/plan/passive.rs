@@ -1,0 +1,141 @@
+//! Decides the next steps for reporting members and shadows.
+//!
+//! These steps are added to the finished plan for the members that can lead, so nothing there waits for a
+//! passive member. Each passive pool goes on by itself, one member at a time. A shadow that is held keeps its
+//! pod and its running server, because a user may be reading from it.
+
+use std::time::Duration;
+
+use api::names::labels;
+
+use super::{
+    ClusterPlan,
+    actions::{PodDeletion, Progress},
+    replacement::{self, ReplacementStep},
+    scaling,
+    targets::Targets,
+    would_lose_copy,
+};
+use crate::dereference::{
+    facts::{ClusterFacts, MemberFacts},
+    obstacle::PodObstacle,
+    pool_facts::PoolFacts,
+    pool_id::PoolId,
+};
+
+/// How long a pool waits for a member that stops or restarts. After that, the member counts as dead.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+enum Step {
+    Wait(Progress),
+    Delete(PodDeletion),
+    Restart(String),
+}
+
+pub(super) fn add_steps(plan: &mut ClusterPlan, facts: &ClusterFacts, targets: &Targets) {
+    match replacement::decide_among(facts, facts.wanted_passive()) {
+        ReplacementStep::Held { pod, why, .. } => plan.held = plan.held.take().or(Some((pod, why))),
+        ReplacementStep::Replace(replacement) => plan.add_passive_replacement(replacement),
+        ReplacementStep::None => {}
+    }
+    for pool in facts.passive_pools() {
+        let scaling = Some(scaling::scale_pool(facts, pool).progress).filter(|it| *it != Progress::Settled);
+        let step = scaling.map(Step::Wait).or_else(|| roll_out(facts, pool, targets));
+        match step.or_else(|| restart(facts, pool)) {
+            None => {}
+            Some(Step::Wait(progress)) => plan.report(progress),
+            Some(Step::Delete(deletion)) => {
+                plan.report(Progress::Rolling(format!("{} is replaced", deletion.pod)));
+                plan.delete.get_or_insert(deletion);
+            }
+            Some(Step::Restart(pod)) => {
+                plan.report(Progress::Restarting(format!(
+                    "{pod} restarts PostgreSQL for changed parameters"
+                )));
+                plan.instructions.restart.insert(pod);
+            }
+        }
+    }
+    let is_due = |member: &MemberFacts| targets.is_outdated(member) || member.pending_restart == Some(true);
+    plan.postponed = facts.passive.iter().find(|(_, it)| it.is_held && is_due(it)).map(|(pod, member)| {
+        format!(
+            "{pod} gets a change only when its replay is no longer held; remove the annotation {}, or call pg_wal_replay_resume() if you paused it",
+            labels::replay_annotation(member.pool.name())
+        )
+    });
+}
+
+/// The wanted members that have a pod, starting with the highest ordinal.
+fn members<'a>(facts: &'a ClusterFacts, pool: &PoolFacts) -> Vec<(&'a String, &'a MemberFacts)> {
+    pool.wanted_pods().iter().rev().filter_map(|pod| facts.passive.get_key_value(pod)).collect()
+}
+
+fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option<Step> {
+    let wait = |why: String| Some(Step::Wait(Progress::Rolling(why)));
+    let delete = |pod: &String, member: &MemberFacts| {
+        let why = "its template changed".to_owned();
+        Some(Step::Delete(PodDeletion { pod: pod.clone(), uid: member.uid.clone(), why }))
+    };
+    let all = members(facts, pool);
+    let outdated = || all.iter().copied().filter(|(_, it)| targets.is_outdated(it) && !it.terminating);
+    // This includes a shadow that is held. Nobody can read from it until it gets a template that works.
+    let cannot_run = |member: &MemberFacts| {
+        member.never_started
+            || targets.is_given_up(member)
+            || matches!(member.obstacle, Some(PodObstacle::Template(_)))
+    };
+    if let Some((pod, member)) = outdated().find(|(_, it)| !it.ready && cannot_run(it)) {
+        return delete(pod, member);
+    }
+    let stopping = all.iter().find(|(_, it)| it.terminating && it.terminating_for < PATIENCE);
+    let next = outdated().filter(|(_, it)| !it.is_held).min_by_key(|(_, it)| (it.recovering, it.ready));
+    let Some((pod, member)) = next else {
+        return wait(format!("{} is stopping", stopping.filter(|(_, it)| targets.is_outdated(it))?.0));
+    };
+    let proves_change = |it: &MemberFacts| it.pool == PoolId::Default && it.ready && !targets.is_outdated(it);
+    if !facts.members.values().any(proves_change) {
+        return wait(format!("{pod} is replaced once another member is ready with the change"));
+    }
+    if !member.ready {
+        return if member.recovering {
+            wait(format!("{pod} is replaced after its recovery"))
+        } else {
+            delete(pod, member)
+        };
+    }
+    // Keep a member that works until the pool's new template has proved to work too.
+    let is_coming = |other: &String| {
+        facts.passive.get(other).is_none_or(|it| !it.ready && !it.terminating && !targets.is_outdated(it))
+    };
+    if let Some(other) =
+        stopping.map(|(pod, _)| (*pod).clone()).or(pool.wanted_pods().into_iter().find(is_coming))
+    {
+        let why = facts.obstacle(&other).map(|obstacle| format!(": {}", obstacle.why())).unwrap_or_default();
+        return wait(format!("{other} is not ready{why}"));
+    }
+    if would_lose_copy(facts, pod) {
+        return wait(format!(
+            "the claim of {pod} is being deleted; delete the pod yourself to give up its data"
+        ));
+    }
+    delete(pod, member)
+}
+
+fn restart(facts: &ClusterFacts, pool: &PoolFacts) -> Option<Step> {
+    facts.leader.as_ref()?;
+    let all = members(facts, pool);
+    let wait = |why: String| Some(Step::Wait(Progress::Restarting(why)));
+    if let Some((pod, _)) = all.iter().find(|(_, it)| it.ready && !it.is_held && it.pending_restart.is_none())
+    {
+        return wait(format!("{pod} has not said yet whether the parameters need a restart"));
+    }
+    let is_away = |it: &MemberFacts| !it.ready && !it.unready_for.is_zero() && it.unready_for < PATIENCE;
+    // The status may keep the last report of a dead member.
+    let is_due =
+        |it: &MemberFacts| it.pending_restart == Some(true) && !it.is_held && (it.ready || is_away(it));
+    let (pod, _) = all.iter().find(|(_, it)| is_due(it))?;
+    match all.iter().find(|(other, it)| other != pod && is_away(it)) {
+        Some((other, _)) => wait(format!("{pod} restarts for changed parameters once {other} is ready")),
+        None => Some(Step::Restart((*pod).clone())),
+    }
+}

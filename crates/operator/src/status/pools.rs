@@ -1,0 +1,30 @@
+//! What the condition `SpecValid` says about pools. These mistakes leave the rest of the spec in effect.
+
+use api::conditions::reasons;
+
+use crate::dereference::{ObservedCluster, claims, facts::is_bound, pool_id::PoolId, replay};
+
+/// Returns a reason and a message if a replay annotation is refused, or if a pool's name is taken.
+pub(super) fn find_refusal(observed: &ObservedCluster) -> Option<(&'static str, String)> {
+    let of_replay = replay::find_refusals(&observed.cluster, observed.now);
+    let reason = if of_replay.is_empty() { reasons::NAME_TAKEN } else { reasons::REPLAY_REFUSED };
+    let taken = observed.facts.pools.iter().filter_map(|pool| {
+        let (name, taken) = (pool.id.name(), pool.taken.as_ref()?);
+        Some(format!("the pool {name} gets no new members, because {taken}; give the pool another name"))
+    });
+    let all: Vec<String> = of_replay.iter().map(ToString::to_string).chain(taken).collect();
+    (!all.is_empty()).then(|| (reason, all.join("; ")))
+}
+
+/// Warns if a pool's volumes have another class than the spec now names.
+pub(super) fn class_warning(observed: &ObservedCluster) -> Option<String> {
+    observed.cluster.spec.pools.iter().find_map(|pool| {
+        let (wanted, id) = (pool.storage.as_ref()?.storage_class.as_ref()?, PoolId::named(&pool.name)?);
+        let bound = observed.objects.claims_of(&observed.facts.cluster, &id).filter(|claim| is_bound(claim));
+        let other = bound.filter_map(claims::storage_class).find(|class| *class != wanted)?;
+        Some(format!(
+            "the volumes of the pool {} keep the class {other}, so its storageClass applies only to new ones",
+            pool.name
+        ))
+    })
+}
