@@ -842,6 +842,718 @@ spec:
                 description: A pod template that is merged over the generated one. It can add or replace values, not remove them.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              pools:
+                description: 'More members with special tasks: reporting members, spares and shadows. `instances` does not count them.'
+                items:
+                  description: A group of members with a special task. It has its own StatefulSet, `<cluster>--<name>`.
+                  properties:
+                    delay:
+                      description: How far the members stay behind the primary. Required for the role `delayed`, and only allowed there.
+                      maxLength: 32
+                      minLength: 2
+                      type: string
+                      x-kubernetes-validations:
+                      - message: 'pools.delay: write a duration from 1m to 168h, such as 1h'
+                        rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('1m') && duration(self) <= duration('168h')
+                    instances:
+                      default: 1
+                      description: Number of members. 0 stops the pool and keeps its volumes.
+                      format: int32
+                      maximum: 8.0
+                      minimum: 0.0
+                      type: integer
+                    name:
+                      description: Name of the pool, which becomes part of the names of its pods.
+                      maxLength: 63
+                      type: string
+                      x-kubernetes-validations:
+                      - message: 'pools.name: write up to 10 lower-case letters and digits, beginning with a letter, such as reporting; default is the pool of spec.instances'
+                        rule: self.matches('^[a-z][a-z0-9]{0,9}$') && self != 'default'
+                    parameters:
+                      additionalProperties:
+                        maxItems: 0
+                        maxLength: 1024
+                        maxProperties: 0
+                        minItems: 1
+                        minProperties: 1
+                        pattern: ^[^\x00-\x1f]*$
+                        x-kubernetes-preserve-unknown-fields: true
+                      description: Parameters that replace or add to `spec.postgres.parameters`. Not allowed for spares, which can lead.
+                      maxProperties: 256
+                      type: object
+                    resources:
+                      description: Replaces `spec.resources` for these members.
+                      properties:
+                        limits:
+                          additionalProperties:
+                            maxItems: 0
+                            maxLength: 24
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          description: Limits that the kernel enforces. Exceeding the memory limit kills the whole container.
+                          maxProperties: 16
+                          type: object
+                        requests:
+                          additionalProperties:
+                            maxItems: 0
+                            maxLength: 24
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          description: Resources that the scheduler reserves for the container.
+                          maxProperties: 16
+                          type: object
+                      type: object
+                    role:
+                      description: The task of the members. It cannot be changed.
+                      enum:
+                      - reporting
+                      - spare
+                      - delayed
+                      type: string
+                    scheduling:
+                      description: Replaces `spec.scheduling` for these members.
+                      properties:
+                        affinity:
+                          description: Node affinity, pod affinity and pod anti-affinity of the pods.
+                          properties:
+                            nodeAffinity:
+                              properties:
+                                preferredDuringSchedulingIgnoredDuringExecution:
+                                  items:
+                                    properties:
+                                      preference:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                          matchFields:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                        type: object
+                                      weight:
+                                        format: int32
+                                        type: integer
+                                    required:
+                                    - preference
+                                    - weight
+                                    type: object
+                                  maxItems: 64
+                                  type: array
+                                requiredDuringSchedulingIgnoredDuringExecution:
+                                  properties:
+                                    nodeSelectorTerms:
+                                      items:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                          matchFields:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                        type: object
+                                      maxItems: 64
+                                      type: array
+                                  required:
+                                  - nodeSelectorTerms
+                                  type: object
+                              type: object
+                            podAffinity:
+                              properties:
+                                preferredDuringSchedulingIgnoredDuringExecution:
+                                  items:
+                                    properties:
+                                      podAffinityTerm:
+                                        properties:
+                                          labelSelector:
+                                            properties:
+                                              matchExpressions:
+                                                items:
+                                                  properties:
+                                                    key:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    operator:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    values:
+                                                      items:
+                                                        maxLength: 1024
+                                                        type: string
+                                                      maxItems: 64
+                                                      type: array
+                                                  required:
+                                                  - key
+                                                  - operator
+                                                  type: object
+                                                maxItems: 64
+                                                type: array
+                                              matchLabels:
+                                                additionalProperties:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxProperties: 64
+                                                type: object
+                                            type: object
+                                          matchLabelKeys:
+                                            items:
+                                              maxLength: 1024
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                          mismatchLabelKeys:
+                                            items:
+                                              maxLength: 1024
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                          namespaceSelector:
+                                            properties:
+                                              matchExpressions:
+                                                items:
+                                                  properties:
+                                                    key:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    operator:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    values:
+                                                      items:
+                                                        maxLength: 1024
+                                                        type: string
+                                                      maxItems: 64
+                                                      type: array
+                                                  required:
+                                                  - key
+                                                  - operator
+                                                  type: object
+                                                maxItems: 64
+                                                type: array
+                                              matchLabels:
+                                                additionalProperties:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxProperties: 64
+                                                type: object
+                                            type: object
+                                          namespaces:
+                                            items:
+                                              maxLength: 1024
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                          topologyKey:
+                                            maxLength: 1024
+                                            type: string
+                                        required:
+                                        - topologyKey
+                                        type: object
+                                      weight:
+                                        format: int32
+                                        type: integer
+                                    required:
+                                    - podAffinityTerm
+                                    - weight
+                                    type: object
+                                  maxItems: 64
+                                  type: array
+                                requiredDuringSchedulingIgnoredDuringExecution:
+                                  items:
+                                    properties:
+                                      labelSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              maxLength: 1024
+                                              type: string
+                                            maxProperties: 64
+                                            type: object
+                                        type: object
+                                      matchLabelKeys:
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                      mismatchLabelKeys:
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                      namespaceSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              maxLength: 1024
+                                              type: string
+                                            maxProperties: 64
+                                            type: object
+                                        type: object
+                                      namespaces:
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                      topologyKey:
+                                        maxLength: 1024
+                                        type: string
+                                    required:
+                                    - topologyKey
+                                    type: object
+                                  maxItems: 64
+                                  type: array
+                              type: object
+                            podAntiAffinity:
+                              properties:
+                                preferredDuringSchedulingIgnoredDuringExecution:
+                                  items:
+                                    properties:
+                                      podAffinityTerm:
+                                        properties:
+                                          labelSelector:
+                                            properties:
+                                              matchExpressions:
+                                                items:
+                                                  properties:
+                                                    key:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    operator:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    values:
+                                                      items:
+                                                        maxLength: 1024
+                                                        type: string
+                                                      maxItems: 64
+                                                      type: array
+                                                  required:
+                                                  - key
+                                                  - operator
+                                                  type: object
+                                                maxItems: 64
+                                                type: array
+                                              matchLabels:
+                                                additionalProperties:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxProperties: 64
+                                                type: object
+                                            type: object
+                                          matchLabelKeys:
+                                            items:
+                                              maxLength: 1024
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                          mismatchLabelKeys:
+                                            items:
+                                              maxLength: 1024
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                          namespaceSelector:
+                                            properties:
+                                              matchExpressions:
+                                                items:
+                                                  properties:
+                                                    key:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    operator:
+                                                      maxLength: 1024
+                                                      type: string
+                                                    values:
+                                                      items:
+                                                        maxLength: 1024
+                                                        type: string
+                                                      maxItems: 64
+                                                      type: array
+                                                  required:
+                                                  - key
+                                                  - operator
+                                                  type: object
+                                                maxItems: 64
+                                                type: array
+                                              matchLabels:
+                                                additionalProperties:
+                                                  maxLength: 1024
+                                                  type: string
+                                                maxProperties: 64
+                                                type: object
+                                            type: object
+                                          namespaces:
+                                            items:
+                                              maxLength: 1024
+                                              type: string
+                                            maxItems: 64
+                                            type: array
+                                          topologyKey:
+                                            maxLength: 1024
+                                            type: string
+                                        required:
+                                        - topologyKey
+                                        type: object
+                                      weight:
+                                        format: int32
+                                        type: integer
+                                    required:
+                                    - podAffinityTerm
+                                    - weight
+                                    type: object
+                                  maxItems: 64
+                                  type: array
+                                requiredDuringSchedulingIgnoredDuringExecution:
+                                  items:
+                                    properties:
+                                      labelSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              maxLength: 1024
+                                              type: string
+                                            maxProperties: 64
+                                            type: object
+                                        type: object
+                                      matchLabelKeys:
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                      mismatchLabelKeys:
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                      namespaceSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  maxLength: 1024
+                                                  type: string
+                                                operator:
+                                                  maxLength: 1024
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    maxLength: 1024
+                                                    type: string
+                                                  maxItems: 64
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            maxItems: 64
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              maxLength: 1024
+                                              type: string
+                                            maxProperties: 64
+                                            type: object
+                                        type: object
+                                      namespaces:
+                                        items:
+                                          maxLength: 1024
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                      topologyKey:
+                                        maxLength: 1024
+                                        type: string
+                                    required:
+                                    - topologyKey
+                                    type: object
+                                  maxItems: 64
+                                  type: array
+                              type: object
+                          type: object
+                        nodeSelector:
+                          additionalProperties:
+                            maxLength: 1024
+                            type: string
+                          description: Labels that a node must have.
+                          maxProperties: 64
+                          type: object
+                        priorityClassName:
+                          description: Priority class of the pods.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                        tolerations:
+                          description: Taints that the pods tolerate.
+                          items:
+                            properties:
+                              effect:
+                                maxLength: 1024
+                                type: string
+                              key:
+                                maxLength: 1024
+                                type: string
+                              operator:
+                                maxLength: 1024
+                                type: string
+                              tolerationSeconds:
+                                format: int64
+                                type: integer
+                              value:
+                                maxLength: 1024
+                                type: string
+                            type: object
+                          maxItems: 64
+                          type: array
+                        topologySpreadConstraints:
+                          description: How the pods are spread. Replaces the default of spreading over nodes and zones.
+                          items:
+                            properties:
+                              labelSelector:
+                                properties:
+                                  matchExpressions:
+                                    items:
+                                      properties:
+                                        key:
+                                          maxLength: 1024
+                                          type: string
+                                        operator:
+                                          maxLength: 1024
+                                          type: string
+                                        values:
+                                          items:
+                                            maxLength: 1024
+                                            type: string
+                                          maxItems: 64
+                                          type: array
+                                      required:
+                                      - key
+                                      - operator
+                                      type: object
+                                    maxItems: 64
+                                    type: array
+                                  matchLabels:
+                                    additionalProperties:
+                                      maxLength: 1024
+                                      type: string
+                                    maxProperties: 64
+                                    type: object
+                                type: object
+                              matchLabelKeys:
+                                items:
+                                  maxLength: 1024
+                                  type: string
+                                maxItems: 64
+                                type: array
+                              maxSkew:
+                                format: int32
+                                type: integer
+                              minDomains:
+                                format: int32
+                                type: integer
+                              nodeAffinityPolicy:
+                                maxLength: 1024
+                                type: string
+                              nodeTaintsPolicy:
+                                maxLength: 1024
+                                type: string
+                              topologyKey:
+                                maxLength: 1024
+                                type: string
+                              whenUnsatisfiable:
+                                maxLength: 1024
+                                type: string
+                            required:
+                            - maxSkew
+                            - topologyKey
+                            - whenUnsatisfiable
+                            type: object
+                          maxItems: 64
+                          type: array
+                      type: object
+                    storage:
+                      description: |-
+                        Replaces `spec.storage` for these members. The size must not be smaller. Without `storageClass`, the
+                        cluster's class is used. A changed class applies only to new volumes.
+                      properties:
+                        size:
+                          description: |-
+                            Size of each volume. Volumes grow if the storage class allows volume expansion. A smaller size shrinks
+                            nothing, and a new volume is at least as large as the largest existing one.
+                          maxLength: 24
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'storage.size: write a size of 256Mi or more, such as 10Gi'
+                            rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
+                        storageClass:
+                          description: Storage class of the volumes. When left out, the Kubernetes cluster's default storage class is used.
+                          maxLength: 253
+                          minLength: 1
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - size
+                      type: object
+                  required:
+                  - name
+                  - role
+                  type: object
+                  x-kubernetes-validations:
+                  - message: 'pools.delay: a pool with role: delayed needs it; write for example delay: 1h'
+                    rule: self.role != 'delayed' || has(self.delay)
+                  - message: 'pools.delay: only a pool with role: delayed stays behind; remove it'
+                    rule: self.role == 'delayed' || !has(self.delay)
+                maxItems: 4
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               postgres:
                 default: {}
                 description: Settings of PostgreSQL.
@@ -2411,8 +3123,10 @@ spec:
             - storage
             type: object
             x-kubernetes-validations:
-            - message: 'durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3'
-              rule: self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances
+            - message: 'durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3; spares count as instances'
+              rule: 'self.durability.mode != ''quorum'' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == ''spare'' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == ''spare'' ? pool.instances : 0).sum() : 0)'
+            - message: 'pools.storage.size: each member has a copy of all data; write at least storage.size, or remove the pool''s storage'
+              rule: '!has(self.pools) || self.pools.all(pool, !has(pool.storage) || !isQuantity(pool.storage.size) || !isQuantity(self.storage.size) || !quantity(pool.storage.size).isLessThan(quantity(self.storage.size)))'
             - message: 'bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with'
               rule: '!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))'
           status:
@@ -2901,6 +3615,19 @@ spec:
                     recovering:
                       description: Whether a long WAL replay, rewind or clone made progress in the last minute. If so, roll-outs wait.
                       type: boolean
+                    replay:
+                      description: 'For a shadow: whether its replay is held, and where.'
+                      properties:
+                        held:
+                          description: Whether the shadow has stopped following the primary, so that its data stays as it is.
+                          type: boolean
+                        until:
+                          description: The moment that the data of a held shadow shows. It is absent while the shadow still replays towards it.
+                          format: date-time
+                          type: string
+                      required:
+                      - held
+                      type: object
                     role:
                       description: The role of a member.
                       enum:
@@ -3155,6 +3882,10 @@ spec:
           rule: '!has(self.spec.services.write.name) || self.spec.services.write.name != self.metadata.name + ''-pods'''
         - message: 'spec.services.read.name: <name>-pods is the headless Service of the members; choose another name'
           rule: '!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + ''-pods'''
+        - message: 'spec.services: <name>--<pool> is the Service of a reporting pool; choose another name for the Service or the pool'
+          rule: '!has(self.spec.pools) || self.spec.pools.all(pool, pool.role != ''reporting'' || ((!has(self.spec.services.write.name) || self.spec.services.write.name != self.metadata.name + ''--'' + pool.name) && (!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + ''--'' + pool.name)))'
+        - message: 'spec.pools.role: cannot be changed; add a pool with another name, or remove this pool first and then add it again'
+          rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.pools) || !has(oldSelf.spec.pools) || self.spec.pools.all(pool, oldSelf.spec.pools.all(old, old.name != pool.name || old.role == pool.role)))'
         - message: 'spec.version: the major version of an existing cluster cannot be changed; create a new cluster of the other version'
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version) || (has(self.status.correctable) && ''version'' in self.status.correctable)'
         - message: 'spec.storage.storageClass: cannot be changed; create a new cluster in the other class'
