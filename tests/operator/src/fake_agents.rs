@@ -69,10 +69,17 @@ pub async fn take_turn(world: &OperatorWorld, name: &str) -> Option<()> {
     }
     let settings = world.calls.get::<ConfigMap>(&world.namespace, &names::settings(name)).await.ok()??;
     let settings = MemberSettings::from_json(settings.data.as_ref()?.get(names::SETTINGS_KEY)?).ok()?;
+    let is_passive =
+        |pod: &str| settings.member(pod).is_some_and(|plan| !plan.electable && !plan.serves_reads);
     let ready: Vec<PodFacts> = pods
         .iter()
         .filter_map(PodFacts::of)
-        .filter(|pod| pod.ready == Some(true) && !pod.terminating && settings.members.contains_key(&pod.name))
+        .filter(|pod| {
+            pod.ready == Some(true)
+                && !pod.terminating
+                && settings.members.contains_key(&pod.name)
+                && !is_passive(&pod.name)
+        })
         .collect();
     let RecordRead::Known(there) = world.record(name).await else { return None };
     let record = next_record(name, there.record(), &ready, &settings)?;

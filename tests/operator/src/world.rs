@@ -203,16 +203,18 @@ impl OperatorWorld {
             let all = status.ready_instances == Some(cluster.spec.instances)
                 && status.instances == Some(cluster.spec.instances);
             let standbys = status.electorates.last().map(|electorate| electorate.members.len());
-            let complete = standbys.map(|count| count + 1) == usize::try_from(cluster.spec.instances).ok();
+            let spares = cluster.spec.pools.iter().filter(|pool| !pool.role.is_passive());
+            let electable = cluster.spec.instances + spares.map(|pool| pool.instances).sum::<i32>();
+            let complete = standbys.map(|count| count + 1) == usize::try_from(electable).ok();
             let well = current && all && complete && status.phase == Some(api::Phase::Healthy);
             if well { Ok(cluster) } else { Err(status) }
         })
         .await
     }
 
-    /// Returns the pods of a cluster, sorted by name.
+    /// Returns the pods of all pools of a cluster, sorted by name.
     pub async fn pods(&self, cluster: &str) -> Vec<Pod> {
-        let selector = names::labels::pool_selector_text(cluster, names::DEFAULT_POOL);
+        let selector = format!("{}={cluster},{}", names::labels::CLUSTER, names::labels::POOL);
         let mut pods = self.calls.list::<Pod>(&self.namespace, &selector).await.unwrap();
         pods.sort_by_key(kube::ResourceExt::name_any);
         pods

@@ -81,8 +81,10 @@ fn restart(
     request: &Restart,
 ) -> Verdict<()> {
     let ObservedCluster { cluster, objects, facts, .. } = observed;
-    let is_new =
-        objects.pods.iter().all(|pod| pod.annotations().get(labels::RESTARTED_AT) == Some(&request.0));
+    // A pod on a lost node never ends, and nothing may wait for a passive member.
+    let is_ending = |pod: &str| facts.passive.get(pod).is_some_and(|member| member.terminating);
+    let mut pods = objects.pods.iter().filter(|pod| !is_ending(&pod.name_any()));
+    let is_new = pods.all(|pod| pod.annotations().get(labels::RESTARTED_AT) == Some(&request.0));
     if is_done::<Restart>(cluster) || (is_new && facts.missing_members().is_empty()) {
         return Verdict::new(Reason::Completed, "no pod is older than the request");
     }

@@ -9,6 +9,7 @@ use operator::{
     build::plan::{
         replacement::{ReplacementStep, decide_replacement},
         roll_out::{RollOutStep, decide_roll_out},
+        targets::Targets,
     },
     dereference::{facts::ClusterFacts, objects::ObservedObjects},
     status::{StatusInputs, compute_status},
@@ -45,15 +46,16 @@ fn facts_of(cluster: &PostgresCluster, observed: &ObservedObjects) -> ClusterFac
 
 #[test]
 fn a_roll_out_goes_on_while_the_others_stream() {
+    let new = Targets::of_default_pool("new", None);
     let facts = facts_of(&reporting(3, [false, true, true]), &observed());
-    let RollOutStep::Replace { pod, delete } = decide_roll_out(&facts, "new") else { panic!("{facts:?}") };
+    let RollOutStep::Replace { pod, delete } = decide_roll_out(&facts, &new) else { panic!("{facts:?}") };
     assert_eq!((pod.as_str(), delete.unwrap().uid.as_str()), ("pg-2", "uid-2"));
 
     let facts = facts_of(&reporting(3, [false, false, true]), &observed());
-    assert!(matches!(decide_roll_out(&facts, "new"), RollOutStep::Wait(why) if why.contains("pg-1")));
+    assert!(matches!(decide_roll_out(&facts, &new), RollOutStep::Wait(why) if why.contains("pg-1")));
     let facts = facts_of(&reporting(2, [false, true, true]), &observed());
     assert!(
-        matches!(decide_roll_out(&facts, "new"), RollOutStep::Wait(_)),
+        matches!(decide_roll_out(&facts, &new), RollOutStep::Wait(_)),
         "the report of an earlier leader proves nothing"
     );
 }

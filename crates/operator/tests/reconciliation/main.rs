@@ -18,6 +18,7 @@ mod lost_record;
 mod obstacles;
 mod platforms;
 mod pod_template;
+mod pools;
 mod proxy;
 mod released;
 mod requests;

@@ -459,7 +459,7 @@ fn k12_neither_a_long_recovery_nor_a_short_pause_halts_a_roll_out() {
         }));
         let facts = observe(&cluster, &objects).facts;
         let memory = TemplateMemory { last_good: Some(template("old")), given_up: None };
-        decide_template(&facts, template("h"), &memory).halted.is_some()
+        decide_template(&facts, &facts.default_pool(), template("h"), &memory).halted.is_some()
     };
     assert!(halts("2026-01-01T00:00:00Z", false));
     assert!(!halts("2026-01-01T00:00:00Z", true), "it has been cloning for ten minutes");

@@ -28,6 +28,7 @@ mod network_policy;
 mod objects;
 mod paused;
 mod policies;
+mod pools;
 mod proxy;
 mod quiet;
 mod rebuild;

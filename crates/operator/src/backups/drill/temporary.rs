@@ -145,6 +145,7 @@ mod tests {
             "spec": {
                 "storage": {"size": "5Gi", "storageClass": "fast"},
                 "durability": {"acks": 2},
+                "pools": [{"name": "rep", "role": "reporting"}],
                 "postgres": {
                     "parameters": {"shared_buffers": "1GB", "Max_Worker_Processes": 30},
                     "sharedPreloadLibraries": ["pg_cron"], "hba": ["hostssl all all 10.0.0.0/8 cert"],
@@ -194,6 +195,7 @@ mod tests {
         let parameters = serde_json::to_value(&spec.postgres.parameters).unwrap();
         assert_eq!(parameters, json!({"max_worker_processes": "0", "shared_buffers": "1GB"}));
         assert_eq!(spec.postgres.hba, ["host all all all reject"]);
+        assert_eq!(spec.pools, []);
         assert_eq!(spec.services, api::Services::default());
         let scheduling = spec.scheduling.unwrap();
         assert_eq!(scheduling.priority_class_name, None, "it preempts no other pod");

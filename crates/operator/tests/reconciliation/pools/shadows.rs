@@ -1,0 +1,81 @@
+//! The replay annotation, and what the operator leaves undone while a shadow is held.
+
+use api::settings::Replay;
+use kube::ResourceExt as _;
+use serde_json::json;
+
+use super::{Model, one_of_each, without_node};
+use crate::common::parse;
+
+#[test]
+fn the_annotation_sets_the_target_and_a_doubtful_value_holds() {
+    let mut it = Model::with_pools(&one_of_each());
+    let until = Replay::Until { unix_micros: 1_767_225_600_500_000 };
+    for (value, replay, valid, words) in [
+        ("hold", Replay::Hold, "True", "accepted"),
+        ("2026-01-01T01:00:00.5+01:00", until, "True", "accepted"),
+        (
+            "2026-01-01 00:00:00",
+            Replay::Hold,
+            "False",
+            "ReplayRefused: the annotation matriarch.dev/replay-shadow cannot be read",
+        ),
+        ("", Replay::Hold, "False", "write hold, or a time with its zone"),
+        ("2026-01-01T02:00:00Z", Replay::Hold, "False", "is in the future"),
+    ] {
+        it.annotate("replay-shadow", value);
+        assert_eq!(it.step().settings.pools["shadow"].replay, replay, "{value}");
+        it.assert_condition("SpecValid", valid, words);
+    }
+    it.cluster.annotations_mut().clear();
+    it.annotate("replay-rep", "hold");
+    assert!(it.step().settings.pools.values().all(|pool| pool.replay == Replay::Delayed));
+    it.assert_condition(
+        "SpecValid",
+        "False",
+        "no pool with role: delayed; remove it, and write matriarch.dev/replay-shadow",
+    );
+}
+
+#[test]
+fn a_held_shadow_gets_a_change_only_after_its_release() {
+    let mut it = Model::with_pools(&one_of_each());
+    it.annotate("replay-shadow", "hold");
+    it.annotate("restarted-at", "now");
+    it.annotate("reclone", r#"{"member":"pg--shadow-0","claimUid":"pgdata-pg--shadow-0"}"#);
+    it.settle();
+    assert_eq!((it.deleted.len(), it.deleted.contains(&"pg--shadow-0".to_owned())), (5, false));
+    it.assert_condition("Progressing", "False", "ShadowHeld: pg--shadow-0 gets a change only when");
+    it.assert_request(
+        "reclone",
+        "CopyNeeded: pg--shadow-0 keeps its copy of the data for now: its replay is held",
+    );
+    it.assert_request("restarted-at", "remove the annotation matriarch.dev/replay-shadow");
+    it.cluster.annotations_mut().retain(|key, _| key.ends_with("restarted-at"));
+    it.settle();
+    assert_eq!((it.deleted.last().unwrap().as_str(), it.deleted_claims.len()), ("pg--shadow-0", 0));
+}
+
+#[test]
+fn a_shadow_that_reports_a_hold_is_not_restarted() {
+    let mut it = Model::with_pools(&one_of_each());
+    for held in [true, false] {
+        let report = json!({"name": "pg--shadow-0", "pendingRestart": true, "replay": {"held": held}});
+        it.cluster.status.as_mut().unwrap().members.insert(0, parse(report));
+        assert_eq!(it.step().settings.restart.contains("pg--shadow-0"), !held);
+    }
+}
+
+#[test]
+fn a_held_shadow_without_a_node_keeps_its_volume() {
+    let mut it = Model::with_pools(&one_of_each());
+    it.edit(&json!({"failover": {"replaceAfter": "1m"}}));
+    it.annotate("replay-shadow", "hold");
+    it.break_pod("pg--shadow-0", without_node());
+    it.settle();
+    assert!(it.deleted_claims.is_empty());
+    it.assert_condition("Degraded", "True", "but its replay is held");
+    it.cluster.annotations_mut().clear();
+    it.step();
+    assert_eq!(it.deleted_claims, ["pgdata-pg--shadow-0"]);
+}
