@@ -53,7 +53,7 @@ fn a_dead_passive_member_is_reported_and_holds_up_nothing() {
         .iter_mut()
         .for_each(|member| member.pending_restart = Some(true));
     let restart = it.step().settings.restart;
-    assert_eq!(restart.into_iter().collect::<Vec<_>>(), ["pg--shadow-0", "pg-2"]);
+    assert_eq!(restart.into_iter().collect::<Vec<_>>(), ["pg--shadow-0", "pg-1"], "pg-2 leads now");
 }
 
 #[test]
