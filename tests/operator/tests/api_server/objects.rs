@@ -60,20 +60,36 @@ async fn assert_all_objects(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let (write, read) = services_of(cluster);
     assert_owners(world, cluster).await;
-    assert_services(world, &name, &write, &read).await;
+    assert_services(world, cluster, &write, &read).await;
     assert_secrets(world, cluster, &write).await;
     assert_rights(world, cluster, &write, &read).await;
     assert_stateful_set(world, cluster).await;
     let budget: PodDisruptionBudget = world.api().get(&names::disruption_budget(&name)).await.unwrap();
     let spec = budget.spec.unwrap();
     assert_eq!(spec.max_unavailable, Some(IntOrString::Int(1)));
-    assert_eq!(spec.selector.unwrap().match_labels.unwrap(), names::labels::pool_selector(&name, "default"));
+    let has_spares = cluster.spec.pools.iter().any(|pool| !pool.role.is_passive());
+    assert_eq!(spec.selector.unwrap().match_labels.unwrap(), member_labels(&name, has_spares));
     let settings = world.get(&world::CONFIG_MAP, &names::settings(&name)).await.unwrap();
     let settings = settings["data"][names::SETTINGS_KEY].as_str().unwrap();
     let settings = api::MemberSettings::from_json(settings).unwrap();
-    assert_eq!(settings.members.len(), usize::try_from(cluster.spec.instances).unwrap());
+    assert_eq!(settings.members.len(), pods_of(cluster).len());
     assert_eq!((settings.services.write, settings.services.read), (write, read));
     assert_eq!(settings.cluster.uid, cluster.uid().unwrap());
+}
+
+/// The labels that select the default pool, or several pools.
+fn member_labels(cluster: &str, several_pools: bool) -> BTreeMap<String, String> {
+    let mut labels = names::labels::pool_selector(cluster, names::DEFAULT_POOL);
+    labels.retain(|key, _| !several_pools || key != names::labels::POOL);
+    labels
+}
+
+/// The names of the pods of all pools.
+fn pods_of(cluster: &PostgresCluster) -> Vec<String> {
+    let name = cluster.name_any();
+    let pools = cluster.spec.pools.iter().map(|pool| (names::pool(&name, &pool.name), pool.instances));
+    let sets = pools.chain([(name.clone(), cluster.spec.instances)]);
+    sets.flat_map(|(set, count)| (0..count.unsigned_abs()).map(move |it| names::pod(&set, it))).collect()
 }
 
 fn services_of(cluster: &PostgresCluster) -> (String, String) {
@@ -83,12 +99,13 @@ fn services_of(cluster: &PostgresCluster) -> (String, String) {
 }
 
 /// The write and read Services must have no selector, and must use their EndpointSlice's port name (K1, K2).
-async fn assert_services(world: &OperatorWorld, name: &str, write: &str, read: &str) {
+async fn assert_services(world: &OperatorWorld, cluster: &PostgresCluster, write: &str, read: &str) {
+    let name = &cluster.name_any();
     let headless: Service = world.api().get(&names::headless_service(name)).await.unwrap();
     let headless = headless.spec.unwrap();
     assert_eq!(headless.cluster_ip.as_deref(), Some("None"));
     assert_eq!(headless.publish_not_ready_addresses, Some(true));
-    assert_eq!(headless.selector, Some(names::labels::pool_selector(name, "default")));
+    assert_eq!(headless.selector, Some(member_labels(name, !cluster.spec.pools.is_empty())));
     for service in [write, read] {
         let there: Service = world.api().get(service).await.unwrap();
         let spec = there.spec.unwrap();
@@ -163,10 +180,7 @@ async fn assert_rights(world: &OperatorWorld, cluster: &PostgresCluster, write: 
         named.entry(resource).or_default().extend(allowed);
     }
     let set = |names: &[String]| names.iter().cloned().collect::<BTreeSet<_>>();
-    let pods: Vec<String> = (0..u32::try_from(cluster.spec.instances).unwrap())
-        .map(|ordinal| names::pod(&name, ordinal))
-        .collect();
-    assert_eq!(named["pods"], set(&pods));
+    assert_eq!(named["pods"], set(&pods_of(cluster)));
     assert_eq!(named["leases"], set(&[names::lease(&name)]));
     assert_eq!(named["configmaps"], set(&[names::settings(&name)]));
     assert!(!named["secrets"].contains(&names::ca_secret(&name)), "the authority's key is not for members");
@@ -203,7 +217,7 @@ async fn assert_stateful_set(world: &OperatorWorld, cluster: &PostgresCluster) {
     assert_eq!(main.security_context.as_ref().unwrap().read_only_root_filesystem, Some(true));
     let claims: Vec<PersistentVolumeClaim> =
         world.calls.list(&world.namespace, &format!("{}={name}", names::labels::CLUSTER)).await.unwrap();
-    assert_eq!(claims.len(), usize::try_from(cluster.spec.instances).unwrap());
+    assert_eq!(claims.len(), pods_of(cluster).len());
     let identity = cluster.uid().unwrap();
     assert!(claims.iter().all(|claim| claim.labels()[names::labels::CLUSTER_UID] == identity));
 }
