@@ -30,8 +30,8 @@ pub(crate) struct Arguments {
     #[arg(value_enum)]
     layer: Option<Layer>,
     /// For `e2e`, `operator` and `postgres`: run only tests whose name contains one of these. For
-    /// `environments`: Kubernetes versions, such as 1.34. For `agent`: `full`, `proxy` or `backups`, then
-    /// parts of the names of its tests; or `suites`, then `pgx`, `asyncpg` or `psycopg2`.
+    /// `environments`: Kubernetes versions, such as 1.34. For `agent`: `full`, `proxy`, `backups` or `pools`,
+    /// then parts of the names of its tests; or `suites`, then `pgx`, `asyncpg` or `psycopg2`.
     names: Vec<String>,
     /// Run the long form: all scenarios of `e2e`; `postgres` and `agent` on every major version, with a crash
     /// after every step and the drivers' own suites; `operator` with a crash after every write.

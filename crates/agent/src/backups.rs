@@ -56,8 +56,10 @@ pub(crate) struct BackupContext {
 /// Spawns the archiving and backup tasks, if the pod has pgBackRest.
 pub(crate) fn start(context: &Arc<BackupContext>) {
     if context.archiving.is_installed() {
-        tokio::spawn(requests::serve(Arc::clone(context)));
-        tokio::spawn(standby::keep_serving(Arc::clone(context)));
+        if !context.config.is_passive() {
+            tokio::spawn(requests::serve(Arc::clone(context)));
+            tokio::spawn(standby::keep_serving(Arc::clone(context)));
+        }
         tokio::spawn(supervise_destinations(Arc::clone(context)));
     }
 }

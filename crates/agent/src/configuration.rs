@@ -5,3 +5,4 @@ pub(crate) mod cluster_config;
 pub(crate) mod hba_secret;
 pub(crate) mod object_changes;
 pub(crate) mod parameters;
+mod pool_settings;

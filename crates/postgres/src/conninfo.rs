@@ -34,6 +34,9 @@ pub struct UpstreamServer {
 pub enum ConnectionPurpose {
     /// Streaming replication. `synchronous_standby_names` lists the member by this application name.
     Stream,
+    /// The stream of a reporting member or a shadow. `synchronous_standby_names` never lists this application
+    /// name, so the member acknowledges no commit, even if its volume once had another role.
+    PassiveStream,
     /// Cloning with `pg_basebackup`, which reports flush positions as a standby does. It needs a different
     /// application name, or its reports would count as the member's acknowledgements (P14).
     Clone,
@@ -44,6 +47,7 @@ impl ConnectionPurpose {
     pub fn application_name(self, incarnation: Incarnation) -> String {
         match self {
             Self::Stream => ha::types::application_name(incarnation),
+            Self::PassiveStream => format!("s_{incarnation}"),
             Self::Clone => format!("c_{incarnation}"),
             Self::Rewind => format!("r_{incarnation}"),
         }
@@ -82,7 +86,7 @@ impl UpstreamServer {
         set("gssencmode", "disable");
         set("connect_timeout", "5");
         set("keepalives", "1");
-        if purpose == ConnectionPurpose::Stream {
+        if matches!(purpose, ConnectionPurpose::Stream | ConnectionPurpose::PassiveStream) {
             set("keepalives_idle", "2");
             set("keepalives_interval", "1");
             set("keepalives_count", "3");

@@ -17,6 +17,7 @@ mod dirty_pages;
 mod full_volumes;
 mod hba_secret;
 mod passwords;
+mod pools;
 mod proxy;
 mod slow;
 mod state;
@@ -31,6 +32,7 @@ fn main() -> std::process::ExitCode {
     match std::env::args().nth(1).as_deref() {
         Some("supervise" | "run" | "archive" | "fetch") => under_test::main(),
         Some("backups") => backups::main(),
+        Some("pools") => pools::main(),
         Some("dirty-pages") => dirty_pages::benchmark(),
         Some(mode @ ("proxy" | "with-proxy" | proxy::PROCESS)) => proxy::main(mode),
         Some("full") => full_volumes::main(),

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use api::PoolRole;
 use api::names::ports;
 use postgres::Layout;
 use rustix::process::{Pid, Signal, kill_process};
@@ -23,6 +24,7 @@ pub struct LocalMember {
     binaries: PathBuf,
     /// Whether the agent reports its steps (actions with an outside effect) to the test.
     watched: bool,
+    pool: Option<(String, PoolRole)>,
     supervisor: Mutex<Option<Child>>,
 }
 
@@ -37,7 +39,7 @@ impl LocalMember {
         let layout =
             Layout::new(directory.join("volume")).with_socket(directory.join("run"), ports::POSTGRES);
         let (name, root, binaries) = (name.to_owned(), root.to_owned(), binaries.to_owned());
-        Self { name, address, layout, root, directory, binaries, watched: true, supervisor: Mutex::default() }
+        Self { name, address, layout, root, directory, binaries, watched: true, pool: None, supervisor: Mutex::default() }
     }
 
     /// Turns off the reporting of steps, so that the agent runs as in production.
@@ -45,6 +47,11 @@ impl LocalMember {
     pub fn unwatched(mut self) -> Self {
         self.watched = false;
         self
+    }
+
+    /// Gives the pod the environment of a member of `pool`, from its next start on.
+    pub fn join_pool(&mut self, pool: &str, role: PoolRole) {
+        self.pool = Some((pool.to_owned(), role));
     }
 
     /// The directory that stands in for the pod's in-memory volume with certificates and keys.
@@ -61,6 +68,9 @@ impl LocalMember {
         let at = |port: u16| format!("{}:{port}", self.address);
         let log = File::options().create(true).append(true).open(self.directory.join("log")).unwrap();
         let steps = self.watched.then(|| (under_test::SOCKET, steps::socket(&self.root)));
+        let pool = self.pool.iter().flat_map(|(pool, role)| {
+            [("MATRIARCH_POOL", pool.as_str()), ("MATRIARCH_POOL_ROLE", role.as_str())]
+        });
         let child = Command::new(std::env::current_exe().unwrap())
             .arg("supervise")
             // `Self::processes` identifies the container's processes by this working directory.
@@ -87,6 +97,7 @@ impl LocalMember {
             .env("KUBECONFIG", self.directory.join("kubeconfig"))
             .env("MATRIARCH_DECISION_LOG", self.decisions())
             .envs(steps)
+            .envs(pool)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)

@@ -64,7 +64,7 @@ pub fn create_all(api: &FakeApiServer, major: u16, members: &BTreeMap<String, Ip
     put_settings(api, major, members, DEFAULT_SETTINGS);
 }
 
-fn put_pod(api: &FakeApiServer, name: &str, address: Ipv4Addr) {
+pub fn put_pod(api: &FakeApiServer, name: &str, address: Ipv4Addr) {
     api.put(
         "pods",
         json!({"apiVersion": "v1", "kind": "Pod",

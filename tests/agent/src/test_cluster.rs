@@ -5,15 +5,15 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use api::names;
+use api::{PoolRole, names};
 use api::settings::MemberSettings;
 use ha::Record;
 use postgres::Binaries;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api_server::{self, FakeApiServer};
 use crate::member::LocalMember;
-use crate::objects::{self, CLUSTER, TestSettings};
+use crate::objects::{self, CLUSTER, NAMESPACE, TestSettings};
 use crate::scratch::Scratch;
 use crate::state;
 use crate::steps::Steps;
@@ -53,6 +53,31 @@ impl TestCluster {
         let steps = Steps::listen(root.path(), api.clone());
         let writer = RowWriter::start(api.clone());
         Self { number, members, api, steps, writer, major, addresses, root }
+    }
+
+    /// Like [`Self::new`], with one more stopped member `pg--<pool>-0` for each pool. Change the settings of
+    /// such a cluster by [`Self::change_settings`], because [`Self::apply_settings`] removes the pools.
+    pub(crate) async fn with_pools(number: u8, binaries: &Binaries, pools: &[(&str, PoolRole)]) -> Self {
+        let mut cluster = Self::new(number, binaries).await;
+        for (host, (pool, role)) in (3..10).zip(pools) {
+            let (name, address) = (pool_member(pool), Ipv4Addr::new(127, 1, number, host));
+            objects::put_pod(&cluster.api, &name, address);
+            let api = cluster.api.at.to_string();
+            cluster.members.push(LocalMember::new(cluster.root(), &name, address, &api, binaries.directory()));
+            cluster.set_pool_role(pool, *role);
+        }
+        cluster
+    }
+
+    /// Gives the stopped member of `pool` this role. It keeps its volume, as when a pool is added again.
+    pub(crate) fn set_pool_role(&mut self, pool: &str, role: PoolRole) {
+        let name = pool_member(pool);
+        self.members.iter_mut().find(|it| it.name == name).unwrap().join_pool(pool, role);
+        let plan = json!({"pool": pool, "electable": !role.is_passive(), "servesReads": false,
+            "host": names::member_host(CLUSTER, NAMESPACE, &name)});
+        let delay_ms = (role == PoolRole::Delayed).then_some(3_600_000);
+        let settings = json!({"storageBytes": 1 << 30, "delayMs": delay_ms});
+        self.change_settings(&json!({"members": {name: plan}, "pools": {pool: settings}}));
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -135,6 +160,11 @@ impl TestCluster {
     pub(crate) fn apply_settings(&self, settings: TestSettings<'_>) {
         objects::put_settings(&self.api, self.major, &self.addresses, settings);
     }
+}
+
+/// The name of the only member of a pool.
+pub(crate) fn pool_member(pool: &str) -> String {
+    names::pod(&names::pool(CLUSTER, pool), 0)
 }
 
 pub(crate) fn postgres_binaries() -> Binaries {

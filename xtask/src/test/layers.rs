@@ -180,15 +180,15 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
 const AGENT_MAJOR: u8 = 17;
 
 /// Runs real supervisors, agents and PostgreSQL servers against a fake API server. The test program runs
-/// several times. The first run kills the agent between its steps, `full` fills up the volumes, and `proxy` and
-/// `backups` test those. `names` choose one of the named runs, followed by the tests in it.
+/// several times. The first run kills the agent between its steps, `full` fills up the volumes, and `proxy`,
+/// `backups` and `pools` test those. `names` choose one of the named runs, followed by the tests in it.
 pub(super) fn agent(all: bool, only: Option<u8>, names: &[String]) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen = |major| only.map_or(all || major == AGENT_MAJOR, |only| only == major);
-    let is_run = |name: &String| ["full", "proxy", "backups", "suites"].contains(&name.as_str());
+    let is_run = |name: &String| ["full", "proxy", "backups", "pools", "suites"].contains(&name.as_str());
     anyhow::ensure!(
         names.first().is_none_or(is_run),
-        "the first name must be full, proxy, backups or suites"
+        "the first name must be full, proxy, backups, pools or suites"
     );
     let program = workspace::program("matriarch-agent-tests", "dev")?;
     if let Some(("suites", suites)) = names.split_first().map(|(first, rest)| (first.as_str(), rest)) {
@@ -196,14 +196,14 @@ pub(super) fn agent(all: bool, only: Option<u8>, names: &[String]) -> Result<Cou
     }
     for servers in servers::ensure(chosen)? {
         println!("== PostgreSQL {}", servers.major);
-        for run in [None, Some("full"), Some("proxy"), Some("backups")] {
+        for run in [None, Some("full"), Some("proxy"), Some("backups"), Some("pools")] {
             if names.first().is_some_and(|name| run != Some(name)) {
                 continue;
             }
             let mut tests = servers.runner()?;
             tests.arg(program.get_program()).args(run).args(names.iter().skip(1));
             match run {
-                None | Some("proxy") if all => _ = tests.arg("--all"),
+                None | Some("proxy" | "pools") if all => _ = tests.arg("--all"),
                 Some("backups") => tests = super::backup::with_tools(tests)?,
                 _ => {}
             }

@@ -207,7 +207,11 @@ impl Context {
         protocol.listen_addresses.clone_from(&self.config.pg_listen);
         protocol.tls = Some(self.cluster_config.server_tls());
         protocol.names = if *names == Names::Unknown { Names::Placeholder } else { names.clone() };
-        protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
+        protocol.passive = self.config.is_passive();
+        // A passive member never leads, so it need not keep WAL for the archive.
+        if !protocol.passive {
+            protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
+        }
         protocol.floors = self.server.facts.get().floors;
         protocol.upstream = upstream.map(|upstream| self.upstream(upstream)).transpose()?;
         let mut hba = Hba::closed().with_gate(access);

@@ -101,6 +101,19 @@ impl AgentConfig {
         MemberName(self.pod_name.clone())
     }
 
+    /// Whether this is a reporting member or a shadow.
+    pub fn is_passive(&self) -> bool {
+        self.pool_role.is_some_and(api::PoolRole::is_passive)
+    }
+
+    /// The field of the spec that sets the size of this member's volume, for messages.
+    pub fn size_field(&self) -> String {
+        match &self.pool {
+            None => "spec.storage.size".to_owned(),
+            Some(pool) => format!("storage.size of the pool {pool} in spec.pools"),
+        }
+    }
+
     /// The host name of a member of this cluster. The member's certificates are valid for this name (K5).
     pub fn host_of(&self, member: &MemberName) -> String {
         api::names::member_host(&self.cluster, &self.namespace, &member.0)

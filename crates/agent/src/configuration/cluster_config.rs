@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use super::hba_secret::HbaSecretContents;
 use super::object_changes::ObjectChanges;
+use super::pool_settings::OwnPool;
 use crate::configuration::agent_config::AgentConfig;
 use crate::peers::Channel;
 use certificates::CertificateKind;
@@ -41,6 +42,7 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The newest usable configuration.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ClusterConfig {
+    /// The parameters and the size of the volume are those of this member's pool.
     pub(crate) settings: Option<Arc<MemberSettings>>,
     /// A digest of the roles and databases that the agent must manage. `None` if the cluster has none.
     pub(crate) databases: Option<String>,
@@ -74,6 +76,7 @@ pub(crate) struct ClusterConfig {
 pub(crate) struct ClusterConfigWatch {
     known: watch::Sender<ClusterConfig>,
     places: ConfigPaths,
+    pool: Option<OwnPool>,
 }
 
 #[derive(Debug, Clone)]
@@ -102,7 +105,7 @@ impl ClusterConfigWatch {
             std::fs::create_dir_all(directory)
                 .with_context(|| format!("making the directory {}", directory.display()))?;
         }
-        let watcher = Self { known: watch::Sender::new(ClusterConfig::default()), places };
+        let watcher = Self { known: watch::Sender::new(ClusterConfig::default()), places, pool: OwnPool::of(config) };
         watcher.load_copies(&channel).await;
         let (cluster, namespace) = (&config.cluster, &config.namespace);
         let name = names::settings(cluster);
@@ -178,7 +181,12 @@ impl ClusterConfigWatch {
 
     async fn store_settings(&self, text: &str, write_copy: bool) {
         let settings = match MemberSettings::from_json(text) {
-            Ok(settings) => Arc::new(settings),
+            Ok(mut settings) => {
+                if let Some(pool) = &self.pool {
+                    pool.apply_to(&mut settings);
+                }
+                Arc::new(settings)
+            }
             Err(error) => {
                 let why = format!("{:#}", anyhow::Error::from(error));
                 tracing::warn!(why, "new settings cannot be used, so the last ones stay");

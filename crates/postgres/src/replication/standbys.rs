@@ -6,6 +6,7 @@
 
 use ha::{Incarnation, Lsn};
 
+use crate::conninfo::ConnectionPurpose;
 use crate::session::{Session, SqlError, column, lsn_column};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,12 @@ impl WalsenderRow {
     pub fn member(&self) -> Option<Incarnation> {
         let member = member_of(&self.application_name)?;
         (self.role.as_deref() == Some(self.application_name.as_str())).then_some(member)
+    }
+
+    /// The reporting member or shadow to which this walsender belongs. It counts for no commit.
+    pub fn passive_member(&self) -> Option<Incarnation> {
+        let member = member_of(self.role.as_deref()?)?;
+        (self.application_name == ConnectionPurpose::PassiveStream.application_name(member)).then_some(member)
     }
 
     /// Whether the standby is streaming, as opposed to catching up or taking a base backup.
@@ -85,6 +92,12 @@ pub async fn end_walsenders(session: &Session) -> Result<usize, SqlError> {
     Ok(ended)
 }
 
+/// Terminates one walsender, and waits up to a second until it has released its slot.
+pub async fn end_walsender(session: &Session, walsender: &WalsenderRow) -> Result<(), SqlError> {
+    let end = "SELECT pg_terminate_backend($1, 1000)";
+    session.value::<bool>("end a walsender", end, &[&walsender.pid]).await.map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -116,5 +129,14 @@ mod tests {
         assert_eq!(members, [Some(Incarnation(0xAB)), None, None, None]);
         assert_eq!(member_of("M_00000000000000AB"), None);
         assert_eq!(member_of("m_ab"), None);
+    }
+
+    #[test]
+    fn a_passive_member_is_recognised_but_counts_as_no_member() {
+        let passive = walsender(Some(M), "s_00000000000000ab");
+        assert_eq!((passive.member(), passive.passive_member()), (None, Some(Incarnation(0xAB))));
+        for (role, name) in [(M, M), (M, "s_00000000000000ac"), ("someone", "s_00000000000000ab")] {
+            assert_eq!(walsender(Some(role), name).passive_member(), None);
+        }
     }
 }

@@ -63,6 +63,8 @@ pub struct Protocol {
     pub names: Names,
     /// Determines this member's `application_name` and the name of its slot on the `upstream` server.
     pub incarnation: Incarnation,
+    /// Whether this is a reporting member or a shadow, which acknowledges no commit and holds back no VACUUM.
+    pub passive: bool,
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<UpstreamServer>,
     pub archive: ArchiveMode,
@@ -88,6 +90,7 @@ impl Protocol {
             wal_level: WalLevel::Replica,
             names: Names::Placeholder,
             incarnation,
+            passive: false,
             upstream: None,
             archive: ArchiveMode::Off,
             floors: BTreeMap::new(),
@@ -176,7 +179,11 @@ impl Protocol {
         if crate::version_differences::stop_can_leave_standbys_behind(self.major) {
             lines.push(("wal_sender_shutdown_timeout", fixed("-1")));
         }
-        let stream = |u: &UpstreamServer| u.conninfo(self.incarnation, ConnectionPurpose::Stream, None);
+        if self.passive {
+            lines.push(("hot_standby_feedback", fixed("off")));
+        }
+        let purpose = if self.passive { ConnectionPurpose::PassiveStream } else { ConnectionPurpose::Stream };
+        let stream = |u: &UpstreamServer| u.conninfo(self.incarnation, purpose, None);
         lines.push(("primary_conninfo", self.upstream.as_ref().map(stream).unwrap_or_default()));
         let slot = self.upstream.as_ref().map(|_| ha::types::application_name(self.incarnation));
         lines.push(("primary_slot_name", slot.unwrap_or_default()));
@@ -252,12 +259,25 @@ mod tests {
         assert!(new.render().unwrap().contains("wal_sender_shutdown_timeout = '-1'"));
     }
 
-    #[test]
-    fn sealing_removes_only_the_upstream() {
+    fn following() -> Protocol {
         let tls = ClientTls { certificate: "/c".into(), key: "/k".into(), authority: "/a".into() };
         let upstream =
             UpstreamServer { address: "::1".parse().unwrap(), server_name: "pg-0".into(), port: 5432, tls };
-        let following = Protocol { upstream: Some(upstream), ..protocol() };
+        Protocol { upstream: Some(upstream), ..protocol() }
+    }
+
+    #[test]
+    fn a_passive_member_streams_through_its_slot_under_another_name_and_without_feedback() {
+        let file = Protocol { passive: true, ..following() }.render().unwrap();
+        assert!(file.contains("primary_slot_name = 'm_0000000000000001'"));
+        assert!(file.contains("user=''m_0000000000000001'' application_name=''s_0000000000000001''"));
+        assert!(file.contains("tcp_user_timeout=''5000''") && file.contains("hot_standby_feedback = 'off'"));
+        assert!(!following().render().unwrap().contains("hot_standby_feedback"));
+    }
+
+    #[test]
+    fn sealing_removes_only_the_upstream() {
+        let following = following();
         let file = following.render().unwrap();
         assert!(file.contains("primary_slot_name = 'm_0000000000000001'"));
         assert!(file.contains("application_name=''m_0000000000000001''"));

@@ -33,7 +33,7 @@ fn kept_directories() -> Vec<PathBuf> {
 }
 
 async fn load_copies(places: &ConfigPaths) -> ClusterConfig {
-    let watcher = ClusterConfigWatch { known: watch::Sender::default(), places: places.clone() };
+    let watcher = ClusterConfigWatch { known: watch::Sender::default(), places: places.clone(), pool: None };
     watcher.load_copies(&channel()).await;
     watcher.get()
 }
