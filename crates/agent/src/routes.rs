@@ -74,7 +74,7 @@ struct WrittenInEpoch {
     epoch: Epoch,
     /// When this leader first saw its gate open and `pgwrite` pointing at its pod.
     since: Instant,
-    labels: BTreeMap<String, (String, RoleLabel, Instant)>,
+    labels: BTreeMap<String, (String, Option<RoleLabel>, Instant)>,
     status: Option<api::PostgresClusterStatus>,
 }
 
@@ -98,7 +98,7 @@ enum CompletedCall {
         epoch: Epoch,
         pod: String,
         uid: String,
-        role: RoleLabel,
+        role: Option<RoleLabel>,
     },
     StoredFailover(Option<api::LastFailover>),
     Problems(ProblemsByMember),
@@ -290,20 +290,24 @@ impl RoutePublisher {
             return;
         }
         let label = pods.values().find_map(|pod| {
-            let role = if pod.uid == self.own_pod.pod_uid { RoleLabel::Master } else { RoleLabel::Replica };
-            let wrong = pod.role != Some(role) && !self.was_just_labelled(pod, role, now) && !pod.finished;
+            let role = if pod.uid == self.own_pod.pod_uid {
+                Some(RoleLabel::Master)
+            } else {
+                desired::peer_label(pod, wanted)
+            };
+            let wrong = pod.role != role && !self.was_just_labelled(pod, role, now) && !pod.finished;
             wrong.then(|| (pod.name.clone(), pod.uid.clone(), role))
         });
         // The leader's own label comes first, because users look for it.
         let own = pods
             .get(&self.own_pod.pod)
             .filter(|pod| pod.uid == self.own_pod.pod_uid && pod.role != Some(RoleLabel::Master))
-            .filter(|pod| !self.was_just_labelled(pod, RoleLabel::Master, now))
-            .map(|pod| (pod.name.clone(), pod.uid.clone(), RoleLabel::Master));
+            .filter(|pod| !self.was_just_labelled(pod, Some(RoleLabel::Master), now))
+            .map(|pod| (pod.name.clone(), pod.uid.clone(), Some(RoleLabel::Master)));
         if let Some((pod, uid, role)) = own.or(label) {
             let (calls, namespace) = (self.calls.clone(), self.own_pod.namespace.clone());
             self.spawn_call("label", async move {
-                set_role(&calls, &namespace, &pod, &uid, Some(role)).await?;
+                set_role(&calls, &namespace, &pod, &uid, role).await?;
                 Ok(CompletedCall::Label { epoch, pod, uid, role })
             });
             return;
@@ -394,7 +398,7 @@ impl RoutePublisher {
     }
 
     /// Whether `pod` got the label `role` so recently that the pod watch may not show it yet.
-    fn was_just_labelled(&self, pod: &PodFacts, role: RoleLabel, now: Instant) -> bool {
+    fn was_just_labelled(&self, pod: &PodFacts, role: Option<RoleLabel>, now: Instant) -> bool {
         self.written
             .labels
             .get(&pod.name)

@@ -10,7 +10,7 @@ pub mod postmaster;
 pub(crate) mod postmaster_watchdog;
 pub(crate) mod process_handle;
 mod rejecting_standby;
-mod server_facts;
+pub(crate) mod server_facts;
 mod session_pool;
 pub(crate) mod stopped_server;
 mod stopped_server_cache;

@@ -47,7 +47,7 @@ impl ConnectionPurpose {
     pub fn application_name(self, incarnation: Incarnation) -> String {
         match self {
             Self::Stream => ha::types::application_name(incarnation),
-            Self::PassiveStream => format!("s_{incarnation}"),
+            Self::PassiveStream => ha::types::passive_application_name(incarnation),
             Self::Clone => format!("c_{incarnation}"),
             Self::Rewind => format!("r_{incarnation}"),
         }

@@ -1,5 +1,6 @@
-//! The sending side of replication: slots, `synchronous_standby_names` and walsenders.
+//! Replication: slots, `synchronous_standby_names`, walsenders, and conflicts between replay and queries.
 
+pub mod conflicts;
 pub mod slots;
 pub mod standby_names;
 pub mod standbys;

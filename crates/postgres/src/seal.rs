@@ -27,6 +27,7 @@ use crate::procfs;
 use crate::promote::in_recovery;
 use crate::rejecting_standby::end_after;
 use crate::reload;
+use crate::replication::conflicts::{Suspects, end_blocking_sessions};
 use crate::replication_connection::{ReplicationConnection, ReplicationConnectionError};
 use crate::server::{has_processed_requests, postmaster_pid, signal};
 use crate::session::{Session, SqlError, column, lsn_column};
@@ -73,6 +74,7 @@ pub async fn stop_receiving(
     layout: &Layout,
     session: &Session,
     settings: &ServerSettings,
+    suspects: Suspects,
     timeout: Duration,
 ) -> Result<(), SealError> {
     let sealed = ServerSettings { protocol: settings.protocol.sealed(), ..settings.clone() };
@@ -110,7 +112,7 @@ pub async fn stop_receiving(
             }
         } else if patience.passed() {
             // A client session may be blocking the startup process with a recovery conflict.
-            end_sessions(session).await?;
+            end_blocking_sessions(session, suspects).await?;
         }
         deadline.sleep(Duration::from_millis(5)).await;
         found = list_processes(layout, session, cluster_name).await?;
@@ -172,6 +174,7 @@ pub async fn find_end_of_wal(
     connection: &mut ReplicationConnection,
     reader: &WalReader,
     cluster_name: &str,
+    suspects: Suspects,
     patience: Duration,
 ) -> Result<Position, SealError> {
     let began = Instant::now();
@@ -214,7 +217,7 @@ pub async fn find_end_of_wal(
             last = seen.replayed;
             end_sessions_at = Deadline::after(REACTION_TIME);
         } else if end_sessions_at.passed() {
-            end_sessions(session).await?;
+            end_blocking_sessions(session, suspects).await?;
             end_sessions_at = Deadline::after(REACTION_TIME);
         }
         // The startup process may sleep although there is unread WAL (P8). SIGHUP wakes it.
@@ -402,13 +405,4 @@ async fn list_processes(
 /// Sends SIGTERM. A SIGKILL would make PostgreSQL restart all its processes.
 fn terminate(processes: &[i32]) -> Result<(), SealError> {
     processes.iter().try_for_each(|pid| signal(*pid, Signal::TERM)).map_err(SealError::Processes)
-}
-
-/// Ends all client sessions except the agent's, because any of them may block replay.
-async fn end_sessions(session: &Session) -> Result<(), SealError> {
-    const QUERY: &str = "\
-SELECT pg_terminate_backend(pid) FROM pg_stat_activity
- WHERE backend_type = 'client backend' AND application_name <> 'matriarch'";
-    session.rows("end sessions that may block replay", QUERY, &[]).await?;
-    Ok(())
 }

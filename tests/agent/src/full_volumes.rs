@@ -5,16 +5,19 @@
 //! is allowed to mount file systems.
 
 use std::ffi::CStr;
+use std::io::Read as _;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
 use postgres::Session;
+use postgres::volume::VolumeSpace;
 use rustix::mount::{MountFlags, mount, mount_remount};
 
 use crate::crash_scenarios::remove_wal;
 use crate::objects::DEFAULT_SETTINGS;
+use crate::pools::{self, reporting};
 use crate::test_cluster::{TestCluster, postgres_binaries};
 
 /// The argument with which this program starts itself inside the namespaces.
@@ -33,9 +36,10 @@ const WIDE: &CStr = c"size=1g";
 /// Writes 230 MB.
 const WRITE_LARGE_TABLE: &str = "CREATE TABLE public.much (x text);
                     INSERT INTO public.much SELECT repeat('x', 1000) FROM generate_series(1, 200000)";
-/// Each of the two scenarios runs its cluster in its own loopback network, `127.1.<number>.0/24`.
+/// Each scenario runs its cluster in its own loopback network, `127.1.<number>.0/24`.
 const NETWORK: u8 = 250;
 const NARROW_NETWORK: u8 = 249;
+const REPORTING_NETWORK: u8 = 248;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Elections count as over after this long without a new epoch. Several failed starts fit into this time.
 const QUIET_TIME: Duration = Duration::from_secs(12);
@@ -50,6 +54,7 @@ pub(crate) fn main() -> ExitCode {
         .arg("--")
         .arg(std::env::current_exe().unwrap())
         .arg(INSIDE)
+        .args(std::env::args().skip(2))
         .status()
         .unwrap();
     let passed = status.success();
@@ -61,6 +66,16 @@ pub(crate) fn inside() -> ExitCode {
     let binaries = postgres_binaries();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
+        // `--all` adds the test of a reporting member, and `reporting` runs only that.
+        if let Some(word) = std::env::args().nth(2) {
+            let cluster = TestCluster::with_pools(REPORTING_NETWORK, &binaries, pools::REPORTING).await;
+            if !report_outcome(&cluster, blocked_replay(&cluster).await) {
+                return ExitCode::FAILURE;
+            }
+            if word == "reporting" {
+                return ExitCode::SUCCESS;
+            }
+        }
         let cluster = TestCluster::new(NETWORK, &binaries).await;
         if !report_outcome(&cluster, scenario(&cluster).await) {
             return ExitCode::FAILURE;
@@ -77,6 +92,18 @@ fn report_outcome(cluster: &TestCluster, outcome: anyhow::Result<()>) -> bool {
     println!("full volumes: FAILED: {error:#}");
     cluster.print_logs(false);
     false
+}
+
+async fn blocked_replay(cluster: &TestCluster) -> anyhow::Result<()> {
+    let volume = cluster.member(reporting::MEMBER).layout.volume();
+    mount("tmpfs", volume, "tmpfs", MOUNT_FLAGS, GROWN)?;
+    reporting::it_ends_queries_before_its_volume_is_full(cluster, || {
+        let space = VolumeSpace::of(volume)?;
+        let mut ballast = std::io::repeat(0).take(space.free - space.size / 12);
+        std::io::copy(&mut ballast, &mut std::fs::File::create(volume.join("ballast"))?)?;
+        Ok(())
+    })
+    .await
 }
 
 /// A standby has to be cloned again, and its volume cannot hold two copies. It must delete its old copy.

@@ -39,7 +39,17 @@ impl LocalMember {
         let layout =
             Layout::new(directory.join("volume")).with_socket(directory.join("run"), ports::POSTGRES);
         let (name, root, binaries) = (name.to_owned(), root.to_owned(), binaries.to_owned());
-        Self { name, address, layout, root, directory, binaries, watched: true, pool: None, supervisor: Mutex::default() }
+        Self {
+            name,
+            address,
+            layout,
+            root,
+            directory,
+            binaries,
+            watched: true,
+            pool: None,
+            supervisor: Mutex::default(),
+        }
     }
 
     /// Turns off the reporting of steps, so that the agent runs as in production.

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use api::{PoolRole, names};
 use api::settings::MemberSettings;
+use api::{PoolRole, names};
 use ha::Record;
 use postgres::Binaries;
 use serde_json::{Value, json};
@@ -63,7 +63,13 @@ impl TestCluster {
             let (name, address) = (pool_member(pool), Ipv4Addr::new(127, 1, number, host));
             objects::put_pod(&cluster.api, &name, address);
             let api = cluster.api.at.to_string();
-            cluster.members.push(LocalMember::new(cluster.root(), &name, address, &api, binaries.directory()));
+            cluster.members.push(LocalMember::new(
+                cluster.root(),
+                &name,
+                address,
+                &api,
+                binaries.directory(),
+            ));
             cluster.set_pool_role(pool, *role);
         }
         cluster

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use ha::Position;
 use postgres::command::waldump::WalReader;
+use postgres::replication::conflicts::Suspects::AllSessions;
 use postgres::replication_connection::ReplicationConnection;
 use postgres::seal::find_end_of_wal;
 use postgres::wal::SegmentSize;
@@ -189,7 +190,8 @@ impl RealServer {
         let segment = SegmentSize::new(1 << 20).context("a segment size")?;
         let reader = WalReader::new(&self.binaries, &self.layout.data(), segment);
         let mut connection = ReplicationConnection::new(&self.layout);
-        Ok(find_end_of_wal(&self.layout, &session, &mut connection, &reader, "", STEP_TIMEOUT).await?)
+        Ok(find_end_of_wal(&self.layout, &session, &mut connection, &reader, "", AllSessions, STEP_TIMEOUT)
+            .await?)
     }
 
     pub(crate) fn is_running(&mut self) -> bool {

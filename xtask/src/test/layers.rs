@@ -203,7 +203,7 @@ pub(super) fn agent(all: bool, only: Option<u8>, names: &[String]) -> Result<Cou
             let mut tests = servers.runner()?;
             tests.arg(program.get_program()).args(run).args(names.iter().skip(1));
             match run {
-                None | Some("proxy" | "pools") if all => _ = tests.arg("--all"),
+                None | Some("full" | "proxy" | "pools") if all => _ = tests.arg("--all"),
                 Some("backups") => tests = super::backup::with_tools(tests)?,
                 _ => {}
             }

@@ -11,7 +11,11 @@
 //! does not begin the shutdown checkpoint. Terminating the walsender lets the stop go on. But its standby
 //! then misses the checkpoint record, and cannot take over without it. So the agent terminates a walsender
 //! only if another standby keeps up (`crates/postgres/tests/servers/planned_stop.rs`).
+//!
+//! A passive member never takes over, and gets the last WAL from the next primary. So its walsender is
+//! terminated as soon as the stop begins.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use api::DurabilityMode;
@@ -49,6 +53,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 /// Pause between signals to a stuck walsender. The first signal only interrupts its current write.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for the walsender of a passive member, which must not delay the stop noticeably.
+const PASSIVE_SIGNAL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 struct WalsenderProcess {
@@ -64,6 +70,8 @@ struct WalsenderProcess {
 struct AwaitedProcesses {
     checkpointer: Option<ProcessHandle>,
     streams: Vec<WalsenderProcess>,
+    /// The walsenders of passive members. They are not in `streams`.
+    passive: Vec<ProcessHandle>,
 }
 
 pub(crate) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::Result<()> {
@@ -102,7 +110,8 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
             StopOutcome::NotRunning => "it did not run",
             StopOutcome::Ended(_) => "by itself",
         },
-        how = end_early(context, awaited) => how?,
+        how = end_early(context, awaited.as_ref()) => how?,
+        never = end_passive_walsenders(awaited.as_ref()) => match never {},
     };
     let millis = |to: Instant, from: Instant| u64::try_from(to.since(from).as_millis()).unwrap_or(u64::MAX);
     let (prepared_millis, stop_millis) = (millis(asked, began), millis(clock::now(), asked));
@@ -135,8 +144,11 @@ async fn find_awaited_processes(session: &Session) -> anyhow::Result<Option<Awai
     let written = flush_position(session).await?;
     let since = clock::now();
     // A streaming walsender may have no `sent` position. It is then neither stuck nor keeping up (P14).
-    let is_stuck =
-        |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at < written);
+    let is_stuck = |sender: &WalsenderRow| {
+        sender.is_streaming()
+            && sender.sent.is_some_and(|at| at < written)
+            && sender.passive_member().is_none()
+    };
     let keeps_up =
         |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at >= written);
     let mut senders = walsenders(session).await?;
@@ -148,9 +160,22 @@ async fn find_awaited_processes(session: &Session) -> anyhow::Result<Option<Awai
         let (stuck, can_take_over) = (is_stuck(sender), keeps_up(sender) && sender.member().is_some());
         Some(WalsenderProcess { process: ProcessHandle::open(sender.pid)?, stuck, can_take_over })
     };
-    let streams = senders.iter().filter_map(stream).collect();
+    let (passive, others): (Vec<_>, Vec<_>) = senders.iter().partition(|it| it.passive_member().is_some());
+    let streams = others.into_iter().filter_map(stream).collect();
+    let passive = passive.iter().filter_map(|sender| ProcessHandle::open(sender.pid)).collect();
     let checkpointer = ProcessHandle::open(checkpointer_pid(session).await?);
-    Ok(Some(AwaitedProcesses { checkpointer, streams }))
+    Ok(Some(AwaitedProcesses { checkpointer, streams, passive }))
+}
+
+async fn end_passive_walsenders(awaited: Option<&AwaitedProcesses>) -> Infallible {
+    let walsenders = awaited.map_or(&[][..], |awaited| &awaited.passive);
+    walsenders.iter().for_each(ProcessHandle::terminate);
+    for walsender in walsenders {
+        while tokio::time::timeout(PASSIVE_SIGNAL_INTERVAL, walsender.wait_for_end()).await.is_err() {
+            walsender.terminate();
+        }
+    }
+    std::future::pending().await
 }
 
 /// Kills the server once the shutdown checkpoint is durable and the responsive standbys have received it.
@@ -159,27 +184,27 @@ async fn find_awaited_processes(session: &Session) -> anyhow::Result<Option<Awai
 ///
 /// Never resolves in asynchronous mode, because the kill would lose commits that no standby has received. In
 /// that mode, only `wait_for_stop_timeout` cuts the stop short.
-async fn end_early(context: &Context, awaited: Option<AwaitedProcesses>) -> anyhow::Result<&'static str> {
+async fn end_early(context: &Context, awaited: Option<&AwaitedProcesses>) -> anyhow::Result<&'static str> {
     let is_async = context.settings()?.durability.mode == DurabilityMode::Async;
-    let Some(AwaitedProcesses { checkpointer, streams }) =
+    let Some(AwaitedProcesses { checkpointer, streams, .. }) =
         awaited.filter(|awaited| !awaited.streams.is_empty() && !is_async)
     else {
         return std::future::pending().await;
     };
     let mut how = "the standbys have the last record";
-    if tokio::time::timeout(SLOW_STOP_AFTER, wait_for_walsenders(&streams)).await.is_err() {
+    if tokio::time::timeout(SLOW_STOP_AFTER, wait_for_walsenders(streams)).await.is_err() {
         tokio::select! {
             () = wait_for_shutdown_checkpoint(context) => {}
-            () = end_stuck_walsenders(&streams) => {}
+            () = end_stuck_walsenders(streams) => {}
         }
-        if tokio::time::timeout(LAST_FLUSH_TIMEOUT, wait_for_walsenders(&streams)).await.is_err() {
+        if tokio::time::timeout(LAST_FLUSH_TIMEOUT, wait_for_walsenders(streams)).await.is_err() {
             how = "a standby did not take the last record in time";
         }
     }
     // The checkpointer's exit proves that the checkpoint is written. Up to PostgreSQL 17, the checkpointer
     // exits before the walsenders. From 18 on it waits for them, so a frozen standby keeps it running. If the
     // checkpointer does not exit in time, poll the control file instead.
-    let written = match &checkpointer {
+    let written = match checkpointer {
         Some(checkpointer) => {
             tokio::time::timeout(CHECKPOINTER_EXIT_TIMEOUT, checkpointer.wait_for_end()).await.is_ok()
         }

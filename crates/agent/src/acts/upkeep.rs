@@ -6,6 +6,7 @@
 
 mod configure;
 pub(crate) mod inspect;
+mod passive_replay;
 pub(crate) mod passwords;
 mod removed_members;
 mod replication_slots;
@@ -27,6 +28,8 @@ const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The minimum time between two attempts to apply passwords.
 const PASSWORDS_INTERVAL: Duration = Duration::from_secs(5);
 const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
+const BLOCKED_REPLAY_INTERVAL: Duration = Duration::from_millis(500);
+const PAUSED_REPLAY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When each regular task was last started.
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,6 +42,8 @@ pub(crate) struct UpkeepTimes {
     databases: Option<Instant>,
     /// The `u64` identifies the run of PostgreSQL.
     checkpoint: Option<(u64, Instant)>,
+    /// When the next task for a blocked or paused replay may start.
+    replay_due: Instant,
 }
 
 impl UpkeepTimes {
@@ -49,6 +54,8 @@ impl UpkeepTimes {
             Upkeep::Inspect => self.inspected = now,
             Upkeep::Passwords => self.passwords = Some(now),
             Upkeep::Databases => self.databases = Some(now),
+            Upkeep::BlockedReplay => self.replay_due = now.after(BLOCKED_REPLAY_INTERVAL),
+            Upkeep::PausedReplay => self.replay_due = now.after(PAUSED_REPLAY_INTERVAL),
             _ => {}
         }
     }
@@ -64,8 +71,13 @@ pub(crate) enum Upkeep {
     Checkpoint,
     /// Apply the passwords in the Secrets, after a Secret has changed or PostgreSQL has started.
     Passwords,
-    /// Restart PostgreSQL at the operator's request, to apply parameters that need a restart.
+    /// Restart PostgreSQL to apply parameters that need a restart: at the operator's request, or because a
+    /// passive member cannot replay without them.
     Restart,
+    /// End the queries that block the replay of a reporting member.
+    BlockedReplay,
+    /// Find out why the replay of a passive member is paused.
+    PausedReplay,
     /// Maintain the other members' replication slots.
     Slots,
     /// Open a standby's gate for readers. A former leader waits until `pgwrite` stops sending it writers.
@@ -86,6 +98,8 @@ impl Upkeep {
             Self::Checkpoint => "first-checkpoint",
             Self::Passwords => "passwords",
             Self::Restart => "restart",
+            Self::BlockedReplay => "unblock-replay",
+            Self::PausedReplay => "check-pause",
             Self::Slots => "slots",
             Self::Readers => "admit-readers",
             Self::Succession => "succession",
@@ -102,6 +116,8 @@ impl Upkeep {
             Self::Checkpoint => "the first checkpoint after the promotion",
             Self::Passwords => "applying the passwords",
             Self::Restart => "restarting PostgreSQL",
+            Self::BlockedReplay => "ending the queries that block replay",
+            Self::PausedReplay => "checking why replay is paused",
             Self::Slots => "maintaining the replication slots",
             Self::Readers => "admitting read-only clients",
             Self::Succession => "disconnecting clients before a switchover",
@@ -195,8 +211,11 @@ fn urgent_upkeep(
         return Some(Upkeep::Configure);
     }
     // Only one member may restart at a time. The operator requests restarts, but its information may be out
-    // of date. So check here that all peers are serving.
-    let others_serve = wanted.members.keys().filter(|name| **name != view.member.name.0).all(|name| {
+    // of date. So check here that all peers are serving. No commit depends on a passive member, so it neither
+    // waits nor is waited for.
+    let mut others =
+        wanted.members.iter().filter(|(name, plan)| plan.electable && **name != view.member.name.0);
+    let others_serve = others.all(|(name, _)| {
         view.peers.get(&MemberName(name.clone())).is_some_and(|peer| {
             matches!(peer.announcement.condition, Condition::Standby | Condition::Leading)
         })
@@ -204,7 +223,7 @@ fn urgent_upkeep(
     let restart_due = !wanted.paused
         && wanted.restart.contains(&view.member.name.0)
         && !state.pending_restart.is_empty()
-        && others_serve;
+        && (others_serve || view.role.is_passive());
     let checkpoint_started = times
         .checkpoint
         .is_some_and(|(run, at)| run == facts.run && now.since(at) < CHECKPOINT_RETRY_INTERVAL);
@@ -226,6 +245,12 @@ fn urgent_upkeep(
             let tried = times.passwords.is_some_and(|at| now.since(at) < PASSWORDS_INTERVAL);
             slots.or((changed && !tried).then_some(Upkeep::Passwords))
         }
+        Postgres::Standby(_) if view.role.is_passive() && (restart_due || facts.is_below_floors) => {
+            Some(Upkeep::Restart)
+        }
+        Postgres::Standby(standby) if view.role.is_passive() => {
+            passive_replay::needed_task(context, view, standby).filter(|_| now >= times.replay_due).or(slots)
+        }
         Postgres::Standby(standby) if standby.streaming => restart_due.then_some(Upkeep::Restart).or(slots),
         _ => None,
     }
@@ -243,6 +268,8 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
         Upkeep::Passwords => passwords::apply_secrets(context).await,
         // The next decision starts PostgreSQL again, in the role that the record assigns.
         Upkeep::Restart => stop::stop_postgres(context, StopMode::Fast).await,
+        Upkeep::BlockedReplay => passive_replay::end_blocking_queries(context).await,
+        Upkeep::PausedReplay => passive_replay::check_pause(context).await,
         Upkeep::Slots => replication_slots::maintain(context).await,
         Upkeep::Readers => gate::open_to_readers(context).await,
         Upkeep::Succession => gate::close_for_switchover(context).await,

@@ -16,7 +16,7 @@ use super::repository;
 use crate::backups::BackupContext;
 use crate::clock;
 use crate::configuration::cluster_config::ClusterConfig;
-use crate::peers::peer_presence::is_present;
+use crate::peers::peer_presence::may_succeed;
 
 /// Key of a pgBackRest annotation on a backup. The value is the name of the standby whose files were read.
 pub(super) const STANDBY_ANNOTATION: &str = "standby";
@@ -59,7 +59,7 @@ async fn serve(context: &BackupContext) -> anyhow::Result<()> {
 }
 
 /// Chooses the streaming standby whose name sorts last. Skips a standby if an earlier backup has found damage
-/// in its files. Returns `None` unless the spec prefers backups from a standby.
+/// in its files, and every passive member. Returns `None` unless the spec prefers backups from a standby.
 pub(super) fn choose_standby(context: &BackupContext, earlier: &[StoredBackup]) -> Option<MemberName> {
     let mut streaming = context.channel.heard().into_iter().filter(|(name, peer)| {
         let is_damaged =
@@ -67,7 +67,7 @@ pub(super) fn choose_standby(context: &BackupContext, earlier: &[StoredBackup]) 
         let announced = &peer.announcement;
         let follows = announced.condition == Condition::Standby
             && announced.streams_from == Some(context.protocol.member());
-        follows && !is_damaged && !announced.terminating && is_present(peer, clock::now())
+        follows && !is_damaged && may_succeed(peer, clock::now())
     });
     streaming.next_back().map(|(name, _)| name).filter(|_| prefers_standby(&context.cluster_config.get()))
 }

@@ -105,7 +105,8 @@ impl ClusterConfigWatch {
             std::fs::create_dir_all(directory)
                 .with_context(|| format!("making the directory {}", directory.display()))?;
         }
-        let watcher = Self { known: watch::Sender::new(ClusterConfig::default()), places, pool: OwnPool::of(config) };
+        let watcher =
+            Self { known: watch::Sender::new(ClusterConfig::default()), places, pool: OwnPool::of(config) };
         watcher.load_copies(&channel).await;
         let (cluster, namespace) = (&config.cluster, &config.namespace);
         let name = names::settings(cluster);

@@ -25,7 +25,7 @@ impl Driver {
         let host = foreign_name.unwrap_or_else(|| self.context.config.host_of(&view.member.name));
         self.context.proxies.publish(wanted, view, host, self.member_pods.addresses().into_values());
         let findings = self.context.findings.get();
-        self.reporter.show_decision(view, decision);
+        self.reporter.show_decision(view, decision, self.context.server.facts.get().replay);
         self.reporter.show_member(
             &findings,
             self.context.act_progress.text(),

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::acts::checkpoint_before_stop::{write_paced, write_until_short};
 use crate::acts::context::Context;
-use crate::peers::peer_presence::is_present;
+use crate::peers::peer_presence::may_succeed;
 
 /// This part of a pod's grace period is kept for the stop. A quarter of the rest may be spent on pacing.
 const STOP_RESERVE: Duration = Duration::from_secs(60);
@@ -106,10 +106,10 @@ impl SwitchoverCheckpoints {
         if !view.terminating {
             return true;
         }
-        let has_successor = view.peers.values().any(|peer| {
-            let announced = &peer.announcement;
-            announced.condition == Condition::Standby && !announced.terminating && is_present(peer, now)
-        });
+        let has_successor = view
+            .peers
+            .values()
+            .any(|peer| peer.announcement.condition == Condition::Standby && may_succeed(peer, now));
         let allowed = grace_period.map_or(POD_WATCH_LAG, |period| period.saturating_sub(STOP_RESERVE) / 4);
         has_successor && self.running_at.is_some_and(|at| now.since(at) < allowed)
     }
@@ -230,6 +230,11 @@ mod tests {
             view.peers.values_mut().for_each(|peer| peer.announcement.terminating = true);
         };
         assert!(hurries(true, Some(1800), 0, all_stop));
+        let only_passive = |view: &mut View| {
+            view.terminating = true;
+            view.peers.values_mut().for_each(|peer| peer.announcement.passive = true);
+        };
+        assert!(hurries(true, Some(1800), 0, only_passive));
     }
 
     #[tokio::test(start_paused = true)]

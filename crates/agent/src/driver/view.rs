@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use api::{DurabilityMode, MemberSettings, WhenShort};
-use ha::{MemberName, Postgres, Route, Settings, View};
+use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
+use ha::{MemberName, Postgres, Role, Route, Settings, View};
 
 use crate::acts::context::Context;
 
@@ -44,7 +44,11 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
         promotion_moved_at: context.act_progress.advanced_at().filter(|_| loop_state.promoting),
         rewound_wal_end: context.server.facts.get().rewound_wal_end,
         checkpoints_pending: loop_state.checkpoints_pending,
-        role: ha::Role::Regular,
+        role: match context.config.pool_role {
+            None | Some(PoolRole::Spare) => Role::Regular,
+            Some(PoolRole::Reporting) => Role::Reporting,
+            Some(PoolRole::Delayed) => Role::Shadow,
+        },
         spool: None,
         held: false,
     }

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::{LastFailover, MemberRole, MemberSettings, MemberStatus, PostgresCluster, PostgresClusterStatus};
-use ha::{Announcement, Instant, MemberName, View};
+use ha::{Announcement, Instant, MemberName, Peer, View};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::{PartialObjectMeta, PartialObjectMetaExt as _};
 use kubernetes::pods::PodFacts;
 use kubernetes::{Calls, FieldManager};
 
 use crate::peers::MemberNotes;
+use crate::peers::peer_presence::is_present;
 use crate::routes::desired::ServingLeader;
 use crate::routes::own_pod::PodIdentity;
 
@@ -33,9 +34,11 @@ pub(crate) fn leader_status(
 ) -> PostgresClusterStatus {
     let number = |n: u64| i64::try_from(n).ok();
     let is_switchover_requested = view.settings.switchover_in(leading.record.epoch).is_some();
-    let members = wanted
-        .members
-        .iter()
+    // Pods of pools sort before those of the default pool, which users look for first.
+    let mut plans: Vec<_> = wanted.members.iter().collect();
+    plans.sort_by_key(|(_, plan)| plan.pool != api::names::DEFAULT_POOL);
+    let members = plans
+        .into_iter()
         .map(|(name, plan)| {
             let own = *name == view.member.name.0;
             let member = MemberName(name.clone());
@@ -43,16 +46,13 @@ pub(crate) fn leader_status(
             let peer = if own { Some(announced) } else { heard };
             let findings = notes.get(&member);
             let is_heard = own || heard_lately(view, &member, now);
-            let streaming = peer.map(|peer| {
-                let sender = leading.primary.walsenders.get(&peer.member.incarnation);
-                sender.is_some_and(|sender| sender.streaming)
-            });
+            let streaming = view.peers.get(&member).map(|peer| is_streaming(leading, view, peer, now));
             MemberStatus {
                 name: name.clone(),
                 pool: Some(plan.pool.clone()),
                 role: Some(if own { MemberRole::Master } else { MemberRole::Replica }),
                 timeline: peer.and_then(|peer| peer.timeline).map(|timeline| i64::from(timeline.0)),
-                streaming: if own { None } else { streaming },
+                streaming,
                 sealed_below: peer.and_then(|peer| number(peer.sealed_below.0)),
                 version: peer.and_then(|peer| peer.version.clone()),
                 pending_restart: peer.and_then(|peer| peer.pending_restart),
@@ -102,6 +102,15 @@ pub(crate) fn leader_status(
         last_failover,
         ..PostgresClusterStatus::default()
     }
+}
+
+/// The protocol ignores the walsender of a passive member, so that member's own word counts.
+fn is_streaming(leading: &ServingLeader<'_>, view: &View, peer: &Peer, now: Instant) -> bool {
+    let announced = &peer.announcement;
+    if announced.passive {
+        return announced.streams_from.as_ref() == Some(&view.member) && is_present(peer, now);
+    }
+    leading.primary.walsenders.get(&announced.member.incarnation).is_some_and(|sender| sender.streaming)
 }
 
 /// Why PostgreSQL refuses this member's parameters, truncated to the schema's limit.

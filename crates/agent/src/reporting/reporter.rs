@@ -13,6 +13,7 @@ use super::member_problem::{Failing, LastingProblem, Symptoms};
 use crate::acts::act_slot::EndedAct;
 use crate::backups::archive_state::Archiving;
 use crate::peers::MemberNotes;
+use crate::server::server_facts::ReplayState;
 
 pub(crate) struct Reporter {
     status: StatusHandle,
@@ -45,7 +46,8 @@ impl Reporter {
         }
     }
 
-    pub(crate) fn show_decision(&mut self, view: &View, decision: &Decision) {
+    pub(crate) fn show_decision(&mut self, view: &View, decision: &Decision, replay: ReplayState) {
+        self.status.set_replay_blocked(replay == ReplayState::Blocked);
         self.status.publish(view, decision);
         self.reported_events.log_changed_decision(decision);
     }

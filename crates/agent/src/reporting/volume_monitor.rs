@@ -55,7 +55,7 @@ async fn update_warning(
     let usage = usage.inspect_err(|error| {
         tracing::warn!(error = telemetry::report(error), "the usage of the volume could not be measured");
     });
-    let text = warning(space, usage.ok());
+    let text = warning(space, usage.ok(), &server.size_field());
     findings.update(|findings| findings.volume = Some(text));
     Some(space.free)
 }
@@ -68,7 +68,7 @@ fn is_short(space: VolumeSpace, reserve: u64, warned: bool) -> bool {
     space.free < if warned { least.saturating_add(least / 4) } else { least }
 }
 
-fn warning(space: VolumeSpace, usage: Option<VolumeUsage>) -> String {
+fn warning(space: VolumeSpace, usage: Option<VolumeUsage>, size_field: &str) -> String {
     let mut text = format!("{} of the volume's {} are left", Bytes(space.free), Bytes(space.size));
     if let Some(usage) = usage {
         let _ = write!(text, "; data takes {}, WAL {}", Bytes(usage.data), Bytes(usage.wal));
@@ -76,7 +76,7 @@ fn warning(space: VolumeSpace, usage: Option<VolumeUsage>) -> String {
             let _ = write!(text, ", and diverged WAL that is kept for you {}", Bytes(usage.diverged));
         }
     }
-    text + ". Raise spec.storage.size: PostgreSQL stops when its volume is full"
+    format!("{text}. Raise {size_field}: PostgreSQL stops when its volume is full")
 }
 
 struct Bytes(u64);
@@ -110,11 +110,11 @@ mod tests {
         let space = VolumeSpace { size: GIB, free: 80 * MIB };
         let usage = VolumeUsage { data: 700 * MIB, wal: 200 * MIB, diverged: 0 };
         assert_eq!(
-            warning(space, Some(usage)),
+            warning(space, Some(usage), "spec.storage.size"),
             "80 MiB of the volume's 1024 MiB are left; data takes 700 MiB, WAL 200 MiB. \
              Raise spec.storage.size: PostgreSQL stops when its volume is full"
         );
-        let kept = warning(space, Some(VolumeUsage { diverged: 44 * MIB, ..usage }));
+        let kept = warning(space, Some(VolumeUsage { diverged: 44 * MIB, ..usage }), "it");
         assert!(kept.contains("WAL 200 MiB, and diverged WAL that is kept for you 44 MiB. Raise"), "{kept}");
     }
 }

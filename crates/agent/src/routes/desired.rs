@@ -7,6 +7,7 @@ use api::names::{labels, ports};
 use ha::{Condition, Epoch, Gate, Instant, MemberName, Postgres, Primary, Record, RecordView, View};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, SliceRoute};
+use kubernetes::labels::RoleLabel;
 use kubernetes::pods::PodFacts;
 
 use crate::peers::peer_presence::is_present;
@@ -132,6 +133,19 @@ pub(crate) fn readers(
     readers
 }
 
+/// The label `role` that the leader gives to another member's pod. A shadow gets none, so that no selector
+/// for replicas finds its old data.
+pub(crate) fn peer_label(pod: &PodFacts, wanted: &MemberSettings) -> Option<RoleLabel> {
+    let Some(plan) = wanted.member(&pod.name).filter(|plan| !plan.electable) else {
+        return Some(RoleLabel::Replica);
+    };
+    match wanted.pools.get(&plan.pool) {
+        Some(pool) => pool.delay_ms.is_none().then_some(RoleLabel::Replica),
+        // The pool is being removed, and may be one of shadows.
+        None => pod.role.filter(|role| *role == RoleLabel::Replica),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use ha::{Incarnation, Lsn, Walsender};
@@ -216,6 +230,21 @@ mod tests {
 
     fn peer_1(seen: &mut ReaderInputs) -> &mut ha::Peer {
         seen.view.peers.get_mut(&MemberName("pg-1".into())).unwrap()
+    }
+
+    #[test]
+    fn every_peer_but_a_shadow_is_labelled_as_a_replica() {
+        let wanted = fixtures::settings(
+            r#", "pools": {"reports": {}, "shadow": {"delayMs": 60000}}, "members": {
+                "pg-0": {"host": ""},
+                "pg-1": {"host": "", "pool": "reports", "electable": false},
+                "pg-2": {"host": "", "pool": "shadow", "electable": false},
+                "pg-3": {"host": "", "pool": "removed", "electable": false}}"#,
+        );
+        let labels = |role| [0, 1, 2, 3].map(|n| peer_label(&PodFacts { role, ..pod(n).1 }, &wanted));
+        let replica = Some(RoleLabel::Replica);
+        assert_eq!(labels(None), [replica, replica, None, None]);
+        assert_eq!(labels(replica), [replica, replica, None, replica]);
     }
 
     #[test]

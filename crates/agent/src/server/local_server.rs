@@ -130,9 +130,23 @@ impl LocalServer {
     /// Returns the default WAL limits. `None` until the volume size and the segment size are known.
     pub(crate) fn retention(&self) -> Option<postgres::settings::WalRetention> {
         let volume = self.volume.sizes()?;
-        let asked_for = self.cluster_config.settings().ok().and_then(|settings| settings.storage_bytes);
-        let size = asked_for.map_or(volume.size, |asked_for| asked_for.min(volume.size));
+        let size = self.usable_size(volume.size);
         Some(postgres::settings::WalRetention::of_volume(size, volume.room, *self.known_segment_size.get()?))
+    }
+
+    /// Whether less than a tenth of the volume is left. False while that is unknown.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.volume.space().is_some_and(|space| space.free < self.usable_size(space.size) / 10)
+    }
+
+    /// A volume that is a plain directory measures as large as the whole disk.
+    fn usable_size(&self, measured: u64) -> u64 {
+        let asked_for = self.cluster_config.settings().ok().and_then(|settings| settings.storage_bytes);
+        asked_for.map_or(measured, |asked_for| asked_for.min(measured))
+    }
+
+    pub(crate) fn size_field(&self) -> String {
+        self.config.size_field()
     }
 }
 

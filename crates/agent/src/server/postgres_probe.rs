@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ha::{Gate, Incarnation, Instant, Lsn, Postgres, Standby, Walsender};
 use postgres::promote::{fence_xid, write_first_record};
+use postgres::replication::conflicts::is_replay_blocked;
 use postgres::server::{Observation, ObservedPrimary, ObservedStandby, Prober};
 use postgres::wal_files;
 use tokio::sync::watch;
@@ -20,6 +21,7 @@ use crate::server::planted_history::forget_planted_history;
 use crate::server::postmaster::PostmasterState;
 use crate::server::process_handle::ProcessHandle;
 use crate::server::rejecting_standby::RejectingStandby;
+use crate::server::server_facts::ReplayState;
 use crate::server::stopped_server;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -182,6 +184,14 @@ async fn probe_running_server(
         Observation::Unknown { why } => Postgres::Unknown { why },
         Observation::Standby(seen) => {
             rejecting.forget();
+            match replay_state(server, prober, &seen).await {
+                Ok(replay) => server.facts.update(|facts| {
+                    if facts.run == run {
+                        facts.replay = replay;
+                    }
+                }),
+                Err(error) => return Postgres::Unknown { why: format!("{error:#}") },
+            }
             Postgres::Standby(standby(server, &seen))
         }
         Observation::Primary(seen) => {
@@ -202,6 +212,21 @@ async fn probe_running_server(
             Postgres::Primary(Box::new(ha::Primary { wal_begins, ..primary(server, &seen) }))
         }
     }
+}
+
+async fn replay_state(
+    server: &LocalServer,
+    prober: &mut Prober,
+    seen: &ObservedStandby,
+) -> anyhow::Result<ReplayState> {
+    let is_reporting = server.config.pool_role == Some(api::PoolRole::Reporting);
+    Ok(if is_reporting && is_replay_blocked(prober.session(PROBE_TIMEOUT).await?).await? {
+        ReplayState::Blocked
+    } else if seen.paused {
+        ReplayState::Paused
+    } else {
+        ReplayState::Running
+    })
 }
 
 impl OldestWal {

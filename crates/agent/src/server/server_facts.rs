@@ -12,6 +12,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use ha::{Gate, Incarnation, Lsn, Names, Position, Upstream};
 use postgres::settings::GateState;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplayState {
+    Running,
+    /// A user has paused replay, or PostgreSQL has, because a parameter is lower than on the primary (P19).
+    Paused,
+    /// Replay waits for a query. Only a reporting member looks for this state.
+    Blocked,
+}
+
 /// Facts about one run of PostgreSQL, from its start to its end.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -53,6 +62,10 @@ pub(crate) struct ServerFacts {
     /// The minimum values of parameters such as `max_connections`. A standby must not set these parameters
     /// lower than its primary does (P19).
     pub(crate) floors: BTreeMap<String, u64>,
+    /// The state of this standby's replay at the last probe.
+    pub(crate) replay: ReplayState,
+    /// Replay cannot go on until PostgreSQL restarts with higher values of such parameters.
+    pub(crate) is_below_floors: bool,
 }
 
 impl ServerFacts {
@@ -79,6 +92,8 @@ impl ServerFacts {
             idle_slots: BTreeSet::new(),
             cleaned_up_for: None,
             floors: BTreeMap::new(),
+            replay: ReplayState::Running,
+            is_below_floors: false,
         }
     }
 }

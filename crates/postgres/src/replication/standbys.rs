@@ -6,7 +6,6 @@
 
 use ha::{Incarnation, Lsn};
 
-use crate::conninfo::ConnectionPurpose;
 use crate::session::{Session, SqlError, column, lsn_column};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +36,7 @@ impl WalsenderRow {
     /// The reporting member or shadow to which this walsender belongs. It counts for no commit.
     pub fn passive_member(&self) -> Option<Incarnation> {
         let member = member_of(self.role.as_deref()?)?;
-        (self.application_name == ConnectionPurpose::PassiveStream.application_name(member)).then_some(member)
+        (self.application_name == ha::types::passive_application_name(member)).then_some(member)
     }
 
     /// Whether the standby is streaming, as opposed to catching up or taking a base backup.

@@ -11,6 +11,7 @@ use std::task::Poll;
 use ha::{Lsn, Names, Position, Timeline};
 use postgres::command::rewind::{RewindError, is_dirty, rewind};
 use postgres::durable_file::DurableFile;
+use postgres::replication::conflicts::Suspects::AllSessions;
 use postgres::server::{Observation, StartCommand, remove_stale_files};
 use postgres::steps::{self, StepKind};
 use postgres::timeline_history::{History, file_name, planted_files};
@@ -89,7 +90,7 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
         client.batch_execute(INSERT).await.unwrap();
         let acknowledged = one.flushed().await;
         let session = two.session().await;
-        let work = seal::stop_receiving(&two.layout, &session, &two.settings, TIMEOUT);
+        let work = seal::stop_receiving(&two.layout, &session, &two.settings, AllSessions, TIMEOUT);
         let stopped = crash_after(work, steps).is_some();
         drop(session);
         if rounds % 2 == 0 {
@@ -98,11 +99,19 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
             two.start_standby(None).await;
         }
         let session = two.session().await;
-        seal::stop_receiving(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();
+        seal::stop_receiving(&two.layout, &session, &two.settings, AllSessions, TIMEOUT).await.unwrap();
         two.settings.protocol.upstream = None;
         let reader = two.reader().await;
         let mut connection = postgres::replication_connection::ReplicationConnection::new(&two.layout);
-        let work = seal::find_end_of_wal(&two.layout, &session, &mut connection, &reader, "pg", TIMEOUT);
+        let work = seal::find_end_of_wal(
+            &two.layout,
+            &session,
+            &mut connection,
+            &reader,
+            "pg",
+            AllSessions,
+            TIMEOUT,
+        );
         let cut = crash_after(work, steps);
         done = stopped && cut.is_some();
         let end = two.find_end_of_wal().await;
@@ -123,8 +132,11 @@ each_major!(a_seal_that_died_is_undone_by_following_again, async |lab| {
     let (mut crash_points, mut done) = (CrashPoints::new(), false);
     while let Some(steps) = crash_points.after(done) {
         let session = two.session().await;
-        done =
-            crash_after(seal::stop_receiving(&two.layout, &session, &two.settings, TIMEOUT), steps).is_some();
+        done = crash_after(
+            seal::stop_receiving(&two.layout, &session, &two.settings, AllSessions, TIMEOUT),
+            steps,
+        )
+        .is_some();
         drop(session);
         let session = two.session().await;
         standby_mode::follow_upstream(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();

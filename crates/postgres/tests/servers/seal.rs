@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ha::Timeline;
+use postgres::replication::conflicts::Suspects::AllSessions;
 use postgres::seal;
 use postgres::server::Observation;
 use rustix::process::Signal;
@@ -92,7 +93,8 @@ each_major!(p13_a_frozen_startup_process_is_reported_as_stuck, async |lab| {
     send_signal(startup, Signal::STOP);
     let session = two.session().await;
     let timeout = Duration::from_millis(600);
-    let error = seal::stop_receiving(&two.layout, &session, &two.settings, timeout).await.unwrap_err();
+    let error =
+        seal::stop_receiving(&two.layout, &session, &two.settings, AllSessions, timeout).await.unwrap_err();
     assert!(matches!(error, seal::SealError::Stuck { .. }), "{error:?}");
     // Recover by killing the server and starting it without an upstream.
     two.kill().await;

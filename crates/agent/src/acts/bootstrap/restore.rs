@@ -191,7 +191,7 @@ async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
         let restores = heard.iter().any(|(name, peer)| {
             // Wait for a peer that has data: it is restoring, or has finished and will write the record.
             let is_empty = matches!(peer.announcement.condition, Condition::Unknown | Condition::Empty);
-            let first = (name.ordinal(), name) < (me.ordinal(), &me);
+            let first = !peer.announcement.passive && (name.ordinal(), name) < (me.ordinal(), &me);
             first && !is_empty && now.since(peer.heard_at) < RESTORING_PEER_TIMEOUT
         });
         if !restores {

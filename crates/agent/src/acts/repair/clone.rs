@@ -87,8 +87,9 @@ async fn remove_before_clone(context: &Context, record: &Record, diverged: bool)
     let is_copy = !promise.rewinding && promise.catching_up.is_none();
     ensure!(
         !is_copy || !record.electorates.iter().any(|electorate| electorate.members.contains(&me)),
-        "commits depend on this copy, and the volume has no room for a second one: raise spec.storage.size, or set \
-         spec.durability.whenShort to continue until this member is back"
+        "commits depend on this copy, and the volume has no room for a second one: raise {}, or set \
+         spec.durability.whenShort to continue until this member is back",
+        context.config.size_field()
     );
     remove_present_directory(context, diverged).await
 }

@@ -51,7 +51,10 @@ impl FirstCheckpoint {
     pub(crate) fn hurry_for_repairs(&self, record: &Record, view: &View, now: Instant) {
         let is_stranded = view.peers.values().filter(|peer| is_present(peer, now)).any(|peer| {
             let said = &peer.announcement;
-            said.streams_from.is_none() && said.timeline.is_some_and(|timeline| timeline < record.timeline)
+            // A shadow looks like this all the time, and no commit waits for a passive member's repair.
+            !said.passive
+                && said.streams_from.is_none()
+                && said.timeline.is_some_and(|timeline| timeline < record.timeline)
         });
         let mut state = self.lock();
         state.peer_stranded_since = is_stranded.then(|| state.peer_stranded_since.unwrap_or(now));

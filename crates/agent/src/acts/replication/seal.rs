@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use ha::{Epoch, Position};
 use postgres::command::waldump::WalReader;
+use postgres::replication::conflicts::Suspects;
 use postgres::replication_connection::ReplicationConnection;
 use postgres::seal::{SealError, find_end_of_wal, stop_receiving};
 use postgres::settings::GateState;
@@ -76,19 +77,27 @@ async fn measure_end_of_log(
     let data = context.server.layout.data();
     let reader = WalReader::new(&binaries, &data, context.server.segment_size().await?);
     let (layout, cluster) = (&context.server.layout, &context.config.cluster);
-    Ok(find_end_of_wal(layout, &session, connection, &reader, cluster, STALL_TIMEOUT).await?)
+    Ok(find_end_of_wal(layout, &session, connection, &reader, cluster, suspects(context), STALL_TIMEOUT)
+        .await?)
 }
 
 async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     let session = context.server.session().await?;
     let names = context.server.facts.get().names;
     let settings = context.configuration(None, &names, GateState::Open)?;
-    match stop_receiving(&context.server.layout, &session, &settings, STREAM_STOP_TIMEOUT).await {
+    match stop_receiving(&context.server.layout, &session, &settings, suspects(context), STREAM_STOP_TIMEOUT)
+        .await
+    {
         Err(SealError::NotInRecovery) => {
             anyhow::bail!("a running primary must be stopped before it joins an election")
         }
         other => Ok(other?),
     }
+}
+
+/// No election waits for a passive member, so its queries go on unless they block replay.
+fn suspects(context: &Context) -> Suspects {
+    if context.config.is_passive() { Suspects::OpenTransactions } else { Suspects::AllSessions }
 }
 
 /// Whether this life was the leader and has stopped PostgreSQL cleanly. The caller stores the answer in the

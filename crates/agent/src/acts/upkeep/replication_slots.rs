@@ -13,6 +13,7 @@ use postgres::promote::in_recovery;
 use postgres::replication::slots::{
     Dropped, advance_slot, drop_lost_slots, drop_slots_except, ensure_slots, slots,
 };
+use postgres::replication::standbys::{end_walsender, walsenders};
 use postgres::replication_connection::release_xmin;
 use postgres::roles::drop_roles_except;
 
@@ -29,11 +30,18 @@ const HEARD_WITHIN: Duration = Duration::from_secs(10);
 /// for each peer and advances the slot to the position that the peer has flushed.
 pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     let session = context.server.session().await?;
+    if context.config.is_passive() {
+        // Nobody will stream from this member, but its volume may have slots from an earlier role.
+        drop_slots_except(&session, &BTreeSet::new()).await?;
+        return Ok(());
+    }
     let is_standby = in_recovery(&session).await?;
     drop_invalidated(context, &session).await?;
     release_unused(context, &session, is_standby).await?;
     if is_standby {
         prepare_for_failover(context, &session).await?;
+    } else {
+        release_passive(context, &session).await?;
     }
     drop_removed_members(context, &session, is_standby).await
 }
@@ -58,16 +66,34 @@ async fn release_unused(context: &Context, session: &Session, is_standby: bool) 
         existing.iter().filter(|slot| slot.has_xmin && !slot.active).map(|slot| slot.member).collect();
     let before = context.server.facts.get().idle_slots;
     for member in idle.iter().filter(|member| is_standby || before.contains(member)) {
-        match release_xmin(&context.server.layout, *member, COMMAND_TIMEOUT).await {
-            Ok(()) => tracing::info!(%member, "an unused slot does not hold back VACUUM any more"),
-            // The slot's member may just have reconnected.
-            Err(error) => {
-                tracing::info!(%member, error = telemetry::report(&error), "an unused slot still holds back VACUUM");
-            }
-        }
+        try_release(context, *member).await;
     }
     context.server.facts.update(|facts| facts.idle_slots = idle);
     Ok(())
+}
+
+/// Clears the `xmin` that a passive member's slot has kept from an earlier role of its volume. A shadow's
+/// receiver sends no feedback, so that `xmin` would hold back VACUUM for as long as the slot is in use.
+async fn release_passive(context: &Context, session: &Session) -> anyhow::Result<()> {
+    let existing = slots(session).await?;
+    for walsender in walsenders(session).await? {
+        let Some(member) = walsender.passive_member() else { continue };
+        if existing.iter().any(|slot| slot.member == member && slot.has_xmin) {
+            end_walsender(session, &walsender).await?;
+            try_release(context, member).await;
+        }
+    }
+    Ok(())
+}
+
+async fn try_release(context: &Context, member: Incarnation) {
+    match release_xmin(&context.server.layout, member, COMMAND_TIMEOUT).await {
+        Ok(()) => tracing::info!(%member, "an unused slot does not hold back VACUUM any more"),
+        // The slot's member may just have reconnected.
+        Err(error) => {
+            tracing::info!(%member, error = telemetry::report(&error), "an unused slot still holds back VACUUM");
+        }
+    }
 }
 
 /// Creates slots on a standby for the peers that may stream from it after a failover.

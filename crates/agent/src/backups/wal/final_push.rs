@@ -15,7 +15,7 @@ use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::Destination;
 use crate::backups::archive_state::duty::Duty;
 use crate::clock;
-use crate::peers::peer_presence::is_present;
+use crate::peers::peer_presence::may_succeed;
 
 /// How long the push may delay the pod's termination. Clients of a single-member cluster wait meanwhile (B5).
 const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,11 +27,11 @@ pub(crate) struct FinalPush {
 
 impl FinalPush {
     /// Call this before PostgreSQL stops, while the member still leads. Returns `None` unless this member
-    /// archives WAL, its pod is terminating, and every peer is terminating or absent.
+    /// archives WAL, its pod is terminating, and every peer is terminating, absent or passive.
     pub(crate) fn plan(context: &BackupContext) -> Option<Self> {
         let Duty::Push { timeline, .. } = *context.archiving.duty.borrow() else { return None };
         let (peers, now) = (context.channel.heard(), clock::now());
-        let is_last = peers.values().all(|peer| peer.announcement.terminating || !is_present(peer, now));
+        let is_last = !peers.values().any(|peer| may_succeed(peer, now));
         let mut destinations = context.archiving.destinations.borrow().clone();
         destinations.retain(|destination| destination.is_connected());
         (is_last && *context.server.postmaster.terminating().borrow())

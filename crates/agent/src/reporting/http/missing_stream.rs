@@ -3,10 +3,13 @@
 //! A missing stream counts only while a leader serves, so an election does not change any member's readiness.
 //! A standby that loses its stream has a grace period to reconnect. A standby that has not streamed since its
 //! start has no grace period.
+//!
+//! PostgreSQL renews a broken stream only after it has replayed all WAL that it has. On a reporting member
+//! that can take as long as a query, so such a member misses no stream while it has WAL to replay.
 
 use std::time::Duration;
 
-use ha::{Instant, Postgres, Record, View};
+use ha::{Instant, Lsn, Postgres, Record, Role, View};
 
 /// How long a standby stays ready after losing its stream while a leader serves.
 const RECONNECT_GRACE: Duration = Duration::from_secs(10);
@@ -20,6 +23,9 @@ pub(super) struct MissingStream {
     streamed: bool,
     /// When this standby was first seen without a stream while a leader was serving.
     missing_since: Option<Instant>,
+    replayed: Option<Lsn>,
+    /// Whether replay waits for a query.
+    pub(super) is_replay_blocked: bool,
 }
 
 impl MissingStream {
@@ -28,7 +34,10 @@ impl MissingStream {
             // A standby stuck on an older timeline keeps reconnecting, and briefly appears to stream.
             Postgres::Standby(standby) => {
                 let on_leaders_timeline = record.is_none_or(|record| standby.timeline >= record.timeline);
-                on_leaders_timeline && standby.streaming && standby.upstream.is_some()
+                let before = std::mem::replace(&mut self.replayed, standby.replayed);
+                let has_advanced = before.is_some() && before < standby.replayed;
+                let has_wal_left = view.role == Role::Reporting && (self.is_replay_blocked || has_advanced);
+                (on_leaders_timeline && standby.streaming || has_wal_left) && standby.upstream.is_some()
             }
             Postgres::Unknown { .. } => return,
             _ => {

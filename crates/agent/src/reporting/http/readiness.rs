@@ -147,6 +147,24 @@ mod tests {
     }
 
     #[test]
+    fn only_a_reporting_member_stays_ready_without_a_stream_while_it_has_wal_to_replay() {
+        for (role, stays) in [(ha::Role::Reporting, true), (ha::Role::Regular, false)] {
+            let mut member = observed_standby();
+            (member.view.role, member.streaming.is_replay_blocked) = (role, true);
+            assert!(member.ready_at(0, true, true) && member.ready_at(1, true, false));
+            assert_eq!(member.ready_at(600, true, false), stays, "a query blocks replay");
+            member.streaming.is_replay_blocked = false;
+            for second in 601..700 {
+                let Postgres::Standby(standby) = &mut member.view.postgres else { unreachable!() };
+                standby.replayed = Some(ha::Lsn(second));
+                assert_eq!(member.ready_at(second, true, false), stays, "replay catches up");
+            }
+            assert_eq!(member.ready_at(700, true, false), stays);
+            assert!(!member.ready_at(710, true, false), "all is replayed, and the stream stays away");
+        }
+    }
+
+    #[test]
     fn k7_a_standby_that_never_gets_to_its_leaders_timeline_is_not_ready() {
         let mut member = observed_standby();
         assert!(member.ready_at(0, true, true));

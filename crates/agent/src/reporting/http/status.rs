@@ -87,6 +87,11 @@ impl StatusHandle {
         }
     }
 
+    /// Sets whether replay waits for a query. The next [`Self::publish`] takes that into account.
+    pub fn set_replay_blocked(&self, is_blocked: bool) {
+        self.lock().streaming.is_replay_blocked = is_blocked;
+    }
+
     pub fn set_findings(&self, findings: &Findings) {
         self.metrics.observe_findings(findings);
         self.lock().findings.clone_from(findings);

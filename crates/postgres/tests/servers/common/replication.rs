@@ -10,6 +10,7 @@ use postgres::command::basebackup::{CloneError, fetch_clone, install_clone};
 use postgres::command::rewind::{RewindError, Rewound, rewind};
 use postgres::conninfo::UpstreamServer;
 use postgres::promote::{PromoteError, Promoted, flush_position, request_promotion, wait_until_promoted};
+use postgres::replication::conflicts::Suspects::AllSessions;
 use postgres::replication::slots::ensure_slots;
 use postgres::replication::standby_names::apply_standby_names;
 use postgres::replication::standbys::WalsenderRow;
@@ -105,7 +106,7 @@ impl PgMember {
     /// Seals this member and returns the end of its WAL.
     pub(crate) async fn seal(&mut self) -> Position {
         let session = self.session().await;
-        seal::stop_receiving(&self.layout, &session, &self.settings, TIMEOUT).await.unwrap();
+        seal::stop_receiving(&self.layout, &session, &self.settings, AllSessions, TIMEOUT).await.unwrap();
         self.settings.protocol.upstream = None;
         self.find_end_of_wal().await
     }
@@ -118,7 +119,9 @@ impl PgMember {
         let session = self.session().await;
         let reader = self.reader().await;
         let mut connection = ReplicationConnection::new(&self.layout);
-        seal::find_end_of_wal(&self.layout, &session, &mut connection, &reader, "pg", patience).await.unwrap()
+        seal::find_end_of_wal(&self.layout, &session, &mut connection, &reader, "pg", AllSessions, patience)
+            .await
+            .unwrap()
     }
 
     pub(crate) async fn promote(&self, timeline: Timeline) {
