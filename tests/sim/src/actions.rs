@@ -122,6 +122,10 @@ impl World {
                 self.begin_long(m, life, LongAct::Rewind, slow, action);
             }
             ServerAction::Reclone { .. } => {
+                self.end_receiver(m);
+                if self.replay_of(m).is_some() {
+                    self.count(|counts| &mut counts.shadows_recloned);
+                }
                 if !self.stays_until_replaced(m) {
                     self.wipe_data(m);
                     if let Some(member) = self.members.get_mut(m) {
@@ -294,7 +298,13 @@ impl World {
             }
             ServerAction::Clone { from } | ServerAction::Reclone { from, .. } => {
                 agent.busy = None;
-                self.copy_done(m, from, false);
+                // A shadow's driver looks for a hold once more before it gives up a readable copy.
+                let promise = &member.promise;
+                let is_readable =
+                    member.data.is_some() && !promise.rewinding && promise.catching_up.is_none();
+                if !(is_readable && self.is_held(m)) {
+                    self.copy_done(m, from, false);
+                }
             }
             ServerAction::Rewind { from } => {
                 agent.busy = None;
@@ -369,6 +379,14 @@ impl World {
                     self.attach(m, upstream);
                 }
             }
+            ServerAction::Receive { from } => {
+                agent.doing.remove(&short);
+                self.start_receiver(m, life, from);
+            }
+            ServerAction::TrimSpool { to } => {
+                agent.doing.remove(&short);
+                self.trim_spool(m, *to);
+            }
             ServerAction::Stop { .. } => {
                 if agent.doing.remove(&short) {
                     agent.busy = Some(LongAct::Stop);
@@ -379,8 +397,6 @@ impl World {
             ServerAction::WipeUnrecorded
             | ServerAction::StartStandby
             | ServerAction::StartPrimary { .. }
-            | ServerAction::Receive { .. }
-            | ServerAction::TrimSpool { .. }
             | ServerAction::Promote { .. } => {}
         }
         self.wake_agent(m);

@@ -62,6 +62,7 @@ impl World {
             asked: 0,
             first_answer_at,
             next_tick: now,
+            receiver: None,
         });
         self.say(|| format!("pg-{m} agent starts"));
         self.later(0, Event::Tick { m, agent: life });
@@ -134,9 +135,9 @@ impl World {
                 .filter(|_| lacks_stream)
                 .map(|data| data.wal.position().lsn),
             checkpoints_pending: agent.checkpoints_end_at.is_none_or(|at| self.now < at),
-            role: ha::Role::Regular,
-            spool: None,
-            held: false,
+            role: pod.role,
+            spool: self.spool_view(m),
+            held: self.is_held(m),
         })
     }
 
@@ -239,8 +240,10 @@ impl World {
             self.report_violation(format!("R1: pg-{m} does {:?} and does not say why", decision.actions));
         }
         for action in decision.actions.clone() {
+            self.judge_ordered(m, &view, &action);
             self.order_action(m, life, action);
         }
+        self.feed_shadow(m, &view, &decision);
         // Like the real driver, search for the end of the WAL again if the last search found nothing.
         let unmeasured = |standby: &StandbyState| {
             standby.upstream.is_none()

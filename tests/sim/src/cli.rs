@@ -72,6 +72,9 @@ struct Arguments {
     /// Let session proxies delay every clean stop of a primary.
     #[arg(long)]
     proxies: bool,
+    /// Add spares, reporting members and shadows, which are removed and come back with other roles.
+    #[arg(long)]
+    pools: bool,
     /// Inject these kinds of faults much more often.
     #[arg(long, value_delimiter = ',', value_parser = FAULTS.map(|(name, ..)| name))]
     focus: Vec<String>,
@@ -89,9 +92,12 @@ struct Arguments {
 impl Arguments {
     fn command_for(&self, seed: u64) -> String {
         let mut command = format!("cargo xtask sim --seed {seed}");
-        for (flag, given) in
-            [("--calm", self.calm), ("--asynchronous", self.asynchronous), ("--proxies", self.proxies)]
-        {
+        for (flag, given) in [
+            ("--calm", self.calm),
+            ("--asynchronous", self.asynchronous),
+            ("--proxies", self.proxies),
+            ("--pools", self.pools),
+        ] {
             if given {
                 command.extend([" ", flag]);
             }
@@ -124,6 +130,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         faults: !arguments.calm,
         asynchronous: arguments.asynchronous,
         proxies: arguments.proxies,
+        pools: arguments.pools,
         focus: &[],
     };
     let (mut rules, mut world_rules) = (Rules::default(), WorldRules::default());
@@ -135,6 +142,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         // The loop runs backwards, so that the first mutation on the command line decides `focus`.
         kind.focus = mutation.focus;
         kind.asynchronous |= mutation.asynchronous;
+        kind.pools |= mutation.pools;
         mutation.switch_off(&mut rules, &mut world_rules);
     }
     if !arguments.focus.is_empty() {
@@ -192,6 +200,16 @@ fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: See
         sum(|outcome| outcome.forced),
         hours / (processor / 60.0)
     );
+    if kind.pools {
+        println!(
+            "{} leading spares removed, {} passive members started while the record named them, {} spools trimmed, {} shadows cloned anew, {} advances",
+            sum(|outcome| outcome.pools.leading_spares_removed),
+            sum(|outcome| outcome.pools.passive_while_named),
+            sum(|outcome| outcome.pools.spools_trimmed),
+            sum(|outcome| outcome.pools.shadows_recloned),
+            sum(|outcome| outcome.pools.advances),
+        );
+    }
     anyhow::ensure!(
         failed == 0,
         "the command beside a failing seed replays it, and finds the faults that matter with --shrink"

@@ -238,6 +238,8 @@ pub enum Event {
         m: usize,
         pod: u64,
     },
+    /// The operator looks at the pools, and a user may change one.
+    PoolTurn,
     /// All faults end.
     Calm,
 }

@@ -348,29 +348,32 @@ impl World {
 
     /// Whether the cluster survives the loss of this member's data.
     fn can_spare(&self, m: usize) -> bool {
+        if !self.is_active(m) {
+            return self.is_dispensable(m);
+        }
         let record = &self.api.record;
         let Some(newest) = record.current_electorate() else { return false };
+        let active = || self.active_members().map(|(_, member)| member);
+        let n = active().count();
         let leader_well = self
             .leader()
             .is_some_and(|leader| self.members.get(leader).is_some_and(|member| member.primary().is_some()));
-        let whole = newest.members.len() + 1 == self.members.len()
+        let whole = newest.members.len() + 1 == n
             && record.electorates.len() == 1
             && record.fence_xid.is_some()
-            && newest.seals_needed().is_some_and(|needed| needed < self.members.len())
-            && self.members.len() > 2
-            && newest.members.iter().all(|id| self.members.iter().any(|member| member.id() == *id))
-            && self.members.iter().all(|member| member.pod.is_some() && member.data.is_some());
+            && newest.seals_needed().is_some_and(|needed| needed < n)
+            && n > 2
+            && newest.members.iter().all(|id| active().any(|member| member.id() == *id))
+            && active().all(|member| member.pod.is_some() && member.data.is_some());
         let relied = self.oracle.relied_on.len();
-        let others_hold =
-            self.members.iter().enumerate().filter(|(other, _)| *other != m).all(|(_, member)| {
-                member.data.as_ref().is_some_and(|data| {
-                    data.wal.flushed >= relied
-                        && relied.checked_sub(1).is_none_or(|last| {
-                            data.wal.records.get(last).map(|rec| rec.id)
-                                == self.oracle.relied_on.last().copied()
-                        })
-                })
-            });
+        let others_hold = self.active_members().filter(|(other, _)| *other != m).all(|(_, member)| {
+            member.data.as_ref().is_some_and(|data| {
+                data.wal.flushed >= relied
+                    && relied.checked_sub(1).is_none_or(|last| {
+                        data.wal.records.get(last).map(|rec| rec.id) == self.oracle.relied_on.last().copied()
+                    })
+            })
+        });
         whole && leader_well && others_hold
     }
 

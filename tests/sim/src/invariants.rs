@@ -9,6 +9,7 @@ mod authority;
 mod clients;
 mod electorate;
 mod forced_promotion;
+pub(crate) mod pools;
 mod record;
 mod report;
 mod serving;
@@ -84,6 +85,7 @@ impl World {
         self.check_seals();
         self.check_one_primary();
         self.check_cut_off_primaries();
+        self.check_held_copies();
     }
 
     /// Checks that seals are durable and only grow (I3). `oracle.seals` also keeps the seals of lost volumes.
@@ -144,7 +146,7 @@ impl World {
     }
 
     /// The newest record ever written, even if it has since been overwritten with an older backup.
-    fn newest(&self) -> &ha::Record {
+    pub(crate) fn newest(&self) -> &ha::Record {
         self.api.newest.as_ref().unwrap_or(&self.api.record)
     }
 
@@ -228,6 +230,7 @@ impl World {
             return;
         }
         self.check_one_acknowledges(m);
+        self.judge_acknowledgers(m, at, names);
         let Some(rec) = self.members.get(m).and_then(|member| member.data.as_ref()?.wal.at(at)) else {
             return;
         };

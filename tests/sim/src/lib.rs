@@ -27,6 +27,7 @@ pub mod mutation_table;
 pub mod network;
 pub mod operator;
 pub mod parallel;
+pub mod pools;
 pub mod postgres;
 pub mod record_propagation;
 pub mod replay;

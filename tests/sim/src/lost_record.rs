@@ -81,7 +81,8 @@ impl World {
         }
         let attempt = self.id();
         let real = self.member_count();
-        let asked = self.members.iter().take(real).map(|member| member.name.clone()).collect();
+        let asked = self.members.iter().enumerate().take(real).filter(|(m, _)| self.has_volume(*m));
+        let asked = asked.map(|(_, member)| member.name.clone()).collect();
         let under_way = RebuildAttempt { copy, missed_at: self.now, place, asked, answers: BTreeMap::new() };
         all.attempts.insert(attempt, under_way);
         for m in 0..real {
@@ -151,7 +152,7 @@ impl World {
             assume_silent_members_know_nothing(&mut asked, &mut heard.answers);
         }
         // `rebuilt` has special rules for `former` members, which were removed but still have a volume. The
-        // simulator removes no member, so it passes the non-electable members as `former` instead.
+        // simulator passes all non-electable members as `former`, which includes removed and passive ones.
         let (members, former) = asked.into_iter().partition(|name| self.settings.electable.contains(name));
         match rebuilt(&members, &former, &heard.answers) {
             Ok(record) => {
@@ -235,7 +236,14 @@ impl World {
     pub(crate) fn check_record_restored(&mut self) {
         let lost = self.api.hidden == Some(Hidden::Missing);
         let why = self.operators.as_ref().and_then(|all| all.not_rebuilt.as_ref());
-        let silent = matches!(why, None | Some(NotRebuilt::Silent { .. }));
+        // A member that is gone for good never answers, and only a human can do without its answer.
+        let is_gone = |name: &MemberName| {
+            self.members.iter().position(|member| member.name == *name).is_some_and(|m| !self.is_deployed(m))
+        };
+        let silent = match why {
+            Some(NotRebuilt::Silent { members }) => !members.iter().any(is_gone),
+            other => other.is_none(),
+        };
         if lost && silent && self.operators.is_some() {
             self.report_violation(format!("L1: the record is lost and nobody puts it back: {why:?}"));
         }

@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha::{
     Boot, Decision, Epoch, Gate, Incarnation, Instant, MemberId, MemberName, Memory, Names, Peer, Position,
-    Promise, Record, ServerActionKind, Settings, Swap, Upstream,
+    Promise, Record, Role, ServerActionKind, Settings, Swap, Upstream,
 };
 
 use crate::api_server::Hidden;
+use crate::pools::shadow::Receiver;
 use crate::wal::Wal;
 
 #[derive(Debug, Clone, Default)]
@@ -46,6 +47,8 @@ pub struct Data {
     pub begins: usize,
     /// A rewind needed WAL that was removed, so PostgreSQL finds no checkpoint to start from.
     pub unstartable: bool,
+    /// The log that a shadow has received, from its very beginning. `wal` is the part that was released.
+    pub spool: Option<Wal>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -84,6 +87,8 @@ pub struct Sender {
     pub conn: u64,
     /// The last flush position that the standby reported.
     pub flushed: Option<usize>,
+    /// The standby is passive. Only a mutation lets the primary take it for one of its standbys.
+    pub passive: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -218,6 +223,7 @@ pub struct Agent {
     pub first_answer_at: u64,
     /// The time of the next periodic decision. Stored so that the decision is not scheduled twice.
     pub next_tick: u64,
+    pub receiver: Option<Receiver>,
 }
 
 impl Agent {
@@ -255,6 +261,7 @@ pub struct Pod {
     pub terminating: bool,
     /// In asynchronous mode, when the leader's lease began. The agent reports this time to the supervisor.
     pub lease_from: Option<ha::Instant>,
+    pub role: Role,
 }
 
 #[derive(Debug)]
@@ -349,6 +356,11 @@ impl Member {
 
     pub fn boot(&self) -> Option<Boot> {
         self.pod.as_ref().map(|pod| pod.boot)
+    }
+
+    /// The role of the running pod. Without a pod, the member counts as regular.
+    pub fn role(&self) -> Role {
+        self.pod.as_ref().map_or(Role::Regular, |pod| pod.role)
     }
 
     pub fn has_open_gate(&self) -> bool {

@@ -41,6 +41,8 @@ pub struct Mutation {
     pub focus: &'static [&'static str],
     /// The mutation is tested in asynchronous mode.
     pub asynchronous: bool,
+    /// The mutation is tested in worlds with pools.
+    pub pools: bool,
     /// With the rule off, the cluster only stalls (L1), because other rules prevent data loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
@@ -53,6 +55,7 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
         serves: Serves::Safety,
         focus: &[],
         asynchronous: false,
+        pools: false,
         stands_still: false,
         switch,
     }
@@ -70,7 +73,13 @@ impl Mutation {
     }
 
     pub fn kind(&self) -> SeedKind {
-        SeedKind { faults: true, asynchronous: self.asynchronous, proxies: false, focus: self.focus }
+        SeedKind {
+            faults: true,
+            asynchronous: self.asynchronous,
+            proxies: false,
+            pools: self.pools,
+            focus: self.focus,
+        }
     }
 
     const fn focused(self, focus: &'static [&'static str]) -> Self {
@@ -87,6 +96,10 @@ impl Mutation {
 
     const fn in_asynchronous_mode(self) -> Self {
         Self { asynchronous: true, ..self }
+    }
+
+    const fn with_pools(self) -> Self {
+        Self { pools: true, ..self }
     }
 
     pub const ALL: &'static [Self] = &[
@@ -418,6 +431,54 @@ impl Mutation {
             |_, w| w.keep_before_names = false,
         )
         .focused(&["unkept"]),
+        safety(
+            "passive-joins",
+            "a leader takes a passive member for a standby if the settings call it electable (M1)",
+            |r, w| {
+                r.switch_off(Rule::PassiveIsNotElectable);
+                w.passive_name = false;
+            },
+        )
+        .with_pools(),
+        safety(
+            "passive-acknowledges",
+            "a passive member streams under the name that its volume had as a spare (M2)",
+            |_, w| w.passive_name = false,
+        )
+        .focused(&["api", "api-link"])
+        .with_pools(),
+        safety("passive-stands", "a passive member runs for election if the settings let it (M3)", |r, _| {
+            r.switch_off(Rule::PassiveAbstains);
+        })
+        .in_asynchronous_mode()
+        .with_pools(),
+        safety("release-when-full", "a shadow makes room by replaying early (M4)", |_, w| {
+            w.delay_when_full = false;
+        })
+        .focused(&["disk"])
+        .with_pools(),
+        safety("release-past-fork", "a shadow releases whatever it has received (M5)", |r, _| {
+            r.switch_off(Rule::ReleaseBeforeFork);
+        })
+        .focused(&["partition"])
+        .with_pools(),
+        safety("release-while-held", "a held shadow goes on replaying (M6)", |r, _| {
+            r.switch_off(Rule::HoldStopsRelease);
+        })
+        .with_pools(),
+        safety("clone-while-held", "a held shadow that cannot follow is cloned anew (M6)", |r, _| {
+            r.switch_off(Rule::HoldStopsClone);
+        })
+        .focused(&["partition", "disk"])
+        .with_pools(),
+        safety(
+            "passive-must-confirm",
+            "without the API server, an asynchronous leader needs confirmations from passive members too (L4)",
+            |r, _| r.switch_off(Rule::PassiveNeedNotConfirm),
+        )
+        .in_asynchronous_mode()
+        .with_pools()
+        .standing_still(),
         safety("no-pre-vote", "a member seals on its own suspicion alone (§4 step 2)", |r, _| r.switch_off(Rule::PreVote))
             .focused(&["lonely"])
             .serving(Serves::Progress(Cost::Epochs)),

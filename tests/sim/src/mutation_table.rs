@@ -68,7 +68,7 @@ fn invariant(violation: &str) -> &str {
     violation.split(':').next().unwrap_or_default()
 }
 
-/// Whether a safety invariant was violated. The names of liveness invariants start with `L` (L1 to L3).
+/// Whether a safety invariant was violated. The names of liveness invariants start with `L` (L1 to L4).
 fn is_loss(violation: &str) -> bool {
     !violation.starts_with('L')
 }

@@ -174,8 +174,8 @@ impl World {
         let senders: std::collections::BTreeMap<_, _> = self
             .conns
             .iter()
-            .filter(|(_, conn)| conn.primary == m && conn.primary_pg == pod.pg)
-            .map(|(id, conn)| (conn.incarnation, Sender { conn: *id, flushed: None }))
+            .filter(|(_, conn)| conn.primary == m && conn.primary_pg == pod.pg && !conn.passive)
+            .map(|(id, conn)| (conn.incarnation, Sender { conn: *id, flushed: None, passive: false }))
             .collect();
         let prepared = senders.keys().copied().collect();
         pod.state = PostgresState::Primary(Box::new(PrimaryState {

@@ -17,6 +17,7 @@ pub struct Conn {
     pub standby: usize,
     pub standby_pg: u64,
     pub incarnation: Incarnation,
+    pub passive: bool,
     /// The upstream's index in `World::members`.
     pub primary: usize,
     pub primary_pg: u64,
@@ -40,7 +41,7 @@ impl World {
         let Some(standby) = member.standby() else { return };
         let (Some(upstream), None) = (standby.upstream.clone(), standby.conn) else { return };
         let incarnation = member.promise.incarnation;
-        let epoch = upstream.epoch;
+        let (epoch, passive) = (upstream.epoch, member.role().is_passive());
         let paused = standby.is_paused();
         let retry = self.dice.millis(100, 250);
         self.later(retry, Event::Connect { m, pg });
@@ -83,6 +84,7 @@ impl World {
                 standby: m,
                 standby_pg: pg,
                 incarnation,
+                passive,
                 primary: p,
                 primary_pg,
                 sent,
@@ -96,8 +98,11 @@ impl World {
             standby.received = Some(sent);
             standby.end = None;
         }
-        if let Some(primary) = self.primary_mut(p) {
-            let old = primary.senders.insert(incarnation, Sender { conn, flushed: None }).map(|old| old.conn);
+        // A passive member streams under a name that the primary does not take for one of its standbys.
+        let is_counted = !passive || !self.world_rules.passive_name;
+        if let Some(primary) = self.primary_mut(p).filter(|_| is_counted) {
+            let sender = Sender { conn, flushed: None, passive };
+            let old = primary.senders.insert(incarnation, sender).map(|old| old.conn);
             if let Some(old) = old {
                 self.conns.remove(&old);
             }

@@ -1,11 +1,11 @@
 //! Simulates one cluster (a world) from a random seed: first faults, then recovery. Checks the liveness
-//! invariants (L1 to L3).
+//! invariants (L1 to L4).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
-use ha::{DurabilityMode, Rules};
+use ha::{DurabilityMode, Role, Rules};
 
 use crate::dice::{Dice, SECOND};
 use crate::event::Event;
@@ -13,6 +13,7 @@ use crate::faults;
 use crate::invariants::asynchronous::max_lag;
 use crate::member::Member;
 use crate::mutation::WorldRules;
+use crate::pools::PoolCounts;
 use crate::world::World;
 
 const FAULT_PHASE: u64 = 60 * SECOND;
@@ -22,6 +23,8 @@ const RECOVERY: u64 = 60 * SECOND;
 const SETTLING: u64 = 5 * SECOND;
 /// After `SETTLING`, the cluster must write nothing to the API server for this long (L2).
 const QUIET: u64 = 10 * SECOND;
+/// An outage of the API server that outlasts the lease of asynchronous mode (L4).
+const OUTAGE: u64 = 17 * SECOND;
 
 /// The weight (relative frequency) of each fault in `SeedKind::focus`. For comparison, the usual weights of
 /// all faults add up to about 700 in an average world.
@@ -53,22 +56,26 @@ pub struct SeedOutcome {
     /// Descriptions of the injected faults. Collected only for a trace, or if `run_without` skips a fault.
     pub faults: Vec<String>,
     pub fault_count: u64,
+    pub pools: PoolCounts,
 }
 
 /// The options of a simulated world, apart from its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct SeedKind {
     pub faults: bool,
     pub asynchronous: bool,
     /// Whether session proxies delay every clean stop of a primary.
     pub proxies: bool,
+    /// Whether the cluster has spares, reporting members and shadows, which come and go.
+    pub pools: bool,
     /// Faults that are made much more frequent. If any are listed, an even seed gets only these faults.
     pub focus: &'static [&'static str],
 }
 
 impl Default for SeedKind {
     fn default() -> Self {
-        Self { faults: true, asynchronous: false, proxies: false, focus: &[] }
+        Self { faults: true, asynchronous: false, proxies: false, pools: false, focus: &[] }
     }
 }
 
@@ -111,7 +118,8 @@ fn proxy_wait(dice: &mut Dice) -> u64 {
 }
 
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
-    let mut world = World::new(seed, rules, world_rules, trace);
+    let new = if kind.pools { World::with_pools } else { World::new };
+    let mut world = new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
     // A sparse world has longer pauses between faults, so that they rarely overlap.
     world.sparse = !kind.focus.is_empty() && seed.is_multiple_of(2);
@@ -149,6 +157,9 @@ fn run_to_end(world: &mut World) -> SeedOutcome {
         }
     }
     let late_writes = if waits_for_human { 0 } else { late_writes(world) };
+    if world.violation.is_none() && !waits_for_human && world.passive_are_dead() {
+        check_authority(world);
+    }
     SeedOutcome {
         violation: world.violation.take(),
         simulated: world.now,
@@ -163,6 +174,7 @@ fn run_to_end(world: &mut World) -> SeedOutcome {
         faults: world.notes.take().map(RefCell::into_inner).unwrap_or_default(),
         fault_count: world.fault_count,
         late_writes,
+        pools: world.pools.as_ref().map(|pools| pools.counts).unwrap_or_default(),
     }
 }
 
@@ -190,6 +202,18 @@ fn late_writes(world: &mut World) -> u64 {
     late
 }
 
+/// Checks that the leader outlasts an outage of the API server although all passive members are dead (L4).
+fn check_authority(world: &mut World) {
+    let serving =
+        |world: &World| world.members.get(world.leader()?).filter(|member| member.has_open_gate())?.pg_life();
+    let before = serving(world);
+    world.api.down = true;
+    run_until(world, world.now + OUTAGE);
+    if world.violation.is_none() && serving(world) != before {
+        world.report_violation("L4: the leader has stopped for want of passive members".to_owned());
+    }
+}
+
 fn operator_writes(world: &World) -> u64 {
     world.operators.as_ref().map_or(0, |operators| operators.writes)
 }
@@ -197,12 +221,8 @@ fn operator_writes(world: &World) -> u64 {
 /// Whether every copy except the recorded leader's has an unfinished rewind.
 fn leader_has_last_copy(world: &World) -> bool {
     let leader = world.leader();
-    let mut others = world
-        .members
-        .iter()
-        .enumerate()
-        .filter(|(m, member)| Some(*m) != leader && !member.zombie)
-        .peekable();
+    let mut others =
+        world.active_members().filter(|(m, member)| Some(*m) != leader && !member.zombie).peekable();
     leader.is_some() && others.peek().is_some() && others.all(|(_, member)| member.promise.rewinding)
 }
 
@@ -233,12 +253,16 @@ fn check_recovered(world: &mut World) {
         return;
     }
     for m in 0..world.member_count() {
-        let Some(member) = world.members.get(m) else { continue };
+        let Some(member) = world.members.get(m).filter(|_| world.is_deployed(m)) else { continue };
         if member.settings != world.settings {
             world.report_violation(format!("L1: pg-{m} goes by older wishes"));
             return;
         }
-        let streams = member.standby().is_some_and(|standby| standby.conn.is_some());
+        let streams = if member.role() == Role::Shadow {
+            world.shadow_follows(m, leader)
+        } else {
+            member.standby().is_some_and(|standby| standby.conn.is_some())
+        };
         // A member whose rewind failed need not stream: it may be waiting for a human (§4 step 10).
         let given_up = member.promise.rewinding;
         if m != leader && !streams && !given_up {
@@ -251,9 +275,10 @@ fn check_recovered(world: &mut World) {
         return;
     }
     let settled = world.api.record.electorates.len() == 1 && world.api.record.fence_xid.is_some();
-    let given_up = world.members.iter().filter(|member| !member.zombie && member.promise.rewinding).count();
+    let usable = world.active_members().filter(|(_, it)| !it.zombie && !it.promise.rewinding).count();
+    let counts_passive = (0..world.member_count()).any(|m| !world.is_active(m) && world.is_named(m));
     let counted = world.api.record.current_electorate().map_or(0, |newest| newest.members.len());
-    if !settled || counted + 1 + given_up < world.member_count() {
+    if !settled || counted + 1 < usable || counts_passive {
         world.report_violation(format!(
             "L1: the electorate is not settled: {:?}",
             world.api.record.electorates

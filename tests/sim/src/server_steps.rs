@@ -30,6 +30,7 @@ impl World {
         if let Some(primary) = member.primary_mut().filter(|_| !weak) {
             primary.waiting.insert(to);
         }
+        self.note_commit(record);
         self.later(flush, Event::PrimaryFlush { m, pg, to });
         Some(to)
     }

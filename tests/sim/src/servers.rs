@@ -106,6 +106,7 @@ impl ModelServers {
                 state: PostgresState::Down,
                 terminating: false,
                 lease_from: None,
+                role: ha::Role::Regular,
             };
             if let Some(member) = world.members.get_mut(m) {
                 member.data = Some(Data { signal: m > 0, was_standby: m > 0, ..data.clone() });

@@ -18,6 +18,7 @@ use crate::misreading::Misreading;
 use crate::mutation::WorldRules;
 use crate::network::Network;
 use crate::operator::Operators;
+use crate::pools::{POOLS, Pools};
 use crate::replication::Conn;
 
 /// How many kinds of fault, from the start of the list `FAULTS`, draw their frequency from the world's main
@@ -76,6 +77,8 @@ pub struct World {
     pub(crate) weak_usually: u64,
     /// The operator's processes. If `None`, members get the settings directly.
     pub operators: Option<Operators>,
+    /// `None` in a world that has only default members.
+    pub pools: Option<Pools>,
     pub seed: u64,
     pub fault_count: u64,
     /// The sequence numbers of faults to skip. Used to shrink a failing run to the faults that cause it.
@@ -115,6 +118,14 @@ impl World {
     pub fn new(seed: u64, rules: Rules, world_rules: WorldRules, trace: bool) -> Self {
         let members = usize::try_from(Dice::new(!seed).between(2, 5)).unwrap_or(3);
         Self::of(members, seed, rules, world_rules, trace)
+    }
+
+    /// A new cluster of two or three default members, which gets a pool of each role once it has data.
+    pub fn with_pools(seed: u64, rules: Rules, world_rules: WorldRules, trace: bool) -> Self {
+        let members = usize::try_from(Dice::new(!seed).between(2, 3)).unwrap_or(3);
+        let mut world = Self::of(members + POOLS, seed, rules, world_rules, trace);
+        world.start_pools();
+        world
     }
 
     /// A world without random faults.
@@ -191,6 +202,7 @@ impl World {
             weak_commits,
             weak_usually: weak_commits,
             operators: None,
+            pools: None,
             seed,
             fault_count: 0,
             skip: BTreeSet::new(),
@@ -448,15 +460,16 @@ impl World {
             Event::Probed { m, pod } => self.check_liveness(m, pod),
             Event::PodStart { m } => self.start_pod(m),
             Event::AgentStart { m, pod } => self.start_agent(m, pod),
+            Event::PoolTurn => self.run_pool_turn(),
             Event::Calm => self.calm_down(),
         }
     }
 
     fn start_pod(&mut self, m: usize) {
         let (boot, pg) = (self.dice.number(), self.id());
-        let now = self.now;
+        let (now, role, is_deployed) = (self.now, self.role_of(m), self.is_deployed(m));
         let Some(member) = self.members.get_mut(m) else { return };
-        if member.pod.is_some() || member.zombie || member.node_gone.is_some() {
+        if member.pod.is_some() || member.zombie || member.node_gone.is_some() || !is_deployed {
             return;
         }
         if !self.world_rules.seal_durable {
@@ -473,7 +486,11 @@ impl World {
             state: PostgresState::Down,
             terminating: false,
             lease_from: None,
+            role,
         });
+        if role.is_passive() {
+            self.note_passive_life(m, Boot(boot));
+        }
         self.say(|| format!("pg-{m} pod starts, boot {boot:016x}"));
         self.later(50 * MS, Event::AgentStart { m, pod: boot });
         self.later(500 * MS, Event::Supervise { m, pod: boot });

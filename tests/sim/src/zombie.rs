@@ -45,6 +45,7 @@ impl World {
                 state: PostgresState::Down,
                 terminating: pod.terminating,
                 lease_from: pod.lease_from,
+                role: pod.role,
             });
             if let Some(data) = &mut member.data {
                 data.clean = false;

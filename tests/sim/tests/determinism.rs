@@ -8,16 +8,23 @@ use std::process::Command;
 use sim::{SeedKind, run::digest};
 
 const SEEDS: u64 = 2;
-const KINDS: [(SeedKind, &[&str]); 3] = [
-    (SeedKind { faults: true, asynchronous: false, proxies: false, focus: &[] }, &[]),
+const KINDS: [(SeedKind, &[&str]); 4] = [
+    (SeedKind { faults: true, asynchronous: false, proxies: false, pools: false, focus: &[] }, &[]),
     (
-        SeedKind { faults: true, asynchronous: false, proxies: false, focus: &["promotion", "change"] },
+        SeedKind {
+            faults: true,
+            asynchronous: false,
+            proxies: false,
+            pools: false,
+            focus: &["promotion", "change"],
+        },
         &["--focus", "promotion,change"],
     ),
     (
-        SeedKind { faults: true, asynchronous: true, proxies: false, focus: &["renewal"] },
+        SeedKind { faults: true, asynchronous: true, proxies: false, pools: false, focus: &["renewal"] },
         &["--asynchronous", "--focus", "renewal"],
     ),
+    (SeedKind { faults: true, asynchronous: false, proxies: false, pools: true, focus: &[] }, &["--pools"]),
 ];
 
 fn here(kind: SeedKind) -> String {

@@ -54,7 +54,11 @@ impl World {
             }
             Heal::Electable(m) => {
                 if let Some(name) = self.members.get(m).map(|member| member.name.clone()) {
-                    self.settings.electable.insert(name);
+                    if self.is_active(m) {
+                        self.settings.electable.insert(name);
+                    } else {
+                        self.settings.electable.remove(&name);
+                    }
                     self.publish_settings();
                 }
             }
@@ -117,7 +121,9 @@ impl World {
         self.settings.paused = false;
         self.settings.forced = None;
         self.settings.switchover = None;
-        self.settings.electable = self.members.iter().map(|member| member.name.clone()).collect();
+        self.settings.electable =
+            self.active_members().filter(|(_, it)| !it.zombie).map(|(_, it)| it.name.clone()).collect();
+        self.calm_pools();
         for z in self.member_count()..self.members.len() {
             self.end_zombie(z);
         }

@@ -213,7 +213,9 @@ impl World {
         let Some(leader) = self.leader().filter(|leader| *leader != left && *leader != less) else { return };
         let all_there = (0..self.member_count()).all(|m| {
             let member = self.members.get(m);
-            m == leader || member.and_then(Member::standby).is_some_and(|standby| standby.conn.is_some())
+            m == leader
+                || !self.is_active(m)
+                || member.and_then(Member::standby).is_some_and(|standby| standby.conn.is_some())
         });
         if left == less || self.member_count() < 4 || !all_there {
             return;

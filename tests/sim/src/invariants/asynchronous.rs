@@ -39,7 +39,7 @@ impl World {
         // upper bound for the announced position, take the last acknowledged commit plus
         // `RECORDS_PER_HEARTBEAT`.
         let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
-        let left = self.members.iter().filter(|member| !member.zombie).filter_map(|it| it.data.as_ref());
+        let left = self.active_members().filter(|(_, it)| !it.zombie).filter_map(|(_, it)| it.data.as_ref());
         let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();
         written.saturating_sub(longest) > self.settings.max_lag_bytes
     }

@@ -113,6 +113,7 @@ impl World {
         let answers = |(other, member): &(usize, &Member)| {
             !member.zombie
                 && *other != m
+                && !member.role().is_passive()
                 && member.promise.sealed_below <= epoch
                 && member.agent_life().is_some()
                 && member.agent_frozen <= self.now

@@ -100,6 +100,9 @@ impl World {
         self.judge_requested_switchover(&old, new);
         self.judge_joint_change(m, swap.purpose, &old, new);
         let m = self.holder(m, new);
+        if matches!(swap.purpose, Purpose::Win | Purpose::Force) {
+            self.note_fork(m, new);
+        }
         match swap.purpose {
             Purpose::Win => {
                 self.oracle.elections += 1;

@@ -66,6 +66,10 @@ pub struct WorldRules {
     pub act_without_session: bool,
     /// A member of an electorate keeps its old data until the new clone is complete (S6).
     pub keep_counted_copies: bool,
+    /// A passive member streams under an application name that `synchronous_standby_names` never lists (§9).
+    pub passive_name: bool,
+    /// A shadow keeps its delay when its volume is nearly full (§9).
+    pub delay_when_full: bool,
 }
 
 impl Default for WorldRules {
@@ -99,6 +103,8 @@ impl Default for WorldRules {
             keep_before_names: true,
             act_without_session: true,
             keep_counted_copies: true,
+            passive_name: true,
+            delay_when_full: true,
         }
     }
 }
