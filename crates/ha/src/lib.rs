@@ -7,7 +7,7 @@
 //! `decide` determines which member leads, when a member seals itself, which member may promote, and when a
 //! leader must stop. State that was not observed is represented as `Unknown` and is never guessed.
 //!
-//! In comments, § numbers are sections of `docs/development/protocol.md`, and numbers with I, S, L, A or F
+//! In comments, § numbers are sections of `docs/development/protocol.md`, and numbers with I, S, L, A, F or M
 //! (such as I4) are its invariants. Numbers with P or K are entries in `docs/development/protocol-facts.md`.
 
 pub mod action;

@@ -103,7 +103,7 @@ pub enum Rule {
     /// After a forced promotion, no election succeeds without the promoted member's seal. This ends when
     /// `fence_xid` is written (I8).
     ForceCounts,
-    /// A passive member takes no part in elections and runs no initdb, whatever the settings say (§9).
+    /// A reporting member takes no part in elections and runs no initdb, whatever the settings say (§9).
     PassiveAbstains,
     /// A peer that announces that it is passive is not electable, whatever the settings say (§9).
     PassiveIsNotElectable,

@@ -11,7 +11,7 @@ use crate::memory::Memory;
 use crate::record::{LeaderId, Record};
 use crate::rules::Rule;
 use crate::types::{Epoch, Instant, MemberId, MemberName, Version};
-use crate::view::{Names, Peer, View};
+use crate::view::{Names, Peer, Role, View};
 use crate::wait_reasons::Awaited;
 
 /// A peer's announcement counts as fresh up to this age. A peer sends five announcements in that time.
@@ -165,7 +165,11 @@ impl<'a> DecisionContext<'a> {
     }
 
     pub(super) fn is_passive(&self) -> bool {
-        self.view.role.is_passive() && self.holds(Rule::PassiveAbstains)
+        match self.view.role {
+            Role::Regular => false,
+            Role::Reporting => self.holds(Rule::PassiveAbstains),
+            Role::Shadow => true,
+        }
     }
 
     pub(super) fn is_electable(&self) -> bool {

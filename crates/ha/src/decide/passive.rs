@@ -31,7 +31,12 @@ pub(super) fn decide_as_passive(ctx: &mut DecisionContext<'_>) {
         // There is no leader to follow, and this may be the only copy of the last commits.
         return;
     }
-    if view.role == Role::Shadow {
+    // Work here would compete with a new leader for shared disks and CPUs, while clients wait for that leader.
+    let due = standby::leader_opens_first_until(ctx);
+    if record.fence_xid.is_none() && ctx.now < due {
+        ctx.wait_for(Awaited::OpenGate);
+        ctx.wake_at(due);
+    } else if view.role == Role::Shadow {
         shadow::decide_as_shadow(ctx);
     } else {
         standby::decide_as_standby(ctx);

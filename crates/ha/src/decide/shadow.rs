@@ -56,7 +56,7 @@ pub(super) fn decide_as_shadow(ctx: &mut DecisionContext<'_>) {
         ctx.because(Reason::WaitingForEndOfLog);
         Outlook::Follows
     };
-    let is_held = view.held && ctx.holds(Rule::HoldStopsClone);
+    let is_held = forbids_clone(ctx);
     if is_held {
         // The hold may have arrived after the stop for a clone. PostgreSQL then starts again.
         ctx.memory.repair = None;
@@ -75,6 +75,10 @@ pub(super) fn decide_as_shadow(ctx: &mut DecisionContext<'_>) {
     if let Postgres::Stopped(stopped) = &view.postgres {
         start_stopped_standby(ctx, stopped);
     }
+}
+
+fn forbids_clone(ctx: &DecisionContext<'_>) -> bool {
+    ctx.view.held && ctx.holds(Rule::HoldStopsClone)
 }
 
 /// How far WAL may be released: not at all while the shadow is held, and never past a known fork.
@@ -133,7 +137,7 @@ fn follow_with_spool(ctx: &mut DecisionContext<'_>, spool: &Spool) -> Outlook {
             ctx.wait_for(Awaited::EndOfSpool);
             return Outlook::Follows;
         }
-        if !ctx.view.held {
+        if !forbids_clone(ctx) {
             ctx.because(Reason::WalRemoved { needs: spool.resumes_at, begins });
         }
         return Outlook::NeedsClone { diverged: false };

@@ -151,6 +151,20 @@ fn without_the_api_server_a_leader_leads_on_while_everybody_confirms_it() {
 }
 
 #[test]
+fn l4_a_silent_passive_peer_is_not_asked_unless_the_settings_call_it_electable() {
+    let stops_with = |passive, is_electable| {
+        stops_after(30, |_, view| {
+            hear(view, Announcement { passive, ..sent_by(3) });
+            peer_mut(view, 3).confirmed_at = None;
+            view.settings.electable.extend(Some(id(3).name).filter(|_| is_electable));
+        })
+    };
+    assert_eq!(stops_with(true, false), None);
+    assert_eq!(stops_with(false, false), Some(14));
+    assert_eq!(stops_with(true, true), Some(14), "it may have come back as a spare");
+}
+
+#[test]
 fn a_leader_without_others_needs_no_lease_and_renews_the_one_it_forgot() {
     let mut alone = leads();
     alone.settings.electable.retain(|name| *name == id(0).name);
