@@ -447,7 +447,7 @@ impl Mutation {
         )
         .focused(&["api", "api-link"])
         .with_pools(),
-        safety("passive-stands", "a passive member runs for election if the settings let it (M3)", |r, _| {
+        safety("passive-stands", "a reporting member runs for election if the settings let it (M3)", |r, _| {
             r.switch_off(Rule::PassiveAbstains);
         })
         .in_asynchronous_mode()

@@ -3,6 +3,7 @@
 
 use ha::Rules;
 use sim::mutation::WorldRules;
+use sim::pools::PoolCounts;
 use sim::{Mutation, SeedKind, SeedOutcome, run};
 
 fn seed(seed: u64, kind: SeedKind) -> SeedOutcome {
@@ -15,6 +16,31 @@ fn faults_break_no_invariant() {
         let outcome = seed(n, SeedKind::default());
         assert_eq!(outcome.violation, None, "replay with matriarch-sim --seed {n}");
     }
+}
+
+#[test]
+fn worlds_with_pools_break_no_invariant_and_reach_the_rare_paths() {
+    let mut reached = [false; 5];
+    for n in 1..=100 {
+        let outcome = seed(n, SeedKind { pools: true, ..SeedKind::default() });
+        assert_eq!(outcome.violation, None, "replay with matriarch-sim --pools --seed {n}");
+        let PoolCounts {
+            leading_spares_removed,
+            passive_while_named,
+            spools_trimmed,
+            shadows_recloned,
+            advances,
+        } = outcome.pools;
+        let counts =
+            [leading_spares_removed, passive_while_named, spools_trimmed, shadows_recloned, advances];
+        for (reached, count) in reached.iter_mut().zip(counts) {
+            *reached |= count > 0;
+        }
+        if reached == [true; 5] {
+            break;
+        }
+    }
+    assert_eq!(reached, [true; 5]);
 }
 
 /// Seeds that once exposed a bug. In the order of the array, this is what happened in their worlds:

@@ -27,9 +27,9 @@ pub(crate) fn find(text: &str) -> Option<&str> {
     words.find(|word| TERMS.contains(&word.to_lowercase().as_str()) || is_rule_number(word))
 }
 
-/// Sections of the protocol, its invariants (I, S, L, A, F) and its facts (P, K, B). S3 is an object store.
+/// Sections of the protocol, its invariants (I, S, L, A, F, M) and its facts (P, K, B). S3 is an object store.
 fn is_rule_number(word: &str) -> bool {
-    let number = word.strip_prefix(['I', 'S', 'L', 'A', 'F', 'P', 'K', 'B']);
+    let number = word.strip_prefix(['I', 'S', 'L', 'A', 'F', 'M', 'P', 'K', 'B']);
     word.starts_with('§') || (word != "S3" && number.is_some_and(|number| number.parse::<u8>().is_ok()))
 }
 

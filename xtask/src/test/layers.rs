@@ -15,9 +15,13 @@ use crate::workspace::{self, TestProgram};
 use crate::{command, differential, end_to_end, images, servers, tidy};
 
 /// The number of fixed seeds that the layer `sim` runs. `cargo xtask sim` can run more.
-const SEEDS: &str = "2000";
+const SEEDS: &str = "1700";
+const ELECTOR_SEEDS: &str = "2000";
 
-const ASYNCHRONOUS_SEEDS: &str = "1000";
+const ASYNCHRONOUS_SEEDS: &str = "850";
+/// A seed with pools takes half as long again as one without.
+const POOL_SEEDS: &str = "150";
+const ASYNCHRONOUS_POOL_SEEDS: &str = "75";
 const PROXY_SEEDS: &str = "100";
 /// The layer `sim` also runs this many new seeds each time, so that CI covers more seeds over time. These
 /// seeds run with both synchronous and asynchronous replication.
@@ -67,17 +71,19 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     }
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().to_string();
     println!("fresh seeds begin at {fresh}; whichever fails is printed with the command that replays it");
-    let runs: [&[&str]; 14] = [
+    let runs: [&[&str]; 16] = [
         &["--seeds", SEEDS],
         &["--asynchronous", "--seeds", ASYNCHRONOUS_SEEDS],
         &["--seeds", FRESH_SEEDS, "--from", &fresh],
         &["--asynchronous", "--seeds", FRESH_SEEDS, "--from", &fresh],
         &["--proxies", "--seeds", PROXY_SEEDS],
         &["--proxies", "--asynchronous", "--seeds", PROXY_SEEDS],
+        &["--pools", "--seeds", POOL_SEEDS],
+        &["--pools", "--asynchronous", "--seeds", ASYNCHRONOUS_POOL_SEEDS],
         &["--mutations", "--check"],
         &["--exhaustive"],
         &["--exhaustive", "--mutations"],
-        &["--elector", "--seeds", SEEDS],
+        &["--elector", "--seeds", ELECTOR_SEEDS],
         &["--elector", "--mutations"],
         &["--proxy", "--seeds", "80"],
         &["--proxy", "--every-byte", "--seeds", "6", "--from", "151"],
