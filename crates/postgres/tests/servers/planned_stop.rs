@@ -21,6 +21,7 @@ const LONG_TIMEOUT: &str = "wal_sender_timeout = '10min'";
 
 each_major!(p17_a_frozen_standby_holds_a_fast_stop_up, async |lab| {
     let (mut one, two) = PgMember::pair(&lab).await;
+    one.override_setting(LONG_TIMEOUT).await;
     let receiver = two.process("walreceiver").await;
     send_signal(receiver, Signal::STOP);
     one.request_stop(ShutdownMode::Fast);
