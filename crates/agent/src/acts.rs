@@ -17,6 +17,7 @@ mod promises;
 mod record_checks;
 mod repair;
 pub(crate) mod replication;
+pub(crate) mod shadow;
 mod start;
 mod stop;
 pub(crate) mod upkeep;
@@ -41,7 +42,10 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::Initialise => initialise::initialise(context).await,
         ServerAction::WipeUnrecorded => initialise::wipe_unrecorded(context).await,
         ServerAction::Clone { from } => clone::clone_to_empty_volume(context, &from).await,
-        ServerAction::Reclone { from, diverged } => clone::replace_by_clone(context, &from, diverged).await,
+        ServerAction::Reclone { from, diverged } => {
+            shadow::clone_unless_held(context, Box::pin(clone::replace_by_clone(context, &from, diverged)))
+                .await
+        }
         ServerAction::Rewind { from } => rewind::rewind(context, &from).await,
         ServerAction::StartStandby => start::start_standby(context).await,
         ServerAction::StartPrimary { fence, names } => start::start_primary(context, &fence, &names).await,
@@ -55,8 +59,10 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::Prepare { members } => prepare_members::prepare_members(context, &members).await,
         ServerAction::Provision => provision::provision(context).await,
         ServerAction::OpenGate => gate::open_to_clients(context).await,
-        ServerAction::Receive { .. } | ServerAction::TrimSpool { .. } => {
-            anyhow::bail!("this member has no spool")
+        ServerAction::Receive { from } => {
+            shadow::receive(context, &from).await;
+            Ok(())
         }
+        ServerAction::TrimSpool { to } => shadow::trim_spool(context, to).await,
     }
 }

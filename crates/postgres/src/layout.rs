@@ -81,6 +81,16 @@ impl Layout {
         self.state_directory().join("rewinding.json")
     }
 
+    /// Where a shadow keeps the WAL that it must not replay yet.
+    pub fn spool(&self) -> PathBuf {
+        self.volume.join("spool")
+    }
+
+    /// The file that says how much of the spool is released for replay.
+    pub fn release_point(&self) -> PathBuf {
+        self.state_directory().join("replay.json")
+    }
+
     pub fn standby_signal(&self) -> PathBuf {
         self.data().join("standby.signal")
     }

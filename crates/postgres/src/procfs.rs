@@ -26,9 +26,17 @@ impl Child {
 
     /// Whether the title is that of the startup process or the checkpointer. Ignores a leading cluster name.
     pub(crate) fn recovers_or_checkpoints(&self) -> bool {
-        let title = self.title.as_deref().unwrap_or_default();
-        let words = title.rsplit_once(": ").map_or(title, |(_, words)| words);
-        matches!(words.split(' ').next(), Some("startup" | "checkpointer"))
+        matches!(self.first_word(), Some("startup" | "checkpointer"))
+    }
+
+    /// Whether the title is that of the startup process.
+    pub(crate) fn recovers(&self) -> bool {
+        self.first_word() == Some("startup")
+    }
+
+    fn first_word(&self) -> Option<&str> {
+        let title = self.title.as_deref()?;
+        title.rsplit_once(": ").map_or(title, |(_, words)| words).split(' ').next()
     }
 
     /// Whether the title is that of a parallel worker for the backend whose process id is `session`.

@@ -27,11 +27,20 @@ pub async fn find_end_of_files(
     if control.backup_pending || layout.data().join("backup_label").exists() {
         return Ok(None);
     }
+    end_of_files(reader, control, timeout).await.map(Some)
+}
+
+/// Finds the end of the WAL in `pg_wal`, whether the data directory is consistent or not.
+pub(crate) async fn end_of_files(
+    reader: &WalReader,
+    control: &ControlData,
+    timeout: Duration,
+) -> Result<Position, WalReadError> {
     // Start the search at `redo` or at `minimum_recovery_end`, whichever is later. The start must be a WAL
     // record boundary, and both are: recovery begins at the first, and an earlier replay reached the second.
     let redo = Position { timeline: control.timeline, lsn: control.redo };
     let from = control.minimum_recovery_end.map_or(redo, |minimum| minimum.max(redo));
-    end_after(reader, from, timeout).await.map(Some)
+    end_after(reader, from, timeout).await
 }
 
 /// Finds the end of WAL, starting at `from`, which must be a WAL record boundary. Follows timeline switches.

@@ -47,6 +47,7 @@ pub(crate) fn bytes_below(path: &Path) -> Result<u64, DurableError> {
 pub struct VolumeUsage {
     /// The data directory without its write-ahead log.
     pub data: u64,
+    /// Includes the spool of a shadow.
     pub wal: u64,
     /// Copies of WAL that diverged from the leader's history. They are kept until a user deletes them.
     pub diverged: u64,
@@ -60,7 +61,7 @@ impl VolumeUsage {
         durable::run_off_thread(&layout.data(), move || {
             let wal = wal_bytes(&layout)?;
             let data = bytes_below(&layout.data())?.saturating_sub(wal);
-            Ok(Self { data, wal, diverged })
+            Ok(Self { data, wal: wal + bytes_below(&layout.spool())?, diverged })
         })
         .await
     }

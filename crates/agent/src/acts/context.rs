@@ -18,6 +18,7 @@ use postgres::stall::Sample;
 use super::act_progress::ActProgress;
 use super::bootstrap::init_attempt::FailedAttempt;
 use super::replication::first_checkpoint::FirstCheckpoint;
+use super::shadow::{Shadow, is_shadow};
 use crate::backups::BackupContext;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::cluster_config::{ClusterConfigWatch, PasswordSecrets};
@@ -51,6 +52,7 @@ pub(crate) struct Context {
     pub(crate) findings: SharedFindings,
     pub(crate) act_progress: ActProgress,
     pub(crate) memory: ActMemory,
+    pub(crate) shadow: Arc<Shadow>,
 }
 
 /// What one act leaves for a later one.
@@ -212,6 +214,7 @@ impl Context {
         if !protocol.passive {
             protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
         }
+        protocol.is_shadow = is_shadow(self);
         protocol.floors = self.server.facts.get().floors;
         protocol.upstream = upstream.map(|upstream| self.upstream(upstream)).transpose()?;
         let mut hba = Hba::closed().with_gate(access);

@@ -45,6 +45,17 @@ pub(super) async fn promise_seal(
 /// Checks that this member may follow `upstream`, and stores the upstream's epoch in the promise. Call this
 /// before the server starts to stream.
 pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
+    promise_to_receive(context, upstream).await?;
+    context.server.facts.update(|facts| {
+        facts.upstream = Some(upstream.clone());
+        facts.detached = false;
+        facts.end = None;
+    });
+    Ok(())
+}
+
+/// Like [`promise_to_follow`], but gives PostgreSQL no upstream.
+pub(super) async fn promise_to_receive(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     let record = ensure_recorded_leader(context, upstream)?;
     let promise = context.promise.get();
     ensure!(
@@ -55,11 +66,6 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
     ensure!(!promise.rewinding, "a rewind of this directory was interrupted");
     let (me, boot) = (context.member(), context.server.postmaster.boot());
     context.promise.update(move |promise| keep_followed_record(promise, &record, &me, boot)).await?;
-    context.server.facts.update(|facts| {
-        facts.upstream = Some(upstream.clone());
-        facts.detached = false;
-        facts.end = None;
-    });
     Ok(())
 }
 

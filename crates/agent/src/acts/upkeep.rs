@@ -13,7 +13,7 @@ mod replication_slots;
 
 use std::time::Duration;
 
-use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, ServerAction, StopMode, View};
+use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, Role, ServerAction, StopMode, View};
 
 use super::context::Context;
 use crate::acts::replication::{gate, seal};
@@ -150,6 +150,7 @@ pub(crate) fn next_upkeep(
     let first = urgent_upkeep(context, view, is_rewind_source, times, now);
     let is_serving = match &view.postgres {
         Postgres::Primary(primary) => primary.gate == Gate::Open,
+        Postgres::Standby(standby) if view.role == Role::Shadow => standby.answers,
         Postgres::Standby(standby) => standby.answers && standby.streaming && standby.upstream.is_some(),
         _ => false,
     };
@@ -179,7 +180,9 @@ fn urgent_upkeep(
     let state = context.parameters.get();
     let role_known = match &view.postgres {
         Postgres::Standby(standby) => {
-            if standby.upstream.is_none() && !standby.streaming && standby.end.is_none() {
+            // A shadow never has an upstream, and its log keeps growing without one.
+            let is_shadow = view.role == Role::Shadow;
+            if !is_shadow && standby.upstream.is_none() && !standby.streaming && standby.end.is_none() {
                 return Some(Upkeep::EndOfLog);
             }
             if !standby.answers {
@@ -195,7 +198,7 @@ fn urgent_upkeep(
             // `Configure` also writes `primary_conninfo`, so it waits until the agent knows the standby's
             // upstream, or that there is none. A restarted agent learns the upstream only when the protocol
             // next orders the action `Follow`.
-            standby.upstream.is_some() || standby.end.is_some()
+            is_shadow || standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,
         _ => return None,

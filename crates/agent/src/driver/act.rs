@@ -40,6 +40,7 @@ impl Driver {
         if self.context.memory.failed_attempt.take_correction() {
             self.act_slot.forget_failures(SlotAct::Protocol(ServerActionKind::Initialise));
         }
+        self.context.shadow.limit_release(decision.release_up_to);
         self.start_actions(on_server, now);
         self.switchover_checkpoints.start_if_due(
             &self.context,

@@ -6,6 +6,7 @@ use api::MemberSettings;
 use ha::{Announcement, Decision, Instant, ServerActionKind, View};
 
 use super::Driver;
+use crate::acts::shadow;
 use crate::peers::MemberNotes;
 use crate::reporting::http::Findings;
 use crate::reporting::member_problem::{Failing, explain_rejected_connections};
@@ -80,7 +81,12 @@ impl Driver {
         let obstacle = obstacle.as_deref().zip(self.act_slot.running_act());
         // A failure hides the reasons for which a member is not ready, and those matter more.
         let proxy_port = findings.proxy_port.as_deref().filter(|_| self.reporter.is_ready());
+        let shadow = shadow::report::describe(context, view, decision, now);
+        if let Some(shadow) = &shadow {
+            self.reporter.show_shadow(&wanted.cluster.uid, shadow);
+        }
         let activity = Activity {
+            of_shadow: shadow.as_ref().and_then(|shadow| shadow.problem.as_ref()),
             is_initialising: self.act_slot.busy_with() == Some(ServerActionKind::Initialise),
             progress: context.act_progress.text(),
             failing: obstacle
@@ -92,6 +98,8 @@ impl Driver {
         };
         let mut notes = self.reporter.describe_member(view, decision, findings, activity, now);
         notes.parameters_refused_code = context.parameters.refusal_code(&wanted.postgres);
+        notes.fills_spool = shadow.as_ref().is_some_and(|shadow| shadow.is_streaming);
+        notes.replay = shadow.map(|shadow| shadow.replay);
         notes.wal_switch.clone_from(&self.wal_switch.borrow());
         if context.cluster_config.get().databases.is_some() {
             notes.databases = context.databases.report();

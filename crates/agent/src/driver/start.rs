@@ -23,6 +23,7 @@ use super::wakeups::Wakeups;
 use crate::acts::act_progress::ActProgress;
 use crate::acts::act_slot::ActSlot;
 use crate::acts::context::{ActMemory, Context};
+use crate::acts::shadow;
 use crate::acts::upkeep::UpkeepTimes;
 use crate::backups::archive_state::Archiving;
 use crate::backups::wal::wal_switch;
@@ -79,6 +80,7 @@ impl Driver {
         volume_monitor::start(Arc::clone(server), context.findings.clone());
         context.proxies.listen_while_wanted(config, &context.cluster_config, &context.findings);
         backups::start(&context.backups);
+        shadow::start(&context).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
         Ok(Self {
             memory: Memory::default().resumed(lease_from),
@@ -146,5 +148,6 @@ async fn open_context(
         findings: SharedFindings::default(),
         act_progress: ActProgress::default(),
         memory: ActMemory::default(),
+        shadow: Arc::default(),
     })
 }

@@ -9,6 +9,7 @@ use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
 use ha::{MemberName, Postgres, Role, Route, Settings, View};
 
 use crate::acts::context::Context;
+use crate::acts::shadow;
 
 /// In asynchronous mode, how long the leader may keep serving after a renewal of the Lease (§1).
 const LEASE_DURATION: Duration = Duration::from_secs(15);
@@ -26,6 +27,7 @@ pub(super) struct LoopState {
 }
 
 pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: LoopState) -> View {
+    let (held, spool) = shadow::observe(context);
     View {
         member: context.member(),
         pod_uid: context.config.pod_uid.clone(),
@@ -49,8 +51,8 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
             Some(PoolRole::Reporting) => Role::Reporting,
             Some(PoolRole::Delayed) => Role::Shadow,
         },
-        spool: None,
-        held: false,
+        spool,
+        held,
     }
 }
 

@@ -26,6 +26,12 @@ pub struct MemberNotes {
     /// The member has been unready for at least a minute, but its replay, rewind or clone makes progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
+    /// A shadow only: whether it is held, and at which moment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<api::ReplayStatus>,
+    /// A shadow only: whether it receives the leader's WAL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fills_spool: bool,
     /// The leader only: a message that names each Secret whose password does not work, the cause and the fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords_differ: Option<String>,

@@ -70,7 +70,10 @@ pub(crate) fn leader_status(
                     Some("the leader does not hear its agent".to_owned())
                 },
                 progress: None,
-                replay: None,
+                // A silent shadow stays held, but nobody can tell what a dump of it would show.
+                replay: findings
+                    .and_then(|notes| notes.replay.clone())
+                    .map(|replay| api::ReplayStatus { until: replay.until.filter(|_| is_heard), ..replay }),
                 recovering: is_heard && findings.is_some_and(|it| it.recovering),
                 lags_for_switchover: is_switchover_requested
                     && peer.is_some_and(|peer| ha::lags_for_switchover(leading.primary, &peer.member)),

@@ -9,6 +9,7 @@ use crate::reporting::http::Findings;
 pub(crate) struct ReportedEvents {
     refused: Option<String>,
     findings: Findings,
+    passed_time: Option<String>,
     decided: Option<(Vec<&'static str>, Vec<Reason>)>,
 }
 
@@ -25,6 +26,20 @@ impl ReportedEvents {
                 event_sender.send_parameters_refused(cluster_uid, why, has_good);
             }
             self.refused = why.cloned();
+        }
+    }
+
+    pub(crate) fn report_passed_time(
+        &mut self,
+        event_sender: &EventSender,
+        cluster_uid: &str,
+        why: Option<&String>,
+    ) {
+        if self.passed_time.as_ref() != why {
+            if let Some(why) = why {
+                event_sender.send_warning(cluster_uid, "ReplayTimePassed", why);
+            }
+            self.passed_time = why.cloned();
         }
     }
 

@@ -1,9 +1,10 @@
 //! Builds the text that describes this member's problem. A condition of the PostgresCluster shows the text.
 //!
-//! The text has up to four parts:
+//! The text has up to five parts:
 //! - why the readiness probe fails (K7);
 //! - the reasons that the protocol gives for its decision;
 //! - the error of an act that keeps failing;
+//! - what keeps a shadow from receiving or replaying;
 //! - the warning about a nearly full volume.
 //!
 //! Problems that end within seconds are left out. The text is not updated if only its numbers change, because
@@ -51,6 +52,8 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) failing: Option<(Failing, &'a str)>,
     /// The warning that the volume is nearly full.
     pub(crate) volume: Option<&'a str>,
+    /// What keeps a shadow from receiving or replaying.
+    pub(crate) of_shadow: Option<&'a Problem>,
 }
 
 #[derive(Debug, Default)]
@@ -97,7 +100,7 @@ pub(crate) fn explain_rejected_connections(
 }
 
 fn describe(seen: Symptoms<'_>) -> Option<Problem> {
-    let Symptoms { readiness, decision, failing, volume, is_initialising: _ } = seen;
+    let Symptoms { readiness, decision, failing, volume, of_shadow, is_initialising: _ } = seen;
     let (mut parts, mut code) = (Vec::new(), volume.map(|_| ProblemCode::VolumeNearlyFull));
     if let Readiness::NotReady { why } = readiness {
         code = Some(ProblemCode::NotReady);
@@ -107,6 +110,10 @@ fn describe(seen: Symptoms<'_>) -> Option<Problem> {
         // While an act keeps failing, omit the reasons for waiting, because they change with each attempt.
         let reasons = decision.because.iter().filter(|reason| failing.is_none() || !reason.is_wait());
         parts.extend(reasons.filter_map(Reason::sentence));
+    }
+    if let Some(problem) = of_shadow.filter(|problem| !parts.contains(&problem.text)) {
+        code = Some(problem.code);
+        parts.push(problem.text.clone());
     }
     if let Some((failing, error)) = failing {
         let (kind, what) = match failing {
@@ -162,7 +169,7 @@ mod tests {
     }
 
     fn symptoms_of<'a>(readiness: &'a Readiness, decision: &'a Decision) -> Symptoms<'a> {
-        Symptoms { readiness, decision, is_initialising: false, failing: None, volume: None }
+        Symptoms { readiness, decision, is_initialising: false, failing: None, volume: None, of_shadow: None }
     }
 
     fn observe_failure(

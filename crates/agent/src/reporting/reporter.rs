@@ -9,8 +9,9 @@ use super::events::ReportedEvents;
 use super::http::{Findings, StatusHandle};
 use super::init_progress::InitProgress;
 use super::long_recovery::LongRecovery;
-use super::member_problem::{Failing, LastingProblem, Symptoms};
+use super::member_problem::{Failing, LastingProblem, Problem, Symptoms};
 use crate::acts::act_slot::EndedAct;
+use crate::acts::shadow::report::ShadowReport;
 use crate::backups::archive_state::Archiving;
 use crate::peers::MemberNotes;
 use crate::server::server_facts::ReplayState;
@@ -32,6 +33,8 @@ pub(crate) struct Activity<'a> {
     pub(crate) progress: Option<String>,
     /// What keeps failing, and its error.
     pub(crate) failing: Option<(Failing, &'a str)>,
+    /// What keeps a shadow from receiving or replaying.
+    pub(crate) of_shadow: Option<&'a Problem>,
 }
 
 impl Reporter {
@@ -70,6 +73,11 @@ impl Reporter {
             .observe_backups(backups, archived_until, |repository: &str| archiving.lag(repository));
     }
 
+    pub(crate) fn show_shadow(&mut self, cluster_uid: &str, shadow: &ShadowReport) {
+        self.status.metrics().observe_shadow(&shadow.pool, shadow.is_streaming, shadow.replayed_until);
+        self.reported_events.report_passed_time(&self.event_sender, cluster_uid, shadow.passed_time.as_ref());
+    }
+
     /// Whether the member is ready, according to the view that was shown last.
     pub(crate) fn is_ready(&self) -> bool {
         self.status.readiness().is_ready()
@@ -84,10 +92,10 @@ impl Reporter {
         activity: Activity<'_>,
         now: Instant,
     ) -> MemberNotes {
-        let Activity { is_initialising, progress, failing } = activity;
+        let Activity { is_initialising, progress, failing, of_shadow } = activity;
         let readiness = self.status.readiness();
         let volume = findings.volume.as_deref();
-        let seen = Symptoms { readiness: &readiness, decision, is_initialising, failing, volume };
+        let seen = Symptoms { readiness: &readiness, decision, is_initialising, failing, volume, of_shadow };
         let is_underway = !readiness.is_ready() && failing.is_none();
         let notes = MemberNotes {
             progress: self.init_progress.observe(progress.filter(|_| is_initialising), now),

@@ -106,7 +106,7 @@ impl FromStr for PoolRole {
 }
 
 /// The state of a shadow's replay.
-#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplayStatus {
     /// Whether the shadow has stopped following the primary, so that its data stays as it is.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -63,11 +64,22 @@ pub struct WalReader {
     program: PathBuf,
     wal: PathBuf,
     segment: SegmentSize,
+    /// WAL after this position is ignored.
+    limit: Lsn,
 }
 
 impl WalReader {
     pub fn new(binaries: &Binaries, data: &Path, segment: SegmentSize) -> Self {
-        Self { program: binaries.program("pg_waldump"), wal: data.join("pg_wal"), segment }
+        Self::in_directory(binaries, data.join("pg_wal"), segment)
+    }
+
+    pub(crate) fn in_directory(binaries: &Binaries, wal: PathBuf, segment: SegmentSize) -> Self {
+        Self { program: binaries.program("pg_waldump"), wal, segment, limit: Lsn(u64::MAX) }
+    }
+
+    /// Ignores the records that end after `limit`.
+    pub(crate) fn until(self, limit: Lsn) -> Self {
+        Self { limit, ..self }
     }
 
     pub fn segment(&self) -> SegmentSize {
@@ -100,7 +112,30 @@ impl WalReader {
         from: Lsn,
         timeout: Duration,
     ) -> Result<(Option<WalRecord>, bool), WalReadError> {
-        let Some(program) = self.program(position.timeline, from, None)? else { return Ok((None, false)) };
+        let (mut found, mut after_another) = (None, false);
+        let visit = |record: WalRecord| {
+            if record.start >= position.lsn {
+                found = Some(record);
+                return ControlFlow::Break(());
+            }
+            after_another = true;
+            ControlFlow::Continue(())
+        };
+        self.each_record(position.timeline, from, None, timeout, visit).await?;
+        Ok((found, after_another))
+    }
+
+    /// Visits the records from `from` on, until `visit` breaks or WAL ends. `filter` is an option of
+    /// `pg_waldump` that selects records.
+    pub(crate) async fn each_record(
+        &self,
+        timeline: Timeline,
+        from: Lsn,
+        filter: Option<&str>,
+        timeout: Duration,
+        mut visit: impl FnMut(WalRecord) -> ControlFlow<()>,
+    ) -> Result<(), WalReadError> {
+        let Some(program) = self.program(timeline, from, filter)? else { return Ok(()) };
         let failed = |source| ProgramError::Run { program: program.name(), source };
         let work = async {
             let mut child =
@@ -109,15 +144,13 @@ impl WalReader {
                 return Err(failed(std::io::Error::other("no pipes")).into());
             };
             let mut lines = BufReader::new(out).split(b'\n');
-            let mut after_another = false;
             while let Some(line) = lines.next_segment().await.map_err(failed)? {
                 let line = String::from_utf8_lossy(&line);
                 let Some(record) = parse_record(&line, self.segment) else { continue };
-                if record.start >= position.lsn {
+                if visit(record).is_break() {
                     // The remaining output is not needed. `pg_waldump` is killed when `child` is dropped.
-                    return Ok((Some(record), after_another));
+                    return Ok(());
                 }
-                after_another = true;
             }
             let mut stderr_text = String::new();
             err.read_to_string(&mut stderr_text).await.map_err(failed)?;
@@ -127,7 +160,7 @@ impl WalReader {
                 let stderr = stderr_text.trim().to_owned();
                 return Err(ProgramError::Failed { program: program.name(), status, stderr }.into());
             }
-            Ok((None, after_another))
+            Ok(())
         };
         tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| {
             Err(ProgramError::Timeout { program: program.name(), timeout, stderr: String::new() }.into())
@@ -193,7 +226,7 @@ impl WalReader {
 
     /// Returns the start of the first record at or after `from`, and the end of the last valid record. `None`
     /// if there is no record.
-    async fn range(
+    pub(crate) async fn range(
         &self,
         timeline: Timeline,
         from: Lsn,
@@ -241,15 +274,15 @@ impl WalReader {
     /// whenever WAL ends at a segment boundary, and that would delay an election.
     fn files(&self, timeline: Timeline, from: Lsn) -> std::io::Result<Option<SegmentFiles>> {
         let first = self.segment.file_name(timeline, from);
-        if !self.has_header(&first)? {
+        if from >= self.limit || !self.has_header(&first)? {
             return Ok(None);
         }
         let (mut last, mut start) = (first.clone(), self.segment.start(from));
         loop {
             start = Lsn(start.0.saturating_add(self.segment.bytes()));
             let next = self.segment.file_name(timeline, start);
-            if !self.wal.join(&next).try_exists()? {
-                return Ok(Some(SegmentFiles { first, last, end: start }));
+            if start >= self.limit || !self.wal.join(&next).try_exists()? {
+                return Ok(Some(SegmentFiles { first, last, end: start.min(self.limit) }));
             }
             last = next;
         }
@@ -398,7 +431,8 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         std::fs::create_dir(data.path().join("pg_wal")).unwrap();
         let segment = SegmentSize::new(1 << 20).unwrap();
-        let reader = WalReader { program: "x".into(), wal: data.path().join("pg_wal"), segment };
+        let reader =
+            WalReader { program: "x".into(), wal: data.path().join("pg_wal"), segment, limit: Lsn(u64::MAX) };
         let at = Lsn((1 << 20) + 4096);
         let mut content = vec![0; 1 << 20];
         content[4096..4100].copy_from_slice(&100_u32.to_le_bytes());

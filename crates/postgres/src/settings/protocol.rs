@@ -68,6 +68,8 @@ pub struct Protocol {
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<UpstreamServer>,
     pub archive: ArchiveMode,
+    /// Whether the agent puts this server's WAL into `pg_wal`, and wakes replay when there is more.
+    pub is_shadow: bool,
     /// Parameters that this standby must raise to its primary's values to replay WAL (see [`floors`], P19).
     pub floors: BTreeMap<String, u64>,
 }
@@ -93,6 +95,7 @@ impl Protocol {
             passive: false,
             upstream: None,
             archive: ArchiveMode::Off,
+            is_shadow: false,
             floors: BTreeMap::new(),
         }
     }
@@ -133,7 +136,7 @@ impl Protocol {
             ("wal_log_hints", fixed("on")),
             ("wal_sender_timeout", fixed("5s")),
             ("wal_receiver_timeout", fixed("5s")),
-            ("wal_retrieve_retry_interval", fixed("100ms")),
+            ("wal_retrieve_retry_interval", fixed(if self.is_shadow { "1min" } else { "100ms" })),
             ("wal_receiver_status_interval", fixed("1s")),
             ("archive_mode", fixed(if self.archive == ArchiveMode::Off { "off" } else { "always" })),
             (

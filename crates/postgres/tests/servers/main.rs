@@ -29,6 +29,7 @@ mod session;
 mod settings;
 mod slots;
 mod slow;
+mod spool;
 mod standby_names;
 mod stock;
 mod tablespaces;

@@ -18,6 +18,7 @@ use postgres::command::controldata;
 use super::clone_from_backup::find_source;
 use crate::acts::context::Context;
 use crate::acts::record_checks::{ensure_may_be_copied, ensure_still_leads};
+use crate::acts::shadow;
 
 /// A clone fails after this long without progress. There is no total limit, because a clone may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,6 +42,7 @@ pub(crate) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     // Remove any leftover data directory. Nothing is lost: if this volume held a complete copy of the
     // database, `bootstrap` would say so, and the check above would have failed.
     remove_replaced(&context.server.layout).await?;
+    shadow::discard_spool(context).await?;
     fetch_copy(context, &record, from).await?;
     let identifier = check_system_identifier(context, &record).await?;
     install_copy(context, &record, identifier).await
@@ -107,7 +109,9 @@ fn free_percent(context: &Context) -> anyhow::Result<u64> {
 /// Removes the data directory, or sets it aside if `diverged`. First marks it as unusable in the promise
 /// (`rewinding`), so that after a crash the member clones again instead of starting a half-removed directory.
 async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
+    shadow::ensure_not_held(context)?;
     context.promise.update(|promise| promise.rewinding = true).await?;
+    shadow::discard_spool(context).await?;
     if diverged {
         set_data_aside(&context.server.layout).await?;
         remove_replaced_tables(&context.server.layout).await?;

@@ -20,6 +20,7 @@ use postgres::subtransactions::find_overflowed;
 use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
 use crate::acts::context::Context;
+use crate::acts::shadow::is_shadow;
 use crate::reporting::findings::list_diverged_wal;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +36,11 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let mut foreign_settings = Vec::new();
     // Skip the check of `postgresql.auto.conf` until its expected content is known. An agent that has just
     // restarted does not yet know a standby's upstream or a primary's `synchronous_standby_names`.
-    let known = if is_standby { facts.upstream.is_some() } else { facts.names != Names::Unknown };
+    let known = if is_standby {
+        facts.upstream.is_some() || is_shadow(context)
+    } else {
+        facts.names != Names::Unknown
+    };
     if known {
         let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
         let path = context.server.layout.data().join("postgresql.auto.conf");

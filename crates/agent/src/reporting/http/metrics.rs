@@ -1,7 +1,7 @@
 //! The agent's metrics, `matriarch_agent_…`.
 //!
 //! Each label has only a few possible values. The only values that users choose are the names of their
-//! backup repositories.
+//! backup repositories and pools.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -49,6 +49,11 @@ struct RepositoryLabels {
     repository: String,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct PoolLabels {
+    pool: String,
+}
+
 /// Gauges for backups. They have values only on the leader, and only if the cluster has backups.
 #[derive(Debug, Clone, Default)]
 struct BackupGauges {
@@ -82,6 +87,7 @@ pub struct AgentMetrics {
     volume_size: Gauge,
     volume_free: Gauge,
     refused: Gauge,
+    replay_delay: Family<PoolLabels, Gauge>,
     backup: BackupGauges,
     decisions: Family<DecisionLabels, Counter>,
     requests: Family<RequestLabels, Counter>,
@@ -124,6 +130,11 @@ impl Default for AgentMetrics {
             volume_size: gauge("volume_size_bytes", "size of the member's volume; 0 when unknown"),
             volume_free: gauge("volume_free_bytes", "free space on the member's volume"),
             refused: gauge("identity_refused", "1 while the API server refuses this pod's identity"),
+            replay_delay: register(
+                agent,
+                "replay_delay_seconds",
+                "a shadow: the age of the moment that its data shows",
+            ),
             backup: BackupGauges {
                 finished: register(
                     agent,
@@ -221,6 +232,17 @@ impl AgentMetrics {
         }
     }
 
+    /// The delay has no value while it is unknown.
+    pub fn observe_shadow(&self, pool: &str, is_streaming: bool, replayed_until: Option<Timestamp>) {
+        self.streaming.set(i64::from(is_streaming));
+        match replayed_until.map(|until| Timestamp::now().duration_since(until).as_secs().max(0)) {
+            Some(delay) => {
+                self.replay_delay.get_or_create(&PoolLabels { pool: pool.to_owned() }).set(delay);
+            }
+            None => self.replay_delay.clear(),
+        }
+    }
+
     pub fn count_postgres_start(&self) {
         self.starts.inc();
     }
@@ -265,7 +287,9 @@ impl AgentMetrics {
         };
         self.timeline.set(i64::from(timeline));
         self.leader.set(i64::from(leads));
-        self.streaming.set(streaming);
+        if view.role != ha::Role::Shadow {
+            self.streaming.set(streaming);
+        }
         self.lag.set(lag);
         let now = crate::clock::now();
         let heard = view.peers.values().filter(|peer| now.since(peer.heard_at) < view.settings.detection);

@@ -48,6 +48,8 @@ pub fn readiness(view: &View, stream_is_missing: bool) -> Readiness {
         Postgres::Standby(standby) if !standby.answers => {
             "PostgreSQL replays WAL and accepts no connections yet".to_owned()
         }
+        // A shadow is most needed when it can no longer follow the leader.
+        Postgres::Standby(_) if view.role == ha::Role::Shadow => return Readiness::Ready,
         Postgres::Standby(standby) => {
             let Some(record) = record else { return Readiness::Ready };
             let Some(leader) = &record.leader else { return Readiness::Ready };

@@ -1,0 +1,42 @@
+//! Observes and wakes the replay of a server that has no upstream.
+
+use ha::Lsn;
+use jiff::Timestamp;
+use rustix::process::Signal;
+
+use crate::layout::Layout;
+use crate::procfs;
+use crate::server::{postmaster_pid, signal};
+use crate::session::{Session, SqlError, column, lsn_column};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplayProgress {
+    pub replayed: Option<Lsn>,
+    /// When the last transaction ended that this run of PostgreSQL has replayed.
+    pub last_transaction: Option<Timestamp>,
+    /// Whether replay is paused or about to pause, as after `pg_wal_replay_pause()`.
+    pub paused: bool,
+}
+
+pub async fn progress(session: &Session) -> Result<ReplayProgress, SqlError> {
+    const WHAT: &str = "observe replay";
+    const QUERY: &str = "\
+SELECT pg_last_wal_replay_lsn()::text,
+       (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::bigint,
+       pg_is_wal_replay_paused()";
+    let row = session.row(WHAT, QUERY, &[]).await?;
+    let micros: Option<i64> = column(WHAT, &row, 1)?;
+    Ok(ReplayProgress {
+        replayed: lsn_column(WHAT, &row, 0)?,
+        last_transaction: micros.and_then(|micros| Timestamp::from_microsecond(micros).ok()),
+        paused: column(WHAT, &row, 2)?,
+    })
+}
+
+/// Makes the startup process look into `pg_wal` now, instead of after `wal_retrieve_retry_interval`. Only that
+/// process gets the signal, because a reload of the whole server would be logged.
+pub fn wake(layout: &Layout, cluster_name: &str) -> std::io::Result<()> {
+    let Some(postmaster) = postmaster_pid(layout) else { return Ok(()) };
+    let children = procfs::children(postmaster, cluster_name)?;
+    children.iter().filter(|child| child.recovers()).try_for_each(|child| signal(child.pid, Signal::HUP))
+}
