@@ -105,8 +105,16 @@ impl Search {
         let before = target.checked_sub(CLOCK_MARGIN).unwrap_or(Timestamp::MIN);
         let arrived = off_thread(&spool.layout, move || Ok(last_arrived(&own, from, limit, before)?)).await?;
         let Some((boundary, time)) = arrived else { return Ok(None) };
-        let start = spool.segment.start(last_byte(boundary)).max(released);
-        let end = Window::link(binaries, spool, start, boundary).await?.end_of_records().await?;
+        // The last segments may lie within one long record, so look further back until a record ends.
+        let mut size = spool.segment.bytes();
+        let end = loop {
+            let start = Lsn(boundary.0.saturating_sub(size)).max(released);
+            let end = Window::link(binaries, spool, start, boundary).await?.end_of_records().await?;
+            if end.is_some() || start == released || size >= MAX_WINDOW {
+                break end;
+            }
+            size *= 2;
+        };
         self.arrived = boundary;
         let Some(end) = end else { return Ok(Some(spool.point)) };
         let position = spool.position(end);
