@@ -145,7 +145,15 @@ async fn handle_request(
         }
         ("GET", _) if request.name.is_none() => list(&store, &request),
         ("GET", Some(stored)) => axum::Json(stored).into_response(),
-        ("POST", _) if request.resource == "events" => axum::Json(sent).into_response(),
+        ("POST", _) if request.resource == "events" => {
+            store.record_write(
+                writer,
+                "send",
+                "events",
+                sent["reason"].as_str().unwrap_or_default().to_owned(),
+            );
+            axum::Json(sent).into_response()
+        }
         ("POST", None) => {
             store.record_write(writer, "create", request.resource, name_of(&sent));
             (StatusCode::CREATED, axum::Json(store.put(request.resource, sent))).into_response()

@@ -6,6 +6,7 @@
 
 use std::ffi::CStr;
 use std::io::Read as _;
+use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use rustix::mount::{MountFlags, mount, mount_remount};
 
 use crate::crash_scenarios::remove_wal;
 use crate::objects::DEFAULT_SETTINGS;
-use crate::pools::{self, reporting};
+use crate::pools::{self, reporting, shadow};
 use crate::test_cluster::{TestCluster, postgres_binaries};
 
 /// The argument with which this program starts itself inside the namespaces.
@@ -40,6 +41,7 @@ const WRITE_LARGE_TABLE: &str = "CREATE TABLE public.much (x text);
 const NETWORK: u8 = 250;
 const NARROW_NETWORK: u8 = 249;
 const REPORTING_NETWORK: u8 = 248;
+const SHADOW_NETWORK: u8 = 247;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Elections count as over after this long without a new epoch. Several failed starts fit into this time.
 const QUIET_TIME: Duration = Duration::from_secs(12);
@@ -66,13 +68,21 @@ pub(crate) fn inside() -> ExitCode {
     let binaries = postgres_binaries();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        // `--all` adds the test of a reporting member, and `reporting` runs only that.
+        // `--all` adds the tests of passive members, and `reporting` or `shadow` runs only that one.
         if let Some(word) = std::env::args().nth(2) {
-            let cluster = TestCluster::with_pools(REPORTING_NETWORK, &binaries, pools::REPORTING).await;
-            if !report_outcome(&cluster, blocked_replay(&cluster).await) {
-                return ExitCode::FAILURE;
+            if word != "shadow" {
+                let cluster = TestCluster::with_pools(REPORTING_NETWORK, &binaries, pools::REPORTING).await;
+                if !report_outcome(&cluster, blocked_replay(&cluster).await) {
+                    return ExitCode::FAILURE;
+                }
             }
-            if word == "reporting" {
+            if word != "reporting" {
+                let cluster = TestCluster::with_pools(SHADOW_NETWORK, &binaries, pools::SHADOW).await;
+                if !report_outcome(&cluster, full_shadow(&cluster).await) {
+                    return ExitCode::FAILURE;
+                }
+            }
+            if word != "--all" {
                 return ExitCode::SUCCESS;
             }
         }
@@ -97,13 +107,21 @@ fn report_outcome(cluster: &TestCluster, outcome: anyhow::Result<()>) -> bool {
 async fn blocked_replay(cluster: &TestCluster) -> anyhow::Result<()> {
     let volume = cluster.member(reporting::MEMBER).layout.volume();
     mount("tmpfs", volume, "tmpfs", MOUNT_FLAGS, GROWN)?;
-    reporting::it_ends_queries_before_its_volume_is_full(cluster, || {
-        let space = VolumeSpace::of(volume)?;
-        let mut ballast = std::io::repeat(0).take(space.free - space.size / 12);
-        std::io::copy(&mut ballast, &mut std::fs::File::create(volume.join("ballast"))?)?;
-        Ok(())
-    })
-    .await
+    reporting::it_ends_queries_before_its_volume_is_full(cluster, || set_ballast(volume, true)).await
+}
+
+async fn full_shadow(cluster: &TestCluster) -> anyhow::Result<()> {
+    let volume = cluster.member(shadow::MEMBER).layout.volume();
+    mount("tmpfs", volume, "tmpfs", MOUNT_FLAGS, GROWN)?;
+    shadow::it_never_replays_early_on_a_full_volume(cluster, |is_full| set_ballast(volume, is_full)).await
+}
+
+/// Writes a file that leaves a twelfth of the volume free, or empties that file.
+fn set_ballast(volume: &Path, is_full: bool) -> anyhow::Result<()> {
+    let space = VolumeSpace::of(volume)?;
+    let mut ballast = std::io::repeat(0).take(if is_full { space.free - space.size / 12 } else { 0 });
+    std::io::copy(&mut ballast, &mut std::fs::File::create(volume.join("ballast"))?)?;
+    Ok(())
 }
 
 /// A standby has to be cloned again, and its volume cannot hold two copies. It must delete its old copy.

@@ -154,6 +154,16 @@ impl LocalMember {
         self.processes().into_iter().find(has_title)
     }
 
+    /// The PID and the arguments of a program that the agent runs, such as `pg_receivewal`.
+    pub fn program(&self, name: &str) -> Option<(i32, String)> {
+        self.processes().into_iter().find_map(|pid| {
+            let command =
+                String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).ok()?).into_owned();
+            let (program, arguments) = command.split_once('\0')?;
+            program.ends_with(name).then(|| (pid, arguments.replace('\0', " ")))
+        })
+    }
+
     /// Kills only the agent. Its supervisor starts another one.
     pub fn kill_agent(&self) {
         let is_agent = |pid: &i32| {

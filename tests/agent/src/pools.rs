@@ -4,6 +4,7 @@
 
 mod checks;
 pub(crate) mod reporting;
+pub(crate) mod shadow;
 mod spare;
 
 use std::process::ExitCode;
@@ -19,10 +20,13 @@ type Test = for<'a> fn(&'a mut TestCluster) -> LocalBoxFuture<'a, anyhow::Result
 type Pools = &'static [(&'static str, PoolRole)];
 
 pub(crate) const REPORTING: Pools = &[("reporting", PoolRole::Reporting)];
+pub(crate) const SHADOW: Pools = &[("shadow", PoolRole::Delayed)];
 const SPARE: Pools = &[("spare", PoolRole::Spare)];
 
-const TESTS: &[(&str, Pools, Test)] =
-    &[("reporting-query", REPORTING, |it| Box::pin(reporting::a_query_outlasts_vacuum(it)))];
+const TESTS: &[(&str, Pools, Test)] = &[
+    ("reporting-query", REPORTING, |it| Box::pin(reporting::a_query_outlasts_vacuum(it))),
+    ("shadow-drop", SHADOW, |it| Box::pin(shadow::it_gives_a_dropped_table_back(it))),
+];
 /// These run only with `--all`, or when they are chosen by name.
 const LONG_TESTS: &[(&str, Pools, Test)] = &[
     ("reporting-alone", REPORTING, |it| Box::pin(reporting::it_neither_acknowledges_nor_leads(it))),
@@ -32,6 +36,12 @@ const LONG_TESTS: &[(&str, Pools, Test)] = &[
     ("reporting-frozen", REPORTING, |it| Box::pin(reporting::no_switchover_waits_for_it(it))),
     ("spare-leads", SPARE, |it| Box::pin(spare::it_acknowledges_and_leads_but_serves_no_reads(it))),
     ("spare-to-reporting", SPARE, |it| Box::pin(spare::its_role_leaves_nothing(it, PoolRole::Reporting))),
+    ("shadow-restarts", SHADOW, |it| Box::pin(shadow::it_keeps_its_position(it))),
+    ("shadow-paused", SHADOW, |it| Box::pin(shadow::a_pause_and_missing_settings_hold_it(it))),
+    ("shadow-failover", SHADOW, |it| Box::pin(shadow::it_drops_diverged_wal_in_a_failover(it))),
+    ("shadow-behind", SHADOW, |it| Box::pin(shadow::it_is_cloned_anew_but_not_while_held(it))),
+    ("shadow-diverged", SHADOW, |it| Box::pin(shadow::it_is_cloned_anew_after_replaying_lost_wal(it))),
+    ("shadow-to-reporting", SHADOW, |it| Box::pin(shadow::another_role_deletes_its_spool(it))),
 ];
 /// The tests mostly wait, so several run at once.
 const AT_ONCE: usize = 3;

@@ -46,7 +46,9 @@ pub(crate) fn leader_status(
             let peer = if own { Some(announced) } else { heard };
             let findings = notes.get(&member);
             let is_heard = own || heard_lately(view, &member, now);
-            let streaming = view.peers.get(&member).map(|peer| is_streaming(leading, view, peer, now));
+            let streaming = view.peers.get(&member).map(|peer| {
+                is_streaming(leading, view, peer, findings.is_some_and(|notes| notes.fills_spool), now)
+            });
             MemberStatus {
                 name: name.clone(),
                 pool: Some(plan.pool.clone()),
@@ -108,10 +110,17 @@ pub(crate) fn leader_status(
 }
 
 /// The protocol ignores the walsender of a passive member, so that member's own word counts.
-fn is_streaming(leading: &ServingLeader<'_>, view: &View, peer: &Peer, now: Instant) -> bool {
+fn is_streaming(
+    leading: &ServingLeader<'_>,
+    view: &View,
+    peer: &Peer,
+    fills_spool: bool,
+    now: Instant,
+) -> bool {
     let announced = &peer.announcement;
     if announced.passive {
-        return announced.streams_from.as_ref() == Some(&view.member) && is_present(peer, now);
+        return (fills_spool || announced.streams_from.as_ref() == Some(&view.member))
+            && is_present(peer, now);
     }
     leading.primary.walsenders.get(&announced.member.incarnation).is_some_and(|sender| sender.streaming)
 }
