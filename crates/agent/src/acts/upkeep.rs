@@ -160,7 +160,7 @@ pub(crate) fn next_upkeep(
     let due = is_serving && given && now.since(times.inspected) >= INSPECT_INTERVAL;
     let databases = || {
         let Postgres::Primary(primary) = &view.postgres else { return false };
-        let serves = primary.provisioned && primary.gate == Gate::Open;
+        let serves = primary.gate == Gate::Open;
         let wanted = context.cluster_config.get().databases.filter(|_| serves);
         wanted.is_some_and(|version| context.databases.is_due(run, &version, times.databases, now))
     };
@@ -238,8 +238,9 @@ fn urgent_upkeep(
         {
             Some(Upkeep::Checkpoint)
         }
-        // These tasks run only after the gate has opened, so that they do not delay clients.
-        Postgres::Primary(primary) if primary.provisioned && primary.gate == Gate::Open => {
+        // These tasks run only after the gate has opened, so that they do not delay clients. An open gate
+        // implies provisioning, whereas `provisioned` is false after a restart of the agent.
+        Postgres::Primary(primary) if primary.gate == Gate::Open => {
             if restart_due {
                 return Some(Upkeep::Restart);
             }

@@ -1,6 +1,6 @@
 //! Tests of a reporting member. Those that need no second standby leave `pg-1` out.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use api::names::ports;
@@ -15,7 +15,7 @@ use super::checks::{
 };
 use crate::member::LocalMember;
 use crate::strangers::get;
-use crate::test_cluster::{TestCluster, until};
+use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, until};
 
 pub(crate) const MEMBER: &str = "pg--reporting-0";
 const SUM: &str = "SELECT sum(amount) FROM orders";
@@ -166,19 +166,29 @@ pub(super) async fn it_stays_ready_without_its_stream(cluster: &TestCluster) -> 
 pub(super) async fn it_restarts_for_parameters(cluster: &TestCluster) -> anyhow::Result<()> {
     let (primary, member) = start_without_standby(cluster).await?;
     let change = |connections: &str| json!({"postgres": {"parameters": {"max_connections": connections}}, "restart": ["pg-0"]});
+    let successes = |act: &str| member.log(true).matches(&format!(r#"succeeded","act":"{act}""#)).count();
 
-    // Nobody asks the member to restart, but it cannot replay otherwise.
+    // Following a leader resumes replay, which ends PostgreSQL if it has paused for a parameter. The query
+    // keeps replay from that pause until the member follows the restarted primary.
+    let report = block_replay(cluster).await?;
+    let before = successes("follow");
     cluster.change_settings(&change("40"));
+    until("the restarted primary", || if successes("follow") > before { Ok(()) } else { Err("none".into()) })
+        .await?;
+    report.batch_execute("COMMIT").await?;
+    // Nobody asks the member to restart, but it cannot replay otherwise.
     wait_until_holds(member, "SELECT current_setting('max_connections') = '40'").await?;
+    ensure!(successes("restart") == 1, "its agent has not restarted it");
     wait_until_current(cluster, member).await?;
 
-    // A user's pause is no reason for a restart.
+    // A user's pause is no reason for a restart. It is repeated, because the member may still begin to follow.
     let session = connect(member).await?;
-    ensure!(holds(member, "SELECT pg_wal_replay_pause() IS NOT NULL").await?);
-    let checks = || member.log(true).matches(r#""act":"check-pause""#).count();
-    let before = checks();
-    until("two checks of the pause", || if checks() > before + 1 { Ok(()) } else { Err("fewer".to_owned()) })
-        .await?;
+    let (before, start) = (successes("check-pause"), Instant::now());
+    while successes("check-pause") < before + 2 {
+        ensure!(start.elapsed() < WAIT_TIMEOUT, "the pause is not checked");
+        ensure!(holds(member, "SELECT pg_wal_replay_pause() IS NOT NULL").await?);
+        sleep(Duration::from_millis(500)).await;
+    }
     session.batch_execute("SELECT 1").await.context("it has restarted")?;
 
     cluster.change_settings(&json!({"pools": {"reporting": {"parameters": {"shared_buffers": "17MB"}}}}));
