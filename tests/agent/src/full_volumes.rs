@@ -48,7 +48,10 @@ const QUIET_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
-pub(crate) fn main() -> ExitCode {
+pub(crate) fn main(mode: &str) -> ExitCode {
+    if mode == INSIDE {
+        return inside();
+    }
     let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     let status = Command::new("unshare")
         .args(["--user", "--mount", "--keep-caps"])
@@ -64,7 +67,7 @@ pub(crate) fn main() -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-pub(crate) fn inside() -> ExitCode {
+fn inside() -> ExitCode {
     let binaries = postgres_binaries();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {

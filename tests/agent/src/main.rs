@@ -1,5 +1,4 @@
-//! Crash tests of the agent. They kill the agent after each of its *steps*. A step is an action whose effect
-//! is visible outside the process, such as writing a file.
+//! Crash tests that kill the agent after each *step*: an action with an outside effect, like writing a file.
 //!
 //! Each cluster has an [`api_server`] and two members on loopback, with real supervisors, agents and
 //! PostgreSQL. The *reference* cluster runs each scenario, such as a failover, without a kill. In every other
@@ -35,8 +34,7 @@ fn main() -> std::process::ExitCode {
         Some("pools") => pools::main(),
         Some("dirty-pages") => dirty_pages::benchmark(),
         Some(mode @ ("proxy" | "with-proxy" | proxy::PROCESS)) => proxy::main(mode),
-        Some("full") => full_volumes::main(),
-        Some(full_volumes::INSIDE) => full_volumes::inside(),
+        Some(mode @ ("full" | full_volumes::INSIDE)) => full_volumes::main(mode),
         _ => suite::main(),
     }
 }
