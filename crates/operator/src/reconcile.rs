@@ -82,7 +82,8 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     if results.lost_record.is_some() {
         return Ok(Action::requeue(lost_record::RETRY));
     }
-    let replay = replay::find_refusals(&results.observed.cluster, results.observed.now);
+    let replay =
+        replay::find_refusals(&results.observed.cluster, &results.observed.objects, results.observed.now);
     let is_changing = results.progress != Progress::Settled
         || applied.rotation != RotationProgress::default()
         || !applied.changes.removed_selectors.is_empty()

@@ -33,6 +33,11 @@ pub enum Replay {
         /// The time, in microseconds since 1970.
         unix_micros: i64,
     },
+    /// It stays where it is, because the requested time lay in the future when the operator first saw it.
+    Refused {
+        /// That time, in microseconds since 1970.
+        unix_micros: i64,
+    },
     /// It stays where it is. A value that only a newer agent knows means this too.
     #[serde(other)]
     Hold,

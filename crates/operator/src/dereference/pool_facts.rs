@@ -113,8 +113,7 @@ pub fn find(cluster: &PostgresCluster, objects: &ObservedObjects, now: Timestamp
         let wanted = spec.filter(|_| state == PoolState::Wanted && cluster.spec.instances > 0);
         let wanted = wanted.and_then(|spec| u32::try_from(spec.instances).ok()).unwrap_or_default();
         let last_good = objects.pool_memory(&id, Some(role)).last_good;
-        let replay = (role == PoolRole::Delayed)
-            .then(|| replay::requested(cluster, id.name(), now).unwrap_or(Replay::Hold));
+        let replay = (role == PoolRole::Delayed).then(|| replay::decide(cluster, objects, id.name(), now));
         PoolFacts {
             stateful_set: id.stateful_set(&name),
             role: Some(role),

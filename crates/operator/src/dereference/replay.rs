@@ -6,6 +6,8 @@ use api::{PoolRole, PostgresCluster, names::labels, settings::Replay};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
+use super::objects::ObservedObjects;
+
 const HOLD: &str = "hold";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,7 +18,7 @@ pub enum ReplayRefusal {
     Unreadable { annotation: String },
     /// The shadows would replay everything, including the mistake that the user wants to get ahead of.
     #[error(
-        "the annotation {annotation} names {time}, which is in the future, so the shadows are held until then; check the date and the time zone"
+        "the annotation {annotation} names {time}, which was in the future when it was set, so the shadows are held where they are; check the date and the time zone, and write another time"
     )]
     Future { annotation: String, time: Timestamp },
     #[error(
@@ -25,26 +27,49 @@ pub enum ReplayRefusal {
     NoShadows { annotation: String, remedy: String },
 }
 
-pub fn requested(cluster: &PostgresCluster, pool: &str, now: Timestamp) -> Result<Replay, ReplayRefusal> {
+/// What the members' settings must say about the shadows of `pool`.
+pub fn decide(cluster: &PostgresCluster, objects: &ObservedObjects, pool: &str, now: Timestamp) -> Replay {
+    match requested(cluster, objects, pool, now) {
+        Ok(replay) => replay,
+        Err(ReplayRefusal::Future { time, .. }) => Replay::Refused { unix_micros: time.as_microsecond() },
+        Err(_) => Replay::Hold,
+    }
+}
+
+fn requested(
+    cluster: &PostgresCluster,
+    objects: &ObservedObjects,
+    pool: &str,
+    now: Timestamp,
+) -> Result<Replay, ReplayRefusal> {
+    // A time in the wrong zone is no better once it has come. The settings remember that it was refused.
+    let was_refused = |time: Timestamp| {
+        let before = objects.member_settings().and_then(|settings| Some(settings.pools.get(pool)?.replay));
+        before == Some(Replay::Refused { unix_micros: time.as_microsecond() })
+    };
     let annotation = labels::replay_annotation(pool);
     match cluster.annotations().get(&annotation).map(|text| text.trim()) {
         None => Ok(Replay::Delayed),
         Some(HOLD) => Ok(Replay::Hold),
         Some(text) => match text.parse::<Timestamp>() {
-            Ok(time) if time > now => Err(ReplayRefusal::Future { annotation, time }),
+            Ok(time) if time > now || was_refused(time) => Err(ReplayRefusal::Future { annotation, time }),
             Ok(time) => Ok(Replay::Until { unix_micros: time.as_microsecond() }),
             Err(_) => Err(ReplayRefusal::Unreadable { annotation }),
         },
     }
 }
 
-pub fn find_refusals(cluster: &PostgresCluster, now: Timestamp) -> Vec<ReplayRefusal> {
+pub fn find_refusals(
+    cluster: &PostgresCluster,
+    objects: &ObservedObjects,
+    now: Timestamp,
+) -> Vec<ReplayRefusal> {
     let shadows = cluster.spec.pools.iter().filter(|pool| pool.role == PoolRole::Delayed);
     let shadows: Vec<&str> = shadows.map(|pool| pool.name.as_str()).collect();
     let check = |annotation: &String| {
         let pool = annotation.strip_prefix(labels::REPLAY_PREFIX)?;
         if shadows.contains(&pool) {
-            return requested(cluster, pool, now).err();
+            return requested(cluster, objects, pool, now).err();
         }
         let valid: Vec<String> = shadows.iter().copied().map(labels::replay_annotation).collect();
         let remedy = if valid.is_empty() {

@@ -6,7 +6,7 @@ use crate::dereference::{ObservedCluster, claims, facts::is_bound, pool_id::Pool
 
 /// Returns a reason and a message if a replay annotation is refused, or if a pool's name is taken.
 pub(super) fn find_refusal(observed: &ObservedCluster) -> Option<(&'static str, String)> {
-    let of_replay = replay::find_refusals(&observed.cluster, observed.now);
+    let of_replay = replay::find_refusals(&observed.cluster, &observed.objects, observed.now);
     let reason = if of_replay.is_empty() { reasons::NAME_TAKEN } else { reasons::REPLAY_REFUSED };
     let taken = observed.facts.pools.iter().filter_map(|pool| {
         let (name, taken) = (pool.id.name(), pool.taken.as_ref()?);

@@ -31,7 +31,7 @@ impl Schedule {
                 delay.map(|delay| Self::Behind(SignedDuration::from_millis(delay)))
             }
             Replay::Until { unix_micros } => Timestamp::from_microsecond(unix_micros).ok().map(Self::Until),
-            Replay::Hold => None,
+            Replay::Refused { .. } | Replay::Hold => None,
         };
         schedule.unwrap_or(Self::Hold)
     }

@@ -21,7 +21,12 @@ fn the_annotation_sets_the_target_and_a_doubtful_value_holds() {
             "ReplayRefused: the annotation matriarch.dev/replay-shadow cannot be read",
         ),
         ("", Replay::Hold, "False", "write hold, or a time with its zone"),
-        ("2026-01-01T02:00:00Z", Replay::Hold, "False", "is in the future"),
+        (
+            "2026-01-01T02:00:00Z",
+            Replay::Refused { unix_micros: 1_767_232_800_000_000 },
+            "False",
+            "was in the future",
+        ),
     ] {
         it.annotate("replay-shadow", value);
         assert_eq!(it.step().settings.pools["shadow"].replay, replay, "{value}");
