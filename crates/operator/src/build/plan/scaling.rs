@@ -61,7 +61,12 @@ pub(super) fn scale_pool(facts: &ClusterFacts, pool: &PoolFacts) -> Scaling {
     let leaving: BTreeSet<String> = pool.pod_names(pool.instances..now).into_iter().collect();
     let all: Vec<String> = leaving.iter().cloned().collect();
     let leads = facts.leader.as_ref().filter(|leader| leaving.contains(*leader));
-    let voting: Vec<String> = leaving.intersection(&facts.in_any_electorate).cloned().collect();
+    // A pool without members would be started again for a former leader that the record still names.
+    let is_needed = |pod: &&String| {
+        facts.in_any_electorate.contains(*pod)
+            || (pool.instances == 0 && facts.electorate_leaders.contains(*pod))
+    };
+    let voting: Vec<String> = leaving.iter().filter(is_needed).cloned().collect();
     let waiting = match (leads, &facts.leader) {
         _ if facts.uninitialised => None,
         (_, Some(_)) if pool.is_passive() => None,
