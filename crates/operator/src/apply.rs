@@ -27,7 +27,7 @@ use kubernetes::{
 use crate::{
     admission::advise,
     build::{
-        DesiredCluster, DesiredMembers, backup,
+        DesiredCluster, DesiredMembers, RefusedTemplate, backup,
         certificates::{Certificates, rotation::RotationProgress},
         config_map,
         objects::DesiredObjects,
@@ -61,8 +61,8 @@ pub use error::ApplyError;
 pub struct ApplyOutcome {
     pub changes: Changes,
     pub rotation: RotationProgress,
-    /// Whether the API server refuses the new pod template. If so, the last good template stays in effect.
-    pub is_template_refused: bool,
+    /// Whose new pod template the API server refuses. Their last good template stays in effect.
+    pub refused_template: RefusedTemplate,
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
     pub refusal: Option<(&'static str, String)>,
     pub error: Option<ApplyError>,
@@ -145,19 +145,20 @@ async fn apply_desired(
         return announce_pause(applier, &desired.cluster).await;
     }
 
-    let refusal = dry_run::find_refusal(calls, &observed.objects, desired.members(false)).await;
-    if let Some(why) = refusal.map_err(|source| ApplyError::DryRun { source })? {
+    let refusal =
+        dry_run::find_refusal(calls, &observed.objects, desired.members(RefusedTemplate::None)).await;
+    if let Some((whose, why)) = refusal.map_err(|source| ApplyError::DryRun { source })? {
         let message = format!(
             "Kubernetes refuses the pods that the spec asks for, the running ones stay as they are: {why}; {}",
             advise(&why)
         );
         results.refusal = Some((reasons::POD_TEMPLATE_REFUSED, message));
-        results.is_template_refused = true;
+        results.refused_template = whose;
     }
 
     let objects = desired.objects.as_ref()?;
     results.rotation.state.clone_from(&objects.certificates.rotation.state);
-    let members = desired.members(results.is_template_refused);
+    let members = desired.members(results.refused_template);
     let changes = write_objects(
         applier,
         observed,

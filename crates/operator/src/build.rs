@@ -52,6 +52,8 @@ pub struct DesiredCluster {
     /// Like `members`, but built from the last pod template with which all members were ready. It is used if
     /// the API server refuses the new template (K22).
     members_with_last_good_template: DesiredMembers,
+    /// The same if only the template of a passive pool is refused, which must not hold up the others.
+    members_with_last_good_passive: DesiredMembers,
     /// All objects that do not depend on the pod template.
     pub objects: Result<DesiredObjects, CertificateError>,
 }
@@ -71,9 +73,22 @@ pub struct DesiredMembers {
     pub settings: MemberSettings,
 }
 
+/// Whose new pod template the API server refuses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RefusedTemplate {
+    #[default]
+    None,
+    Passive,
+    Electable,
+}
+
 impl DesiredCluster {
-    pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
-        if is_template_refused { &self.members_with_last_good_template } else { &self.members }
+    pub fn members(&self, refused: RefusedTemplate) -> &DesiredMembers {
+        match refused {
+            RefusedTemplate::None => &self.members,
+            RefusedTemplate::Passive => &self.members_with_last_good_passive,
+            RefusedTemplate::Electable => &self.members_with_last_good_template,
+        }
     }
 }
 
@@ -87,9 +102,19 @@ pub fn build(
     let cluster = validation.cluster.as_ref().ok()?;
     let templates = PoolTemplates::decide(observed, cluster);
     let members = build_members(observed, cluster, &templates);
-    let members_with_last_good_template = build_members(observed, cluster, &templates.with_last_good());
+    let members_with_last_good_template =
+        build_members(observed, cluster, &templates.with_last_good(|_| true));
+    let is_passive = |id: &PoolId| observed.facts.passive_pools().any(|pool| pool.id == *id);
+    let members_with_last_good_passive =
+        build_members(observed, cluster, &templates.with_last_good(is_passive));
     let objects = objects::build_objects(observed, cluster, &members.plan, operator_pods);
-    Some(DesiredCluster { cluster: cluster.clone(), members, members_with_last_good_template, objects })
+    Some(DesiredCluster {
+        cluster: cluster.clone(),
+        members,
+        members_with_last_good_template,
+        members_with_last_good_passive,
+        objects,
+    })
 }
 
 fn build_members(

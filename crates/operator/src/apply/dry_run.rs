@@ -1,7 +1,7 @@
 //! Asks the API server whether it accepts a new pod template, before any pod uses the template (K22).
 //!
 //! Admission control may accept a StatefulSet but refuse its pods. So there are two dry runs, one for the
-//! StatefulSet and one for a pod. After a refusal, all members keep the last good template (K12). This
+//! StatefulSet and one for a pod. After a refusal, the members keep the last good template (K12). This
 //! module's tests are in `tests/reconciliation/dry_run.rs`.
 
 use api::names;
@@ -17,12 +17,12 @@ use kubernetes::{CallError, Calls, ErrorClass, FieldManager};
 
 use crate::{
     admission::fits_without,
-    build::DesiredMembers,
+    build::{DesiredMembers, RefusedTemplate},
     dereference::{facts::template_hash, objects::ObservedObjects, pool_id::PoolId},
 };
 
-/// Returns why the API server refuses the pod template of a pool. Returns `None` if the template is accepted or already
-/// in use, or if there is no StatefulSet yet.
+/// Returns whose pod template the API server refuses, and why. Returns `None` if each template is accepted or
+/// already in use, or if there is no StatefulSet yet.
 ///
 /// # Errors
 /// The dry run failed for a reason that has nothing to do with the template.
@@ -30,16 +30,20 @@ pub async fn find_refusal(
     calls: &Calls,
     observed: &ObservedObjects,
     members: &DesiredMembers,
-) -> Result<Option<String>, CallError> {
-    let named = members.pools.iter().map(|(id, pool)| (id.clone(), &pool.stateful_set));
-    let all: Vec<_> = [(PoolId::Default, &members.stateful_set)].into_iter().chain(named).collect();
-    for (pool, wanted) in all {
+) -> Result<Option<(RefusedTemplate, String)>, CallError> {
+    let mut all = vec![(RefusedTemplate::Electable, PoolId::Default, &members.stateful_set)];
+    for (id, pool) in &members.pools {
+        let kind = if pool.is_passive { RefusedTemplate::Passive } else { RefusedTemplate::Electable };
+        all.push((kind, id.clone(), &pool.stateful_set));
+    }
+    all.sort_by_key(|(kind, ..)| *kind == RefusedTemplate::Passive);
+    for (kind, pool, wanted) in all {
         let existing =
             observed.stateful_set_of(&pool).filter(|existing| hash_of(existing) != hash_of(wanted));
         if let Some(existing) = existing
             && let Some(why) = find_set_refusal(calls, existing, wanted.clone(), &observed.pods).await?
         {
-            return Ok(Some(why));
+            return Ok(Some((kind, why)));
         }
     }
     Ok(None)

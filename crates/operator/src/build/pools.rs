@@ -30,6 +30,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct DesiredPool {
     pub stateful_set: StatefulSet,
+    pub is_passive: bool,
     /// `None` for spares, which share the budget of the default pool.
     pub disruption_budget: Option<PodDisruptionBudget>,
 }
@@ -52,17 +53,19 @@ impl PoolTemplates {
             facts.pools.iter().filter_map(|it| Some((it.id.clone(), decide_named(observed, cluster, it)?)));
         let all = Self { default, named: named.collect() };
         let is_halted = |pool: &PoolFacts| all.iter().any(|(id, it)| *id == pool.id && it.halted.is_some());
-        if facts.electable_pools().iter().any(is_halted) { all.with_last_good() } else { all }
+        if facts.electable_pools().iter().any(is_halted) { all.with_last_good(|_| true) } else { all }
     }
 
-    /// Each pool that has a last good template uses it.
-    pub(super) fn with_last_good(&self) -> Self {
-        let last_good = |active: &ActiveTemplate| match template::keep_last_good(&active.memory) {
+    /// Each chosen pool that has a last good template uses it.
+    pub(super) fn with_last_good(&self, is_chosen: impl Fn(&PoolId) -> bool) -> Self {
+        let last_good = |id: &PoolId, active: &ActiveTemplate| match template::keep_last_good(&active.memory)
+            .filter(|_| is_chosen(id))
+        {
             Some(good) => ActiveTemplate { halted: active.halted.clone(), ..good },
             None => active.clone(),
         };
-        let named = self.named.iter().map(|(id, active)| (id.clone(), last_good(active)));
-        Self { default: last_good(&self.default), named: named.collect() }
+        let named = self.named.iter().map(|(id, active)| (id.clone(), last_good(id, active)));
+        Self { default: last_good(&PoolId::Default, &self.default), named: named.collect() }
     }
 
     fn iter(&self) -> impl Iterator<Item = (&PoolId, &ActiveTemplate)> {
@@ -131,7 +134,11 @@ impl PoolTemplates {
             let disruption_budget = pool.is_passive().then(|| disruption_budget::of_pool(cluster, pool));
             Some((
                 pool.id.clone(),
-                DesiredPool { stateful_set: with_retry(set, observed, pool), disruption_budget },
+                DesiredPool {
+                    stateful_set: with_retry(set, observed, pool),
+                    is_passive: pool.is_passive(),
+                    disruption_budget,
+                },
             ))
         };
         observed.facts.pools.iter().filter_map(build).collect()

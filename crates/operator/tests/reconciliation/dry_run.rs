@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use kubernetes::{CallError, Calls};
 use operator::{
     apply::dry_run::find_refusal,
-    build::{DesiredCluster, build, network_policy::OperatorPods},
+    build::{DesiredCluster, RefusedTemplate, build, network_policy::OperatorPods},
     dereference::objects::ObservedObjects,
     validate::validate,
 };
@@ -49,7 +49,9 @@ fn desired(spec: &str) -> DesiredCluster {
 }
 
 async fn refusal(calls: &Calls, desired: &DesiredCluster) -> Result<Option<String>, CallError> {
-    Box::pin(find_refusal(calls, &at_rest(), desired.members(false))).await
+    Box::pin(find_refusal(calls, &at_rest(), desired.members(RefusedTemplate::None)))
+        .await
+        .map(|refusal| refusal.map(|(_, why)| why))
 }
 
 #[tokio::test]
@@ -60,7 +62,7 @@ async fn k22_a_refusal_is_reported_and_the_good_template_stays() {
     assert_eq!(why, "requests: must be less than or equal to memory limit");
     assert_only_dry_runs(&requests, 1);
 
-    let kept = desired.members(true);
+    let kept = desired.members(RefusedTemplate::Electable);
     assert_eq!(kept.stateful_set.spec.template, default_template(&accepted("")));
     assert!(kept.plan.delete.is_none() && kept.plan.instructions.handover_away.is_empty());
 }
@@ -118,6 +120,10 @@ async fn a_template_is_checked_while_the_cluster_is_stopped() {
     stopped.stateful_set.as_mut().unwrap().spec.replicas = Some(0);
     let why = "pods \"pg-0\" is forbidden: maximum memory usage per Container is 1Gi";
     let (calls, _) = api_server_for(&["pods"], 403, why);
-    let refusal = Box::pin(find_refusal(&calls, &stopped, desired.members(false))).await.unwrap();
-    assert!(refusal.is_some_and(|refusal| refusal.contains("per Container")));
+    let refusal =
+        Box::pin(find_refusal(&calls, &stopped, desired.members(RefusedTemplate::None))).await.unwrap();
+    assert!(
+        refusal
+            .is_some_and(|(whose, why)| whose == RefusedTemplate::Electable && why.contains("per Container"))
+    );
 }

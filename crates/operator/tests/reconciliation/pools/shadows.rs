@@ -84,3 +84,16 @@ fn a_held_shadow_without_a_node_keeps_its_volume() {
     it.step();
     assert_eq!(it.deleted_claims, ["pgdata-pg--shadow-0"]);
 }
+
+#[test]
+fn a_future_time_stays_refused_when_it_has_come() {
+    let mut it = Model::with_pools(&one_of_each());
+    it.annotate("replay-shadow", "2026-01-01T02:00:00Z");
+    it.step();
+    let later = "2026-01-01T03:00:00Z".parse().unwrap();
+    let replay =
+        |it: &Model| operator::dereference::replay::decide(&it.cluster, &it.objects, "shadow", later);
+    assert!(matches!(replay(&it), Replay::Refused { .. }));
+    it.annotate("replay-shadow", "2026-01-01T02:00:01Z");
+    assert!(matches!(replay(&it), Replay::Until { .. }));
+}
