@@ -7,6 +7,7 @@ use std::time::Duration;
 use ha::{Position, Timeline};
 use postgres::command::controldata::ClusterState;
 use postgres::server::Observation;
+use postgres::settings::ArchiveMode;
 use postgres::timeline_history::{file_name, planted_files};
 
 use crate::common::{PgLab, PgMember, ShutdownMode, each_major, wait_until};
@@ -57,6 +58,19 @@ each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let seen = three.observe_standby().await;
     assert_eq!((seen.timeline, seen.replayed), (Timeline(1), Some(end.lsn)), "it follows without the file");
     std::fs::rename(&aside, &between).unwrap();
+    wait_for_target(&three, &two).await;
+});
+
+each_major!(p11_archiving_hides_the_planted_segment_from_a_lagging_standby, async |lab| {
+    let (mut two, mut three, _, planned) = planted(&lab).await;
+    two.kill().await;
+    two.settings.protocol.archive = ArchiveMode::Command("true".to_owned());
+    // It finds the planted files at its start, and so the promotion forks from the highest one.
+    two.start_standby(None).await;
+    two.promote(TARGET).await;
+    admit_and_follow(&mut three, &mut two).await;
+    wait_for_log(&three, "has already been removed").await;
+    planted_files::keep_segment(&two.layout.wal(), &planned).unwrap();
     wait_for_target(&three, &two).await;
 });
 
