@@ -14,7 +14,7 @@ use postgres::Session;
 use postgres::binaries::Binaries;
 use postgres::command::controldata::ControlData;
 use postgres::session::ConnectError;
-use postgres::settings::{GateState, floors};
+use postgres::settings::{GateState, ServerTls, floors};
 use postgres::stall::{poll_interval, run_unless_stalled};
 use postgres::standby_mode::{prepare_primary_start, prepare_standby_start};
 
@@ -33,6 +33,7 @@ const STANDBY_START_WAIT: Duration = Duration::from_secs(3);
 /// How long a starting PostgreSQL may make no progress, for example because a library blocks. A recovery that
 /// makes progress has no time limit, but the main loop can cancel the wait to stop or seal the server.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CERTIFICATE_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Starts a standby without an upstream. A rewound directory is the exception: it needs WAL to become
@@ -117,6 +118,7 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
         !promise.rewinding && !postgres::command::rewind::is_dirty(&context.server.layout),
         "a rewind of this directory was interrupted: it must not be started",
     );
+    wait_for_certificate(&context.cluster_config.server_tls()).await?;
     let layout = context.server.layout.clone();
     tokio::task::spawn_blocking(move || layout.prepare()).await??;
     let binaries = context.server.binaries()?;
@@ -128,6 +130,20 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
     );
     context.server.known_segment_size.get_or_init(|| control.segment);
     Ok((binaries, control))
+}
+
+/// A new pod reads its certificate from the API server. Without it PostgreSQL would exit, and changed
+/// parameters would be blamed for that.
+async fn wait_for_certificate(tls: &ServerTls) -> anyhow::Result<()> {
+    let began = clock::now();
+    while ![&tls.certificate, &tls.key, &tls.authority].iter().all(|path| path.exists()) {
+        ensure!(
+            clock::now().since(began) < CERTIFICATE_WAIT,
+            "the server certificate has not been read from its Secret yet"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Writes the whole configuration. For a standby, pass `control`: the control file holds the last primary's
