@@ -54,7 +54,7 @@ pub(crate) async fn hold_shadow(world: &E2eWorld) -> Result<()> {
     advance(world, &cluster, &before_mistake).await?;
     ensure_answer(world, &cluster, SHADOW, ROWS, "1,2,3").await?;
     annotate(world, &cluster, first.as_str()).await?;
-    wait_for_event(world, &cluster, "already").await?;
+    wait_for_event(world, &cluster, "ReplayTimePassed").await?;
     annotate(world, &cluster, "yesterday").await?;
     tokio::time::sleep(Duration::from_secs(70)).await;
     ensure_answer(world, &cluster, SHADOW, ROWS, "1,2,3").await?;
@@ -135,13 +135,11 @@ async fn advance(world: &E2eWorld, cluster: &Cluster, time: &str) -> Result<()> 
     cluster.wait_while(world, &format!("the shadow is held at {time}"), HEAL_TIMEOUT, problem).await.map(drop)
 }
 
-async fn wait_for_event(world: &E2eWorld, cluster: &Cluster, words: &str) -> Result<()> {
-    let message = wait::until(&format!("an Event with {words:?}"), HEAL_TIMEOUT, async || {
+async fn wait_for_event(world: &E2eWorld, cluster: &Cluster, reason: &str) -> Result<()> {
+    let message = wait::until(&format!("the Event {reason}"), HEAL_TIMEOUT, async || {
         let events = world.api::<Event>(&cluster.namespace).list(&ListParams::default()).await?;
-        let mut messages = events.into_iter().filter_map(|event| event.message);
-        Ok(messages
-            .find(|text| text.contains(words) && text.contains("replay"))
-            .ok_or_else(|| "none".to_owned()))
+        let event = events.into_iter().find(|event| event.reason.as_deref() == Some(reason));
+        Ok(event.and_then(|event| event.message).ok_or_else(|| "none".to_owned()))
     })
     .await?;
     world.say(format!("Event: {message}"));
