@@ -10,19 +10,22 @@ use serde_json::{Value, json};
 
 /// CEL rules that were added or changed since a release, but still accept everything that the release
 /// accepted. A test cannot tell this from a rule's text, so these rules are listed as exceptions.
-const SHOWN_TO_BE_WIDER: [&str; 8] = [
+const SHOWN_TO_BE_WIDER: [&str; 11] = [
     // Three released rules that now apply only once there is data, and not to `status.correctable`.
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version) || (has(self.status.correctable) && 'version' in self.status.correctable)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass)) || (has(self.status.correctable) && 'storage.storageClass' in self.status.correctable)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) && (!has(self.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap)) || (has(self.status.correctable) && 'bootstrap' in self.status.correctable)",
     // Replaces the keyword `minimum: 15` on the PostgreSQL version, to give a better error message.
     "self >= 15",
-    // A released rule, relaxed to accept 0 instances.
-    "self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances",
+    // A released rule, relaxed to accept 0 instances. It also counts spares, which no release had.
+    "self.durability.mode != 'quorum' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0)",
     // These rules concern only fields that no released version had.
     "!has(self.icuLocale) || (has(self.localeProvider) && self.localeProvider == 'icu')",
     "!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == 'builtin')",
     "!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
+    "!has(self.spec.pools) || self.spec.pools.all(pool, pool.role != 'reporting' || ((!has(self.spec.services.write.name) || self.spec.services.write.name != self.metadata.name + '--' + pool.name) && (!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + '--' + pool.name)))",
+    "!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.pools) || !has(oldSelf.spec.pools) || self.spec.pools.all(pool, oldSelf.spec.pools.all(old, old.name != pool.name || old.role == pool.role)))",
+    "!has(self.pools) || self.pools.all(pool, !has(pool.storage) || !isQuantity(pool.storage.size) || !isQuantity(self.storage.size) || !quantity(pool.storage.size).isLessThan(quantity(self.storage.size)))",
 ];
 
 /// Upper limits, which may be raised.
