@@ -167,12 +167,15 @@ async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_membe
     let (world, _operator, _agents) = healthy_cluster("quota", spec_with_instances(1)).await;
     let quota = json!({"metadata": {"name": "few"}, "spec": {"hard": {"pods": "1"}}});
     let quotas = world.api::<ResourceQuota>();
-    quotas.create(&PostParams::default(), &serde_json::from_value(quota).unwrap()).await.unwrap();
-    wait::until("a quota that counts the pod", async || {
-        let status = quotas.get("few").await.unwrap().status.unwrap_or_default();
-        status.used.filter(|used| used.get("pods").is_some_and(|pods| pods.0 == "1")).map(drop).ok_or(())
-    })
-    .await;
+    let create_quota = async || {
+        quotas.create(&PostParams::default(), &serde_json::from_value(quota.clone()).unwrap()).await.unwrap();
+        wait::until("a quota that counts the pod", async || {
+            let status = quotas.get("few").await.unwrap().status.unwrap_or_default();
+            status.used.filter(|used| used.get("pods").is_some_and(|pods| pods.0 == "1")).map(drop).ok_or(())
+        })
+        .await;
+    };
+    create_quota().await;
     let first = world.pods("pg").await[0].metadata.uid.clone();
     world.edit("pg", json!({"resources": {"requests": {"cpu": "200m"}}})).await;
     wait::until("another pod", async || {
@@ -186,6 +189,9 @@ async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_membe
     .await;
     world.wait_until_healthy("pg").await;
 
+    // The controller's count of the deleted pod can overwrite that of the new one. A new quota counts again.
+    quotas.delete("few", &kube::api::DeleteParams::default()).await.unwrap();
+    create_quota().await;
     world.edit("pg", json!({"instances": 2})).await;
     let pieces = ["pg-1", "exceeded quota: few", "raise that ResourceQuota"];
     world.wait_for_condition("pg", "Degraded", "True", &pieces).await;
