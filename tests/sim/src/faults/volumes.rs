@@ -35,7 +35,8 @@ impl World {
         let Some((one, other)) = self.mixed_up else { return };
         let record = &self.api.record;
         let rests_on = |id: &MemberId| {
-            record.names(id) || record.electorates.iter().any(|electorate| electorate.members.contains(id))
+            record.names(id)
+                || record.electorates.iter().any(|one| one.leader == *id || one.members.contains(id))
         };
         let ids = |m: usize| self.members.get(m).map(Member::id);
         let (Some(one_id), Some(other_id)) = (ids(one), ids(other)) else { return };
