@@ -52,7 +52,7 @@ each_major!(a_paced_checkpoint_that_is_given_up_leaves_no_backend_and_delays_no_
     wait_until("the backend's end", async || backends_in_a_backup(&one).await == 0).await;
 
     send_signal(checkpointer, Signal::CONT);
-    wait_until("the spread checkpoint", async || one.log().contains("checkpoint starting: force wait")).await;
+    one.wait_for_log("checkpoint starting: force wait").await;
     checkpoint(&one.layout, || Sample::fixed(TIMEOUT)).await.unwrap();
     assert!(!has_much_to_write(&one.layout).await.unwrap());
 });

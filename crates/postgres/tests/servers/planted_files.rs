@@ -41,10 +41,6 @@ async fn wait_for_target(three: &PgMember, two: &PgMember) {
     three.wait_for_timeline(TARGET).await;
 }
 
-async fn wait_for_log(member: &PgMember, text: &str) {
-    wait_until(&format!("the log has {text:?}"), async || member.log().contains(text)).await;
-}
-
 each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let (mut two, mut three, end, _) = planted(&lab).await;
     two.promote(TARGET).await;
@@ -53,7 +49,7 @@ each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let aside = lab.path().join("aside");
     std::fs::rename(&between, &aside).unwrap();
     admit_and_follow(&mut three, &mut two).await;
-    wait_for_log(&three, "could not open file \"pg_wal/00000002.history\"").await;
+    three.wait_for_log("could not open file \"pg_wal/00000002.history\"").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let seen = three.observe_standby().await;
     assert_eq!((seen.timeline, seen.replayed), (Timeline(1), Some(end.lsn)), "it follows without the file");
@@ -69,7 +65,7 @@ each_major!(p11_archiving_hides_the_planted_segment_from_a_lagging_standby, asyn
     two.start_standby(None).await;
     two.promote(TARGET).await;
     admit_and_follow(&mut three, &mut two).await;
-    wait_for_log(&three, "has already been removed").await;
+    three.wait_for_log("has already been removed").await;
     planted_files::keep_segment(&two.layout.wal(), &planned).unwrap();
     wait_for_target(&three, &two).await;
 });
@@ -101,7 +97,7 @@ each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab
     //
     // The standby fetches the same file when it searches for newer timelines. So the test waits for that
     // search to end before it sets `restore_command`.
-    wait_for_log(&two, "new target timeline is 3").await;
+    two.wait_for_log("new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());
     two.override_setting(&format!("restore_command = '{hold}'")).await;

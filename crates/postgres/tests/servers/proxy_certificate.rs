@@ -22,6 +22,6 @@ each_major!(a_proxy_s_certificate_is_refused_even_with_the_name_of_a_member, asy
         two.clone_data_from(&one.upstream(), COPY_TIMEOUT, |_| {}).await
     };
     assert!(clone_with(Leaf::proxy(MEMBER_GROUP)).await.is_err());
-    assert!(one.log().contains("certificate verify failed"), "{}", one.log());
+    one.wait_for_log("certificate verify failed").await;
     clone_with(Leaf::client(MEMBER_GROUP)).await.unwrap();
 });

@@ -204,7 +204,7 @@ each_major!(a_shadow_leaves_diverged_wal_out_and_follows_over_skipped_timelines,
     one.kill().await;
     planted_files::write(&two.layout.wal(), fork, &[Timeline(2), Timeline(3)]).unwrap();
     // The standby notices the planted files, so the history gets a timeline without any record.
-    two.wait_for("the planted timeline", |_| two.log().contains("new target timeline is 3")).await;
+    two.wait_for_log("new target timeline is 3").await;
     two.promote(Timeline(4)).await;
     two.admit(shadow.member.incarnation).await;
     two.sql(INSERT).await;

@@ -234,6 +234,11 @@ impl PgMember {
         lines[lines.len().saturating_sub(60)..].join("\n")
     }
 
+    /// A client can learn of an event before the server logs it, for example of a failed TLS handshake.
+    pub(crate) async fn wait_for_log(&self, text: &str) {
+        super::wait_until(&format!("the log has {text:?}"), async || self.log().contains(text)).await;
+    }
+
     /// The pid of the startup process. Works even if the server does not accept connections yet.
     pub(crate) async fn startup(&self) -> i32 {
         wait_for_child(self.pid(), "startup").await
