@@ -114,9 +114,10 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
     )?;
     let pools = Box::pin(pool_objects::read(calls, resource, stateful_set.as_ref(), &claims)).await?;
     let stateful_set = stateful_set.filter(|set| !pool_objects::is_of_other_cluster(set, resource));
-    let settings = match &templates {
-        Some(map) if Choices::from_config_map(map).is_some() && spec.instances > 0 => None,
-        _ => calls.get::<ConfigMap>(namespace, &names::settings(cluster)).await?,
+    let settings = if needs_settings(resource, templates.as_ref()) {
+        calls.get::<ConfigMap>(namespace, &names::settings(cluster)).await?
+    } else {
+        None
     };
     let (authority, server, peer, client, superuser, app) = tokio::try_join!(
         secret(names::ca_secret(cluster)),
@@ -166,6 +167,14 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         slices,
         proxy,
     })
+}
+
+/// Whether a decision depends on the settings that the members have now. They stand in for missing `Choices`,
+/// show how far a stop has got, and remember a replay time that was refused.
+pub fn needs_settings(cluster: &PostgresCluster, templates: Option<&ConfigMap>) -> bool {
+    templates.and_then(Choices::from_config_map).is_none()
+        || cluster.spec.instances == 0
+        || cluster.annotations().keys().any(|key| key.starts_with(names::labels::REPLAY_PREFIX))
 }
 
 async fn read_named_secrets(

@@ -57,8 +57,7 @@ pub struct ObservedObjects {
     /// The ConfigMap `<cluster>-template`. It stores the last good pod template for rollbacks, and the values
     /// that the operator chose for omitted spec fields (`Choices`). Members cannot write it.
     pub templates: Option<ConfigMap>,
-    /// The ConfigMap with the members' settings. Fetched only if `templates` holds no `Choices`, or if
-    /// `spec.instances` is 0.
+    /// The ConfigMap with the members' settings. Fetched only if [`super::needs_settings`] says so.
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices with the cluster's label, by name.
     pub slices: BTreeMap<String, SliceState>,

@@ -10,7 +10,7 @@ use kube::ResourceExt as _;
 use operator::{
     apply::ApplyOutcome,
     build::{DesiredCluster, DesiredMembers, build, config_map, network_policy::OperatorPods},
-    dereference::{ObservedCluster, objects::ObservedObjects, pool_id::PoolId},
+    dereference::{ObservedCluster, needs_settings, objects::ObservedObjects, pool_id::PoolId},
     status::{StatusInputs, compute_status},
     validate::validate,
 };
@@ -89,7 +89,9 @@ impl Model {
         content["leader"]["podUid"] = json!(self.leader);
         self.objects.record = record(&content);
         self.objects.slices = write_route(3, &self.leader);
-        observed_at(NOW.parse::<Timestamp>().unwrap(), &self.cluster, &self.objects)
+        let mut read = self.objects.clone();
+        read.settings.take_if(|_| !needs_settings(&self.cluster, self.objects.templates.as_ref()));
+        observed_at(NOW.parse::<Timestamp>().unwrap(), &self.cluster, &read)
     }
 
     /// Decides once and stores the status, but writes no object.

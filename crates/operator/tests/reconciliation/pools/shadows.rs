@@ -91,9 +91,11 @@ fn a_future_time_stays_refused_when_it_has_come() {
     it.annotate("replay-shadow", "2026-01-01T02:00:00Z");
     it.step();
     let later = "2026-01-01T03:00:00Z".parse().unwrap();
-    let replay =
-        |it: &Model| operator::dereference::replay::decide(&it.cluster, &it.objects, "shadow", later);
-    assert!(matches!(replay(&it), Replay::Refused { .. }));
+    let replay = |it: &mut Model| {
+        let read = it.observe();
+        operator::dereference::replay::decide(&read.cluster, &read.objects, "shadow", later)
+    };
+    assert!(matches!(replay(&mut it), Replay::Refused { .. }));
     it.annotate("replay-shadow", "2026-01-01T02:00:01Z");
-    assert!(matches!(replay(&it), Replay::Until { .. }));
+    assert!(matches!(replay(&mut it), Replay::Until { .. }));
 }
