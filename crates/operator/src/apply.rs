@@ -27,7 +27,7 @@ use kubernetes::{
 use crate::{
     admission::advise,
     build::{
-        DesiredCluster, DesiredMembers, RefusedTemplate, backup,
+        DesiredCluster, DesiredMembers, backup,
         certificates::{Certificates, rotation::RotationProgress},
         config_map,
         objects::DesiredObjects,
@@ -61,8 +61,8 @@ pub use error::ApplyError;
 pub struct ApplyOutcome {
     pub changes: Changes,
     pub rotation: RotationProgress,
-    /// Whose new pod template the API server refuses. Their last good template stays in effect.
-    pub refused_template: RefusedTemplate,
+    /// What was written instead of the desired members, because the API server refuses a new pod template.
+    pub members_after_refusal: Option<DesiredMembers>,
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
     pub refusal: Option<(&'static str, String)>,
     pub error: Option<ApplyError>,
@@ -145,20 +145,19 @@ async fn apply_desired(
         return announce_pause(applier, &desired.cluster).await;
     }
 
-    let refusal =
-        dry_run::find_refusal(calls, &observed.objects, desired.members(RefusedTemplate::None)).await;
-    if let Some((whose, why)) = refusal.map_err(|source| ApplyError::DryRun { source })? {
+    let refusal = dry_run::find_refusal(calls, &observed.objects, &desired.members).await;
+    if let Some(dry_run::Refusal { pools, why }) = refusal.map_err(|source| ApplyError::DryRun { source })? {
         let message = format!(
             "Kubernetes refuses the pods that the spec asks for, the running ones stay as they are: {why}; {}",
             advise(&why)
         );
         results.refusal = Some((reasons::POD_TEMPLATE_REFUSED, message));
-        results.refused_template = whose;
+        results.members_after_refusal = Some(desired.members_after_refusal(observed, &pools));
     }
 
     let objects = desired.objects.as_ref()?;
     results.rotation.state.clone_from(&objects.certificates.rotation.state);
-    let members = desired.members(results.refused_template);
+    let members = results.members_after_refusal.as_ref().unwrap_or(&desired.members);
     let changes = write_objects(
         applier,
         observed,

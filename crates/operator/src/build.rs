@@ -6,7 +6,7 @@
 //! takes ownership of every field that is sent. `tests/reconciliation/build.rs` has snapshots of the objects
 //! that a minimal PostgresCluster produces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::MemberSettings;
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::ConfigMap};
@@ -48,12 +48,8 @@ use pools::{DesiredPool, PoolTemplates};
 #[derive(Debug)]
 pub struct DesiredCluster {
     pub cluster: ValidatedCluster,
-    members: DesiredMembers,
-    /// Like `members`, but built from the last pod template with which all members were ready. It is used if
-    /// the API server refuses the new template (K22).
-    members_with_last_good_template: DesiredMembers,
-    /// The same if only the template of a passive pool is refused, which must not hold up the others.
-    members_with_last_good_passive: DesiredMembers,
+    pub members: DesiredMembers,
+    templates: PoolTemplates,
     /// All objects that do not depend on the pod template.
     pub objects: Result<DesiredObjects, CertificateError>,
 }
@@ -73,22 +69,20 @@ pub struct DesiredMembers {
     pub settings: MemberSettings,
 }
 
-/// Whose new pod template the API server refuses.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RefusedTemplate {
-    #[default]
-    None,
-    Passive,
-    Electable,
-}
-
 impl DesiredCluster {
-    pub fn members(&self, refused: RefusedTemplate) -> &DesiredMembers {
-        match refused {
-            RefusedTemplate::None => &self.members,
-            RefusedTemplate::Passive => &self.members_with_last_good_passive,
-            RefusedTemplate::Electable => &self.members_with_last_good_template,
-        }
+    /// Replaces `members` if the API server refuses the new pod templates of some pools (K22). These keep the
+    /// last template with which all their members were ready. So do all pools if a refused one can lead.
+    pub fn members_after_refusal(
+        &self,
+        observed: &ObservedCluster,
+        refused: &BTreeSet<PoolId>,
+    ) -> DesiredMembers {
+        let can_lead = observed.facts.electable_pools().iter().any(|pool| refused.contains(&pool.id));
+        build_members(
+            observed,
+            &self.cluster,
+            &self.templates.with_last_good(|id| can_lead || refused.contains(id)),
+        )
     }
 }
 
@@ -102,19 +96,8 @@ pub fn build(
     let cluster = validation.cluster.as_ref().ok()?;
     let templates = PoolTemplates::decide(observed, cluster);
     let members = build_members(observed, cluster, &templates);
-    let members_with_last_good_template =
-        build_members(observed, cluster, &templates.with_last_good(|_| true));
-    let is_passive = |id: &PoolId| observed.facts.passive_pools().any(|pool| pool.id == *id);
-    let members_with_last_good_passive =
-        build_members(observed, cluster, &templates.with_last_good(is_passive));
     let objects = objects::build_objects(observed, cluster, &members.plan, operator_pods);
-    Some(DesiredCluster {
-        cluster: cluster.clone(),
-        members,
-        members_with_last_good_template,
-        members_with_last_good_passive,
-        objects,
-    })
+    Some(DesiredCluster { cluster: cluster.clone(), members, templates, objects })
 }
 
 fn build_members(

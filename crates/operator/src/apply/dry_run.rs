@@ -4,6 +4,8 @@
 //! StatefulSet and one for a pod. After a refusal, the members keep the last good template (K12). This
 //! module's tests are in `tests/reconciliation/dry_run.rs`.
 
+use std::collections::BTreeSet;
+
 use api::names;
 use k8s_openapi::{
     api::{
@@ -17,9 +19,16 @@ use kubernetes::{CallError, Calls, ErrorClass, FieldManager};
 
 use crate::{
     admission::fits_without,
-    build::{DesiredMembers, RefusedTemplate},
+    build::DesiredMembers,
     dereference::{facts::template_hash, objects::ObservedObjects, pool_id::PoolId},
 };
+
+#[derive(Debug)]
+pub struct Refusal {
+    pub pools: BTreeSet<PoolId>,
+    /// The API server's answer for the first of them.
+    pub why: String,
+}
 
 /// Returns whose pod template the API server refuses, and why. Returns `None` if each template is accepted or
 /// already in use, or if there is no StatefulSet yet.
@@ -30,46 +39,52 @@ pub async fn find_refusal(
     calls: &Calls,
     observed: &ObservedObjects,
     members: &DesiredMembers,
-) -> Result<Option<(RefusedTemplate, String)>, CallError> {
-    let mut all = vec![(RefusedTemplate::Electable, PoolId::Default, &members.stateful_set)];
-    for (id, pool) in &members.pools {
-        let kind = if pool.is_passive { RefusedTemplate::Passive } else { RefusedTemplate::Electable };
-        all.push((kind, id.clone(), &pool.stateful_set));
-    }
-    all.sort_by_key(|(kind, ..)| *kind == RefusedTemplate::Passive);
-    for (kind, pool, wanted) in all {
+) -> Result<Option<Refusal>, CallError> {
+    let named = members.pools.iter().map(|(id, pool)| (id.clone(), &pool.stateful_set));
+    let is_running = members.stateful_set.spec.replicas != Some(0);
+    let mut refusal: Option<Refusal> = None;
+    for (pool, wanted) in [(PoolId::Default, &members.stateful_set)].into_iter().chain(named) {
         let existing =
             observed.stateful_set_of(&pool).filter(|existing| hash_of(existing) != hash_of(wanted));
-        if let Some(existing) = existing
-            && let Some(why) = find_set_refusal(calls, existing, wanted.clone(), &observed.pods).await?
+        let Some(existing) = existing else { continue };
+        let mut why = find_set_refusal(calls, existing, wanted.clone()).await?;
+        // A quota need not have room for a pool that is stopped while the others run.
+        let wants_no_pod = is_running && wanted.spec.replicas == Some(0);
+        if why.is_none()
+            && !wants_no_pod
+            && let Some(replaced) = next_replaced(existing, &observed.pods)
         {
-            return Ok(Some((kind, why)));
+            why = find_pod_refusal(calls, wanted, &replaced).await?;
+        }
+        if let Some(why) = why {
+            refusal.get_or_insert(Refusal { pools: BTreeSet::new(), why }).pools.insert(pool);
         }
     }
-    Ok(None)
+    Ok(refusal)
 }
 
 async fn find_set_refusal(
     calls: &Calls,
     existing: &StatefulSet,
     mut wanted: StatefulSet,
-    pods: &[Pod],
 ) -> Result<Option<String>, CallError> {
     // The API server refuses any change to a claim template, which says nothing about the pods (K13).
     wanted.spec.volume_claim_templates.clone_from(&existing.spec.volume_claim_templates);
     match calls.apply_dry_run(FieldManager::OPERATOR, &wanted).await {
-        Ok(_) => {}
-        Err(error) if is_about_the_object(&error) => return Ok(Some(error.message())),
-        Err(error) => return Err(error),
+        Ok(_) => Ok(None),
+        Err(error) if is_about_the_object(&error) => Ok(Some(error.message())),
+        Err(error) => Err(error),
     }
-    // Test the last pod, because a roll-out replaces it first. For a stopped cluster without pods, use pod 0.
+}
+
+/// The last pod, because a roll-out replaces it first. For a stopped cluster without pods, pod 0.
+fn next_replaced(existing: &StatefulSet, pods: &[Pod]) -> Option<Pod> {
     let set = existing.name_any();
     let name = Some(names::pod(&set, 0));
     let first = Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() };
     let is_stopped = existing.spec.replicas == Some(0);
     let last = pods.iter().rfind(|pod| names::ordinal(&set, &pod.name_any()).is_some());
-    let Some(replaced) = last.or(is_stopped.then_some(&first)) else { return Ok(None) };
-    find_pod_refusal(calls, &wanted, replaced).await
+    last.cloned().or(is_stopped.then_some(first))
 }
 
 async fn find_pod_refusal(

@@ -52,7 +52,11 @@ impl PoolTemplates {
         let named =
             facts.pools.iter().filter_map(|it| Some((it.id.clone(), decide_named(observed, cluster, it)?)));
         let all = Self { default, named: named.collect() };
-        let is_halted = |pool: &PoolFacts| all.iter().any(|(id, it)| *id == pool.id && it.halted.is_some());
+        // Stopping a pool of spares frees the others from its failure. Stopping the cluster does not.
+        let is_halted = |pool: &PoolFacts| {
+            (pool.instances > 0 || cluster.spec.instances == 0)
+                && all.iter().any(|(id, it)| *id == pool.id && it.halted.is_some())
+        };
         if facts.electable_pools().iter().any(is_halted) { all.with_last_good(|_| true) } else { all }
     }
 

@@ -85,7 +85,7 @@ impl<'a> StatusInputs<'a> {
         let Some(desired) = desired else {
             return Self { refusal: validation.cluster.as_ref().err().map(refuse), ..inputs };
         };
-        let members = desired.members(applied.refused_template);
+        let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
         let refused_template = desired.cluster.pod_template_refusal.clone();
         let refused_template = refused_template.map(|why| (reasons::POD_TEMPLATE_REFUSED, why));
         Self {

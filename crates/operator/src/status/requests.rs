@@ -15,7 +15,7 @@ use kube::ResourceExt as _;
 use crate::{
     apply::ApplyOutcome,
     build::{
-        DesiredCluster, RefusedTemplate,
+        DesiredCluster,
         certificates::rotation::ROTATED_FOR,
         plan::actions::Progress,
         requests::{CREATED_WITH_CLUSTER, Verdict, promote, reclone, switchover},
@@ -92,10 +92,10 @@ fn restart(
         return held_up;
     }
     let Some(desired) = desired else { return Verdict::blocked() };
-    if applied.refused_template != RefusedTemplate::None || desired.cluster.pod_template_refusal.is_some() {
+    if applied.members_after_refusal.is_some() || desired.cluster.pod_template_refusal.is_some() {
         return Verdict::blocked();
     }
-    let members = desired.members(RefusedTemplate::None);
+    let members = &desired.members;
     match (&members.halted, &members.plan.progress) {
         (Some(why), _) => Verdict::new(Reason::RolledBack, why),
         (None, Progress::Rolling(what)) => Verdict::new(Reason::InProgress, what),

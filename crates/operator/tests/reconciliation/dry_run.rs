@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use kubernetes::{CallError, Calls};
 use operator::{
     apply::dry_run::find_refusal,
-    build::{DesiredCluster, RefusedTemplate, build, network_policy::OperatorPods},
-    dereference::objects::ObservedObjects,
+    build::{DesiredCluster, build, network_policy::OperatorPods},
+    dereference::{objects::ObservedObjects, pool_id::PoolId},
     validate::validate,
 };
 use serde_json::json;
@@ -49,20 +49,20 @@ fn desired(spec: &str) -> DesiredCluster {
 }
 
 async fn refusal(calls: &Calls, desired: &DesiredCluster) -> Result<Option<String>, CallError> {
-    Box::pin(find_refusal(calls, &at_rest(), desired.members(RefusedTemplate::None)))
-        .await
-        .map(|refusal| refusal.map(|(_, why)| why))
+    Box::pin(find_refusal(calls, &at_rest(), &desired.members)).await.map(|refusal| refusal.map(|it| it.why))
 }
 
 #[tokio::test]
 async fn k22_a_refusal_is_reported_and_the_good_template_stays() {
-    let desired = desired("  resources: {requests: {memory: 2Gi}, limits: {memory: 1Gi}}");
+    let spec = "  resources: {requests: {memory: 2Gi}, limits: {memory: 1Gi}}";
+    let desired = desired(spec);
     let (calls, requests) = api_server(422, "requests: must be less than or equal to memory limit");
     let why = refusal(&calls, &desired).await.unwrap().unwrap();
     assert_eq!(why, "requests: must be less than or equal to memory limit");
     assert_only_dry_runs(&requests, 1);
 
-    let kept = desired.members(RefusedTemplate::Electable);
+    let observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(spec), &at_rest());
+    let kept = desired.members_after_refusal(&observed, &[PoolId::Default].into());
     assert_eq!(kept.stateful_set.spec.template, default_template(&accepted("")));
     assert!(kept.plan.delete.is_none() && kept.plan.instructions.handover_away.is_empty());
 }
@@ -120,10 +120,8 @@ async fn a_template_is_checked_while_the_cluster_is_stopped() {
     stopped.stateful_set.as_mut().unwrap().spec.replicas = Some(0);
     let why = "pods \"pg-0\" is forbidden: maximum memory usage per Container is 1Gi";
     let (calls, _) = api_server_for(&["pods"], 403, why);
-    let refusal =
-        Box::pin(find_refusal(&calls, &stopped, desired.members(RefusedTemplate::None))).await.unwrap();
+    let refusal = Box::pin(find_refusal(&calls, &stopped, &desired.members)).await.unwrap();
     assert!(
-        refusal
-            .is_some_and(|(whose, why)| whose == RefusedTemplate::Electable && why.contains("per Container"))
+        refusal.is_some_and(|it| it.pools == [PoolId::Default].into() && it.why.contains("per Container"))
     );
 }

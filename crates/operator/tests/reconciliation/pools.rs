@@ -1,6 +1,5 @@
 //! Tests `spec.pools` with repeated reconciliations against a small model of Kubernetes and the agents.
 
-use operator::build::RefusedTemplate;
 use std::collections::BTreeSet;
 
 use api::{MemberSettings, PostgresCluster, PostgresClusterStatus, names};
@@ -110,7 +109,7 @@ impl Model {
     /// Reconciles once, and lets Kubernetes and the agents react.
     fn step(&mut self) -> DesiredMembers {
         let desired = self.decide();
-        let members = desired.members(RefusedTemplate::None).clone();
+        let members = desired.members.clone();
         self.objects.templates = Some(members.templates.clone());
         self.objects.settings = Some(config_map::settings(&desired.cluster, &members.settings).unwrap());
         self.objects.stateful_set = Some(members.stateful_set.clone());

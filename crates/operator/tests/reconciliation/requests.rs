@@ -7,7 +7,6 @@ use api::{
 };
 use jiff::Timestamp;
 use kube::ResourceExt as _;
-use operator::build::RefusedTemplate;
 use operator::{
     apply::ApplyOutcome,
     build::{DesiredMembers, build, network_policy::OperatorPods},
@@ -94,7 +93,7 @@ impl Fixture {
         let [entry] = status.requests.values().collect::<Vec<_>>().try_into().unwrap();
         assert!(entry.reason == reason && entry.message.contains(words), "{entry:?}");
         self.cluster.status = Some(status);
-        desired.members(RefusedTemplate::None).clone()
+        desired.members.clone()
     }
 
     /// Like `expect`, and asserts that nothing is asked of the members and nothing is deleted.

@@ -1,7 +1,6 @@
 //! The objects that pools get.
 
 use api::{Phase, settings::PoolSettings};
-use operator::build::RefusedTemplate;
 use operator::{
     build::secrets::{ClusterAddress, Login, text},
     dereference::claims,
@@ -62,11 +61,7 @@ fn shared_objects_cover_all_pools_and_passive_pools_have_their_own_budget() {
     );
     let budget = json!(objects.disruption_budget);
     assert_eq!(budget["spec"]["selector"]["matchExpressions"][0]["values"], json!(["default", "spare"]));
-    let own = desired
-        .members(RefusedTemplate::None)
-        .pools
-        .iter()
-        .filter(|(_, pool)| pool.disruption_budget.is_some());
+    let own = desired.members.pools.iter().filter(|(_, pool)| pool.disruption_budget.is_some());
     assert_eq!(own.map(|(id, _)| id.name()).collect::<Vec<_>>(), ["rep", "shadow"]);
     let role = json!(objects.role).to_string();
     assert!(["pg--rep-0", "pg--shadow-0", "pg--spare-0"].iter().all(|pod| role.contains(pod)), "{role}");
@@ -124,18 +119,4 @@ fn a_rotation_waits_for_all_pools_but_not_for_a_dead_passive_member() {
     it.break_pod("pg--shadow-0", dead());
     let awaited: Vec<String> = it.observe().facts.certificates.into_keys().collect();
     assert_eq!(awaited, ["pg--rep-0", "pg--spare-0", "pg-0", "pg-1", "pg-2"]);
-}
-
-#[test]
-fn a_refused_template_of_a_passive_pool_keeps_no_change_from_the_others() {
-    let mut it = Model::with_pools(&one_of_each());
-    let before = it.step();
-    it.annotate("restarted-at", "now");
-    let desired = it.decide();
-    let after = desired.members(RefusedTemplate::Passive);
-    assert_ne!(after.stateful_set.spec.template, before.stateful_set.spec.template);
-    for (id, pool) in &after.pools {
-        let is_kept = pool.stateful_set.spec.template == before.pools[id].stateful_set.spec.template;
-        assert_eq!(is_kept, pool.is_passive, "{id:?}");
-    }
 }

@@ -1,10 +1,14 @@
 //! Roll-outs, restarts, replacements and requests in a cluster with pools.
 
 use api::Phase;
+use operator::{apply::dry_run::find_refusal, dereference::pool_id::PoolId};
 use serde_json::json;
 
 use super::{Model, crashing, dead, one_of_each, without_node};
-use crate::common::parse;
+use crate::{
+    common::parse,
+    fake_api::{failure, fake_api},
+};
 
 #[test]
 fn standbys_go_first_then_spares_then_the_leader() {
@@ -80,6 +84,58 @@ fn a_bad_change_that_fails_on_a_spare_never_reaches_the_leader() {
     it.settle();
     assert_eq!(it.deleted, ["pg--spare-0", "pg--spare-0"]);
     it.assert_condition("RollOutHalted", "True", "pg--spare-0: postgres: CrashLoopBackOff");
+}
+
+#[test]
+fn a_spare_that_failed_with_a_change_and_is_stopped_holds_up_nothing() {
+    let mut it = Model::with_pools(&json!([{"name": "spare", "role": "spare"}]));
+    let spare = |instances: u32| json!([{"name": "spare", "role": "spare", "instances": instances, "resources": {"limits": {"memory": "1Gi"}}}]);
+    it.edit(&json!({"pools": spare(1)}));
+    it.step();
+    it.step();
+    it.break_pod("pg--spare-0", crashing());
+    it.step();
+    it.broken.clear();
+    it.settle();
+    it.assert_condition("RollOutHalted", "True", "pg--spare-0");
+    it.edit(&json!({"pools": spare(0)}));
+    assert!(it.settle().halted.is_some());
+    it.deleted.clear();
+    it.edit(&json!({"resources": {"requests": {"cpu": "2"}}}));
+    it.settle();
+    assert_eq!(it.deleted, ["pg-2", "pg-1", "pg-0"]);
+}
+
+/// The StatefulSets that get a new template when all pods must restart, and admission refuses `pod`.
+async fn changed_although_refused(mut it: Model, pod: &'static str) -> Vec<String> {
+    it.annotate("restarted-at", "now");
+    let (observed, desired) = (it.observe(), it.decide());
+    let (calls, _) = fake_api(move |request| match request.body()["metadata"]["name"].as_str() {
+        Some(name) if name == pod => failure(403, "Forbidden", "pods \"a\" is forbidden: exceeded quota"),
+        _ => (200, request.body().clone()),
+    });
+    let refusal = Box::pin(find_refusal(&calls, &observed.objects, &desired.members)).await.unwrap();
+    let members = desired.members_after_refusal(&observed, &refusal.map(|it| it.pools).unwrap_or_default());
+    let named = members.pools.into_iter().map(|(id, pool)| (id, pool.stateful_set));
+    let sets = [(PoolId::Default, members.stateful_set)].into_iter().chain(named);
+    sets.filter(|(id, set)| it.objects.stateful_set_of(id).unwrap().spec.template != set.spec.template)
+        .map(|(_, set)| set.metadata.name.unwrap())
+        .collect()
+}
+
+#[tokio::test]
+async fn a_refused_pod_holds_up_other_pools_only_if_it_could_lead() {
+    let all = || Model::with_pools(&one_of_each());
+    assert_eq!(changed_although_refused(all(), "pg--rep-0").await, ["pg", "pg--shadow", "pg--spare"]);
+    assert_eq!(changed_although_refused(all(), "pg--spare-0").await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_stopped_pool_needs_no_room_in_the_quota() {
+    let mut it = Model::with_pools(&json!([{"name": "spare", "role": "spare"}]));
+    it.edit(&json!({"pools": [{"name": "spare", "role": "spare", "instances": 0}]}));
+    it.settle();
+    assert_eq!(changed_although_refused(it, "pg--spare-0").await, ["pg", "pg--spare"]);
 }
 
 #[test]
