@@ -353,6 +353,14 @@ impl WalReader {
         Ok(later.map(|(timeline, _)| timeline).collect())
     }
 
+    /// The start of the first segment after `position` that belongs to a later timeline.
+    pub(crate) fn first_later_segment(&self, position: Position) -> std::io::Result<Option<Position>> {
+        let starts = self.list_segments()?.into_iter();
+        let mut starts =
+            starts.map(|(timeline, number)| Position { timeline, lsn: Lsn(number * self.segment.bytes()) });
+        Ok(starts.find(|start| start.timeline > position.timeline && start.lsn > position.lsn))
+    }
+
     fn list_segments(&self) -> std::io::Result<BTreeSet<(Timeline, u64)>> {
         let mut found = BTreeSet::new();
         for entry in std::fs::read_dir(&self.wal)? {

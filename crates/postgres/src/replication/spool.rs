@@ -8,6 +8,7 @@
 //! has to guess where to go on. The methods of [`Spool`] block. Only those that run once list the directory,
 //! which may hold a week of WAL. Tested by `tests/servers/spool.rs`.
 
+mod origin;
 pub mod receiver;
 pub mod release;
 pub mod replay;
@@ -27,11 +28,9 @@ use crate::command::waldump::{WalReadError, WalReader};
 use crate::durable::{self, DurableError};
 use crate::durable_file::DurableFileError;
 use crate::layout::{Layout, private_directory};
-use crate::rejecting_standby::end_of_files;
 use crate::timeline_history::{History, HistoryError};
 use crate::wal::SegmentSize;
 use release::ReleasePoint;
-use search::READ_TIMEOUT;
 
 /// `pg_receivewal` appends this to the name of a segment until the segment is complete.
 const PARTIAL: &str = ".partial";
@@ -84,8 +83,9 @@ impl Spool {
             return Ok(spool);
         }
         let reader = WalReader::new(binaries, &layout.data(), segment);
-        let (own, end) = (layout.clone(), end_of_files(&reader, control, READ_TIMEOUT).await?);
-        off_thread(layout, move || Self::create(own, segment, end)).await
+        let (own, end) = (layout.clone(), origin::end_of_copy(&reader, control).await?);
+        let last_commit = origin::last_commit(&reader, end).await?;
+        off_thread(layout, move || Self::create(own, segment, end, last_commit)).await
     }
 
     fn load(layout: Layout, segment: SegmentSize) -> Result<Option<Self>, SpoolError> {
@@ -99,7 +99,12 @@ impl Spool {
         Ok(Some(spool))
     }
 
-    fn create(layout: Layout, segment: SegmentSize, end: Position) -> Result<Self, SpoolError> {
+    fn create(
+        layout: Layout,
+        segment: SegmentSize,
+        end: Position,
+        last_commit: Option<Timestamp>,
+    ) -> Result<Self, SpoolError> {
         discard(&layout)?;
         private_directory(&layout.spool())?;
         let name = segment.file_name(end.timeline, last_byte(end.lsn));
@@ -107,7 +112,7 @@ impl Spool {
         let source = File::open(&path).map_err(DurableError::at("open", &path))?;
         // No commit in the copy is newer than the last write to its WAL.
         let written = modified(&source).map_err(DurableError::at("look at", &path))?;
-        let point = ReleasePoint::after_commit(end, written);
+        let point = ReleasePoint::after_commit(end, last_commit.map_or(written, |time| time.min(written)));
         let spool = Self::at(layout, segment, point)?;
         let is_complete = segment.start(end.lsn) == end.lsn;
         let name = if is_complete { name } else { name + PARTIAL };

@@ -10,7 +10,7 @@ use postgres::replication::spool::receiver::Receiver;
 use postgres::replication::spool::search::{Rest, Search};
 use postgres::replication::spool::{Spool, replay};
 use postgres::roles;
-use postgres::timeline_history::planted_files;
+use postgres::timeline_history::{History, file_name, planted_files};
 
 use crate::common::{
     COPY_TIMEOUT, INSERT, PgLab, PgMember, TestQueries, each_major, user_parameters, wait_until,
@@ -228,4 +228,31 @@ each_major!(a_shadow_leaves_diverged_wal_out_and_follows_over_skipped_timelines,
     assert_eq!(shadow.spool.point().position.timeline, Timeline(4));
     let older = |path: &std::path::PathBuf| path.extension().is_none_or(|it| it != "history");
     assert_eq!(shadow.segments().into_iter().filter(older).count(), 1, "{:?}", shadow.segments());
+});
+
+each_major!(a_spool_begins_where_and_when_the_wal_from_an_archive_ends, async |lab| {
+    let mut one = primary(&lab).await;
+    let mut two = clone_of(&mut one, 2).await;
+    two.start_standby(Some(one.upstream())).await;
+    let copy = clone_of(&mut one, 3).await;
+    one.sql(&format!("BEGIN; {LONG_RECORD}; {INSERT}; COMMIT")).await;
+    two.wait_replayed(one.flushed().await).await;
+    two.seal().await;
+    one.kill().await;
+    two.promote(Timeline(2)).await;
+    let before_last = Timestamp::now();
+    two.sql(INSERT).await;
+    let (after_last, written) = (Timestamp::now(), two.flushed().await);
+    two.kill().await;
+
+    // An archive has each segment under one name only.
+    let (wal, control) = (two.layout.wal(), copy.control().await);
+    let (history, size) = (History::load(&wal, Timeline(2)).unwrap().unwrap(), control.segment);
+    let segments = size.segment(control.redo)..=size.segment(written);
+    for name in segments.map(|number| history.segment_name(number, size)).chain([file_name(Timeline(2))]) {
+        std::fs::copy(wal.join(&name), copy.layout.wal().join(name)).unwrap();
+    }
+    let point = open(&copy).await.point();
+    assert!(point.position >= Position { timeline: Timeline(2), lsn: written }, "{point:?}");
+    assert!((before_last..=after_last).contains(&point.shows), "{point:?}");
 });

@@ -262,6 +262,10 @@ impl Drop for Window<'_> {
     }
 }
 
+pub(super) fn commit_time(record: &WalRecord) -> Option<Timestamp> {
+    commit(record).map(|commit| commit.time)
+}
+
 /// Parses `COMMIT 2026-12-24 15:29:00.123456 UTC; …` and `COMMIT_PREPARED 725: 2026-12-24 …`. Programs run in
 /// UTC (`environment.rs`). A commit whose time cannot be read is never due.
 fn commit(record: &WalRecord) -> Option<Commit> {
