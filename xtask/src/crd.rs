@@ -4,6 +4,7 @@
 mod constants;
 mod fields;
 mod markdown;
+mod metrics;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -43,6 +44,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         reference_page("labels"),
         constants::labels_page(&(api_source("names/labels.rs")? + &api_source("names.rs")?))?,
     ));
+    files.push((reference_page("metrics"), metrics::page()?));
     let mut stale = Vec::new();
     for (path, text) in files {
         if std::fs::read_to_string(&path).unwrap_or_default() == text {

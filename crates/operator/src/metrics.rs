@@ -9,6 +9,7 @@ use prometheus_client::metrics::{
     gauge::Gauge,
     histogram::Histogram,
 };
+use telemetry::metrics::MetricsRegistry;
 
 /// Creates the histograms of durations, whose last bucket is the timeout of a reconciliation.
 #[derive(Clone, Copy, Debug)]
@@ -21,17 +22,8 @@ impl MetricConstructor<Histogram> for DurationBuckets {
 }
 
 #[derive(Clone, Debug)]
-struct Durations(Family<[(&'static str, &'static str); 2], Histogram, DurationBuckets>);
-
-impl Default for Durations {
-    fn default() -> Self {
-        Self(Family::new_with_constructor(DurationBuckets))
-    }
-}
-
-#[derive(Clone, Debug, Default)]
 pub struct ReconcileMetrics {
-    durations: Durations,
+    durations: Family<[(&'static str, &'static str); 2], Histogram, DurationBuckets>,
     reconciliations: Counter,
     failures: Family<Vec<(&'static str, &'static str)>, Counter>,
     leading: Gauge,
@@ -41,26 +33,23 @@ pub struct ReconcileMetrics {
 }
 
 impl ReconcileMetrics {
-    pub fn register(&self, metrics: &mut telemetry::metrics::MetricsRegistry) {
-        let registry = metrics.registry_mut();
-        registry.register("operator_reconciliations", "reconciliations begun", self.reconciliations.clone());
-        registry.register("operator_failures", "reconciliations failed, by kind", self.failures.clone());
-        registry.register(
-            "operator_reconciliation_duration_seconds",
-            "how long reconciliations took, by controller and by result: ok or error",
-            self.durations.0.clone(),
-        );
-        let requests = self.requests.clone();
-        registry.register(
-            "operator_api_requests",
-            "requests to the API server, by what they asked",
-            requests,
-        );
-        let drills = "restore drills that have ended, by result: passed or failed";
-        registry.register("operator_restore_drills", drills, self.restore_drills.clone());
-        let refused = "1 while the API server refuses this replica's identity";
-        registry.register("operator_identity_refused", refused, self.refused.clone());
-        registry.register("operator_leading", "1 while this replica leads", self.leading.clone());
+    pub fn new() -> (Self, MetricsRegistry) {
+        let mut all = MetricsRegistry::new("operator", env!("CARGO_PKG_VERSION"));
+        let metrics = Self {
+            reconciliations: all.counter("reconciliations", "reconciliations of clusters that began"),
+            failures: all.counter("failures", "reconciliations of clusters that failed, by kind"),
+            durations: all.histogram(
+                "reconciliation_duration_seconds",
+                "how long reconciliations took, by controller and by result: ok or error",
+                Family::new_with_constructor(DurationBuckets),
+            ),
+            requests: all.counter("api_requests", "requests to the API server, by verb, resource and status"),
+            restore_drills: all
+                .counter("restore_drills", "restore drills that have ended, by result: passed or failed"),
+            refused: all.gauge("identity_refused", "1 while the API server refuses this replica's identity"),
+            leading: all.gauge("leading", "1 while this replica leads"),
+        };
+        (metrics, all)
     }
 
     pub fn count_reconciliation(&self) {
@@ -73,7 +62,7 @@ impl ReconcileMetrics {
 
     pub fn observe_duration(&self, controller: &'static str, succeeded: bool, took: Duration) {
         let labels = [("controller", controller), ("result", if succeeded { "ok" } else { "error" })];
-        self.durations.0.get_or_create(&labels).observe(took.as_secs_f64());
+        self.durations.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
     pub fn count_restore_drill(&self, passed: bool) {
@@ -108,9 +97,7 @@ mod tests {
 
     #[test]
     fn k11_requests_are_counted_by_what_they_asked() {
-        let (counted, mut registry) =
-            (ReconcileMetrics::default(), telemetry::metrics::MetricsRegistry::new("operator", "1"));
-        counted.register(&mut registry);
+        let (counted, registry) = ReconcileMetrics::new();
         counted.request_ended(ApiRequest { verb: "patch", resource: "secrets", status: Some(200) });
         let text = registry.text().unwrap();
         let line = r#"matriarch_operator_api_requests_total{verb="patch",resource="secrets",status="200"} 1"#;

@@ -57,14 +57,12 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
         concurrency,
         ..
     } = args;
-    let metrics = ReconcileMetrics::default();
+    let (metrics, registry) = ReconcileMetrics::new();
     let clients =
         Clients::build(Origin::Infer, REQUEST_TIMEOUT).await.context("client for the API server")?;
     let clients = clients.with_observer(Origin::Infer, REQUEST_TIMEOUT, Arc::new(metrics.clone()));
     let calls = Calls::new(clients.calls.clone(), REQUEST_TIMEOUT);
 
-    let mut registry = telemetry::metrics::MetricsRegistry::new("operator", env!("CARGO_PKG_VERSION"));
-    metrics.register(&mut registry);
     let ready = Arc::new(AtomicBool::new(false));
     let state = http::HttpState { ready: ready.clone(), metrics: Arc::new(registry) };
     let mut server = tokio::spawn(http::serve(address, state));

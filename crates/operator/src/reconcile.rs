@@ -67,7 +67,7 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
     let observed = observed.map_err(Error::Dereference)?;
     let validation = validate(&observed, &context.defaults);
     let desired = build(&observed, &validation, &context.operator_pods);
-    let applied = apply(&context.applier, &observed, desired.as_ref()).await;
+    let applied = Box::pin(apply(&context.applier, &observed, desired.as_ref())).await;
     let results = StatusInputs::new(&observed, &validation, desired.as_ref(), &applied, lost_record);
     report_status(calls, &context.events, &results, &applied).await.map_err(Error::Status)?;
 

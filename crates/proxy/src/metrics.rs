@@ -3,7 +3,6 @@
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::{Metric, Registry};
 use session::Occurrence;
 use telemetry::metrics::MetricsRegistry;
 
@@ -31,35 +30,27 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn new() -> (Self, MetricsRegistry) {
         let mut all = MetricsRegistry::new("proxy", env!("CARGO_PKG_VERSION"));
-        let to = all.registry_mut().sub_registry_with_prefix("proxy");
         let metrics = Self {
-            sessions: add(to, "sessions", "clients that have logged in and are connected"),
-            max_sessions: add(to, "max_sessions", "the number of sessions at which logins are refused"),
-            members_heard: add(to, "members_heard", "members whose role events arrive"),
-            primary_open: add(
-                to,
-                "primary_open",
-                "1 if the leader last said that its primary serves clients",
-            ),
-            terminating: add(to, "terminating", "1 if the proxy is ending its sessions in order to exit"),
-            certificates_stale: add(to, "certificates_stale", "1 if the mounted certificates cannot be used"),
-            primary_changes: add(
-                to,
-                "primary_changes",
-                "times that another or a restarted primary took over",
-            ),
-            server_login_failures: add(
-                to,
-                "server_login_failures",
-                "failed attempts to log in to PostgreSQL",
-            ),
-            held: add(to, "requests_held", "requests that had to wait for a primary"),
-            carried: add(to, "sessions_carried", "sessions that were restored on another primary"),
-            run_again: add(to, "requests_run_again", "requests in flight that were sent to another primary"),
-            state_reads: add(to, "state_reads", "times that a session's state was read from PostgreSQL"),
-            logins: add(to, "logins", "logins of clients, by result"),
-            errors: add(to, "errors", "errors that the proxy itself sent to sessions, by SQLSTATE"),
-            cancels: add(to, "cancel_requests", "cancel requests, by result"),
+            sessions: all.gauge("sessions", "clients that have logged in and are connected"),
+            max_sessions: all.gauge("max_sessions", "the number of sessions at which logins are refused"),
+            members_heard: all.gauge("members_heard", "members whose role events arrive"),
+            primary_open: all
+                .gauge("primary_open", "1 if the leader last said that its primary serves clients"),
+            terminating: all.gauge("terminating", "1 if the proxy is ending its sessions in order to exit"),
+            certificates_stale: all
+                .gauge("certificates_stale", "1 if the mounted certificates cannot be used"),
+            primary_changes: all
+                .counter("primary_changes", "times that another or a restarted primary took over"),
+            server_login_failures: all
+                .counter("server_login_failures", "failed attempts to log in to PostgreSQL"),
+            held: all.counter("requests_held", "requests that had to wait for a primary"),
+            carried: all.counter("sessions_carried", "sessions that were restored on another primary"),
+            run_again: all
+                .counter("requests_run_again", "requests in flight that were sent to another primary"),
+            state_reads: all.counter("state_reads", "times that a session's state was read from PostgreSQL"),
+            logins: all.counter("logins", "logins of clients, by result"),
+            errors: all.counter("errors", "errors that the proxy itself sent to sessions, by sqlstate"),
+            cancels: all.counter("cancel_requests", "cancel requests, by result"),
         };
         (metrics, all)
     }
@@ -81,10 +72,4 @@ impl Metrics {
             Occurrence::Error(sqlstate) => self.errors.get_or_create(&[("sqlstate", sqlstate)]).inc(),
         };
     }
-}
-
-fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
-    let metric = M::default();
-    registry.register(name, help, metric.clone());
-    metric
 }

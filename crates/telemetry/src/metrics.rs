@@ -2,11 +2,13 @@
 //!
 //! Metric names have the form `matriarch_<noun>_<unit>[_total]`. To keep the number of series small, each
 //! label has a fixed set of values, such as reasons or kinds. Object names are never label values.
+//!
+//! `cargo xtask crd` copies names and descriptions from the source into the manual, so both must be literals.
 
 use prometheus_client::{
     encoding::text::encode,
-    metrics::{family::Family, gauge::Gauge},
-    registry::Registry,
+    metrics::{MetricType, TypedMetric, family::Family, gauge::Gauge},
+    registry::{Metric, Registry},
 };
 
 /// The `Content-Type` of [`MetricsRegistry::text`].
@@ -16,6 +18,7 @@ pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; cha
 #[derive(Debug)]
 pub struct MetricsRegistry {
     registry: Registry,
+    component: &'static str,
 }
 
 impl MetricsRegistry {
@@ -25,11 +28,29 @@ impl MetricsRegistry {
         let build = Family::<Vec<(&'static str, &'static str)>, Gauge>::default();
         build.get_or_create(&vec![("component", component), ("version", version)]).set(1);
         registry.register("build_info", "the running component and its version, always 1", build);
-        Self { registry }
+        Self { registry, component }
     }
 
-    pub fn registry_mut(&mut self) -> &mut Registry {
-        &mut self.registry
+    /// Adds `matriarch_<component>_<name>`.
+    pub fn gauge<M: Metric + TypedMetric + Clone + Default>(&mut self, name: &str, help: &str) -> M {
+        const { assert!(matches!(M::TYPE, MetricType::Gauge)) };
+        self.add(name, help, M::default())
+    }
+
+    /// Adds `matriarch_<component>_<name>_total`.
+    pub fn counter<M: Metric + TypedMetric + Clone + Default>(&mut self, name: &str, help: &str) -> M {
+        const { assert!(matches!(M::TYPE, MetricType::Counter)) };
+        self.add(name, help, M::default())
+    }
+
+    pub fn histogram<M: Metric + TypedMetric + Clone>(&mut self, name: &str, help: &str, empty: M) -> M {
+        const { assert!(matches!(M::TYPE, MetricType::Histogram)) };
+        self.add(name, help, empty)
+    }
+
+    fn add<M: Metric + Clone>(&mut self, name: &str, help: &str, metric: M) -> M {
+        self.registry.register(format!("{}_{name}", self.component), help, metric.clone());
+        metric
     }
 
     /// Renders all metrics in the OpenMetrics text format, to be served with [`CONTENT_TYPE`].
@@ -50,11 +71,11 @@ mod tests {
     #[test]
     fn the_text_carries_prefix_and_build() {
         let mut metrics = MetricsRegistry::new("agent", "1.2.3");
-        let writes = prometheus_client::metrics::counter::Counter::<u64>::default();
-        metrics.registry_mut().register("record_writes", "writes of the record", writes.clone());
+        let writes: prometheus_client::metrics::counter::Counter =
+            metrics.counter("record_writes", "writes of the record");
         writes.inc();
         let text = metrics.text().unwrap();
         assert!(text.contains(r#"matriarch_build_info{component="agent",version="1.2.3"} 1"#), "{text}");
-        assert!(text.contains("matriarch_record_writes_total 1"), "{text}");
+        assert!(text.contains("matriarch_agent_record_writes_total 1"), "{text}");
     }
 }

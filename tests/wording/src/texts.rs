@@ -50,8 +50,7 @@ fn crd_descriptions() {
 
 #[test]
 fn metric_help() {
-    let mut of_operator = telemetry::metrics::MetricsRegistry::new("operator", "1");
-    operator::metrics::ReconcileMetrics::default().register(&mut of_operator);
+    let (_, of_operator) = operator::metrics::ReconcileMetrics::new();
     let rendered =
         agent::reporting::http::AgentMetrics::default().text().unwrap() + &of_operator.text().unwrap();
     let help = rendered.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' '));

@@ -77,10 +77,11 @@ pub const SWITCHOVER: &str = "matriarch.dev/switchover";
 /// Annotation on a PostgresCluster that asks for a new clone. Example: `{"member": "pg-2", "claimUid": "…"}`.
 pub const RECLONE: &str = "matriarch.dev/reclone";
 
-/// The beginning of each [`replay_annotation`].
+/// With the name of a pool appended, an annotation on a PostgresCluster that holds the shadows of that pool:
+/// `hold`, or a time to replay up to, such as `2026-12-24T15:29:00Z`.
 pub const REPLAY_PREFIX: &str = "matriarch.dev/replay-";
 
-/// Annotation on a PostgresCluster that holds the shadows of a pool: `hold`, or a time to replay up to.
+/// [`REPLAY_PREFIX`] with the name of `pool`.
 pub fn replay_annotation(pool: &str) -> String {
     format!("{REPLAY_PREFIX}{pool}")
 }

@@ -39,33 +39,17 @@ pub struct ElectorMetrics {
 impl Default for ElectorMetrics {
     fn default() -> Self {
         let mut metrics = MetricsRegistry::new("elector", env!("CARGO_PKG_VERSION"));
-        let elector = metrics.registry_mut().sub_registry_with_prefix("elector");
-        let mut gauge = |name: &str, help: &str| {
-            let gauge = Gauge::default();
-            elector.register(name, help, gauge.clone());
-            gauge
-        };
-        let leader = gauge("is_leader", "1 while this candidate may act");
-        let epoch = gauge("epoch", "the epoch that was seen last");
-        let stale = gauge("view_stale", "1 while nothing newer than the TTL is known");
-        let candidates = gauge("candidates", "who stands for election");
-        let refused = gauge("identity_refused", "1 while the API server refuses this pod's identity");
-        let age = Gauge::<f64, AtomicU64>::default();
-        elector.register("view_age_seconds", "since the view was surely current", age.clone());
-        let changes = Counter::default();
-        elector.register("leader_changes", "epochs that were seen", changes.clone());
-        let requests = Family::default();
-        elector.register("api_requests", "requests to the API server", requests.clone());
         Self {
+            leader: metrics.gauge("is_leader", "1 while this candidate may act"),
+            epoch: metrics.gauge("epoch", "the epoch that was seen last"),
+            stale: metrics.gauge("view_stale", "1 while nothing newer than the TTL is known"),
+            candidates: metrics.gauge("candidates", "candidates that stand for election"),
+            refused: metrics.gauge("identity_refused", "1 while the API server refuses this pod's identity"),
+            age: metrics.gauge("view_age_seconds", "time since the view was surely current"),
+            changes: metrics.counter("leader_changes", "epochs that were seen"),
+            requests: metrics
+                .counter("api_requests", "requests to the API server, by verb, resource and status"),
             registry: Arc::new(metrics),
-            leader,
-            epoch,
-            stale,
-            age,
-            candidates,
-            refused,
-            changes,
-            requests,
             last_epoch: Arc::default(),
         }
     }

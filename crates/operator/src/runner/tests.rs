@@ -11,7 +11,6 @@ use kube::{
     runtime::{reflector::ObjectRef, watcher},
 };
 use serde_json::{Value, json};
-use telemetry::metrics::MetricsRegistry;
 
 use super::*;
 use crate::watches::ClusterMetadata;
@@ -98,8 +97,7 @@ async fn each_reconciliation_has_a_span_and_a_duration_and_is_retried_as_its_err
     let (log_reader, log_writer) = io::pipe().unwrap();
     let subscriber = tracing_subscriber::fmt().json().with_env_filter("operator=info");
     let logging = tracing::subscriber::set_default(subscriber.with_writer(Mutex::new(log_writer)).finish());
-    let (metrics, mut registry) = (ReconcileMetrics::default(), MetricsRegistry::new("operator", "1"));
-    metrics.register(&mut registry);
+    let (metrics, registry) = ReconcileMetrics::new();
     let reconciler = Arc::new(TestReconciler::default());
     let names = ["slow", "hangs-once", "conflicts-once", "unreadable"];
     let stopped = tokio::time::sleep(RECONCILE_TIMEOUT * 2);

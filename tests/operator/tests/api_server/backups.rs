@@ -24,7 +24,7 @@ pub(crate) async fn context(world: &OperatorWorld) -> BackupsContext {
     BackupsContext::new(
         calls.clone(),
         EventRecorder::new(calls, "operator", "test"),
-        ReconcileMetrics::default(),
+        ReconcileMetrics::new().0,
     )
 }
 

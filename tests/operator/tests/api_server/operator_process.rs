@@ -105,7 +105,7 @@ pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext>
             labels: [("app.kubernetes.io/name".to_owned(), "matriarch-operator".to_owned())].into(),
         },
         defaults,
-        metrics: ReconcileMetrics::default(),
+        metrics: ReconcileMetrics::new().0,
         election_pauses: ElectionPauses::default(),
     })
 }

@@ -11,7 +11,6 @@ use jiff::Timestamp;
 use postgres::volume::VolumeSpace;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
-use prometheus_client::registry::{Metric, Registry};
 use telemetry::metrics::MetricsRegistry;
 
 use super::findings::Findings;
@@ -99,87 +98,74 @@ pub struct AgentMetrics {
 impl Default for AgentMetrics {
     fn default() -> Self {
         let mut metrics = MetricsRegistry::new("agent", env!("CARGO_PKG_VERSION"));
-        let agent = metrics.registry_mut().sub_registry_with_prefix("agent");
-        let mut gauge = |name, help| register::<Gauge>(agent, name, help);
         Self {
-            epoch: gauge("epoch", "the cluster's status.epoch, as this member last saw it"),
-            timeline: gauge("timeline", "PostgreSQL's timeline; 0 when unknown"),
-            leader: gauge("is_leader", "1 while PostgreSQL runs as primary and admits clients"),
-            sealed: gauge("sealed", "1 while this member has stopped replication for an election"),
-            streaming: gauge(
+            epoch: metrics.gauge("epoch", "the cluster's status.epoch, as this member last saw it"),
+            timeline: metrics.gauge("timeline", "PostgreSQL's timeline; 0 when unknown"),
+            leader: metrics.gauge("is_leader", "1 while PostgreSQL runs as primary and admits clients"),
+            sealed: metrics.gauge("sealed", "1 while this member has stopped replication for an election"),
+            streaming: metrics.gauge(
                 "streaming",
                 "a standby: 1 while its walreceiver streams; a leader: standbys streaming",
             ),
-            lag: gauge(
+            lag: metrics.gauge(
                 "lag_bytes",
                 "a standby: received and not replayed; a leader: its slowest streaming standby",
             ),
-            peers: gauge("peers_heard", "members heard on the peer channel within the detection time"),
-            lowered: gauge(
+            peers: metrics
+                .gauge("peers_heard", "members heard on the peer channel within the detection time"),
+            lowered: metrics.gauge(
                 "durability_lowered",
                 "the leader: roles and databases with a lower synchronous_commit",
             ),
-            foreign: gauge(
+            foreign: metrics.gauge(
                 "settings_foreign",
                 "replication parameters of the agent that somebody else had changed",
             ),
-            diverged: gauge(
+            diverged: metrics.gauge(
                 "diverged_wal_bytes",
                 "diverged WAL that is kept aside until its directory is deleted",
             ),
-            volume_size: gauge("volume_size_bytes", "size of the member's volume; 0 when unknown"),
-            volume_free: gauge("volume_free_bytes", "free space on the member's volume"),
-            refused: gauge("identity_refused", "1 while the API server refuses this pod's identity"),
-            replay_delay: register(
-                agent,
+            volume_size: metrics.gauge("volume_size_bytes", "size of the member's volume; 0 when unknown"),
+            volume_free: metrics.gauge("volume_free_bytes", "free space on the member's volume"),
+            refused: metrics.gauge("identity_refused", "1 while the API server refuses this pod's identity"),
+            replay_delay: metrics.gauge(
                 "replay_delay_seconds",
-                "a shadow: the age of the moment that its data shows",
+                "a shadow, by pool: the age of the moment that its data shows",
             ),
             backup: BackupGauges {
-                finished: register(
-                    agent,
+                finished: metrics.gauge(
                     "last_backup_timestamp_seconds",
-                    "the leader: when the last backup was complete",
+                    "the leader, by repository: when the last backup was complete",
                 ),
-                duration: register(
-                    agent,
+                duration: metrics.gauge(
                     "last_backup_duration_seconds",
-                    "the leader: how long the last backup took",
+                    "the leader, by repository: how long the last backup took",
                 ),
-                size: register(
-                    agent,
+                size: metrics.gauge(
                     "last_backup_size_bytes",
-                    "the leader: size of the database in the last backup",
+                    "the leader, by repository: size of the database in the last backup",
                 ),
-                archived: register(
-                    agent,
+                archived: metrics.gauge(
                     "archived_until_timestamp_seconds",
-                    "the leader: everything that was written before is in the archive",
+                    "the leader, by repository: everything that was written before is in the archive",
                 ),
-                lag: register(
-                    agent,
+                lag: metrics.gauge(
                     "archive_lag_seconds",
-                    "the leader: how long the oldest finished segment has waited for the archive",
+                    "the leader, by repository: how long the oldest finished segment has waited; 0 if none",
                 ),
                 shown: Arc::default(),
             },
-            decisions: register(
-                agent,
+            decisions: metrics.counter(
                 "decisions",
-                "iterations of the agent's main loop, by whether there was something to do",
+                "iterations of the agent's main loop, by acted: whether there was something to do",
             ),
-            requests: register(agent, "api_requests", "requests to the API server"),
-            starts: register(agent, "postgres_starts", "starts of PostgreSQL"),
-            elections: register(agent, "elections_won", "elections won by this member"),
+            requests: metrics
+                .counter("api_requests", "requests to the API server, by verb, kind and outcome"),
+            starts: metrics.counter("postgres_starts", "starts of PostgreSQL"),
+            elections: metrics.counter("elections_won", "elections won by this member"),
             registry: Arc::new(metrics),
         }
     }
-}
-
-fn register<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
-    let metric = M::default();
-    registry.register(name, help, metric.clone());
-    metric
 }
 
 impl AgentMetrics {

@@ -126,8 +126,11 @@ async fn changed_although_refused(mut it: Model, pod: &'static str) -> Vec<Strin
 #[tokio::test]
 async fn a_refused_pod_holds_up_other_pools_only_if_it_could_lead() {
     let all = || Model::with_pools(&one_of_each());
-    assert_eq!(changed_although_refused(all(), "pg--rep-0").await, ["pg", "pg--shadow", "pg--spare"]);
-    assert_eq!(changed_although_refused(all(), "pg--spare-0").await, [""; 0]);
+    assert_eq!(
+        Box::pin(changed_although_refused(all(), "pg--rep-0")).await,
+        ["pg", "pg--shadow", "pg--spare"]
+    );
+    assert_eq!(Box::pin(changed_although_refused(all(), "pg--spare-0")).await, [""; 0]);
 }
 
 #[tokio::test]
@@ -135,7 +138,7 @@ async fn a_stopped_pool_needs_no_room_in_the_quota() {
     let mut it = Model::with_pools(&json!([{"name": "spare", "role": "spare"}]));
     it.edit(&json!({"pools": [{"name": "spare", "role": "spare", "instances": 0}]}));
     it.settle();
-    assert_eq!(changed_although_refused(it, "pg--spare-0").await, ["pg", "pg--spare"]);
+    assert_eq!(Box::pin(changed_although_refused(it, "pg--spare-0")).await, ["pg", "pg--spare"]);
 }
 
 #[test]
