@@ -81,13 +81,9 @@ pub(crate) async fn fill_shadow(world: &E2eWorld) -> Result<()> {
     let disk = SmallDisk::replace(world, &cluster, before.member(SHADOW).context("no shadow")?, 400).await?;
     whole(world, &cluster).await?;
     sql(world, &cluster, "CREATE TABLE orders AS SELECT 1 AS id").await?;
-    let mut segments = 0;
     let problem = wait::until("the shadow reports its full volume", HEAL_TIMEOUT, async || {
-        // The leader keeps only so much WAL for the shadow.
-        if segments < 26 {
-            sql(world, &cluster, "SELECT pg_logical_emit_message(true, 'e2e', 'x'), pg_switch_wal()").await?;
-            segments += 1;
-        }
+        // Write slowly, because the leader keeps only so much WAL for a shadow that has stopped receiving.
+        sql(world, &cluster, "SELECT pg_logical_emit_message(true, 'e2e', repeat('x', 6000000))").await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
         let status = cluster.snapshot(world).await?.member_status(SHADOW).cloned().unwrap_or_default();
         Ok(status
