@@ -100,6 +100,16 @@ impl Protocol {
         }
     }
 
+    /// Each retry starts a walreceiver process. During a failover, those of a reporting member would take
+    /// processor time from the election.
+    fn retry_interval(&self) -> &'static str {
+        match (self.is_shadow, self.passive) {
+            (true, _) => "1min",
+            (false, true) => "2s",
+            (false, false) => "100ms",
+        }
+    }
+
     pub fn render(&self) -> Result<String, ServerSettingsError> {
         let mut out =
             String::from("# Rendered by the agent before every start and reload; edits are lost.\n");
@@ -136,7 +146,7 @@ impl Protocol {
             ("wal_log_hints", fixed("on")),
             ("wal_sender_timeout", fixed("5s")),
             ("wal_receiver_timeout", fixed("5s")),
-            ("wal_retrieve_retry_interval", fixed(if self.is_shadow { "1min" } else { "100ms" })),
+            ("wal_retrieve_retry_interval", fixed(self.retry_interval())),
             ("wal_receiver_status_interval", fixed("1s")),
             ("archive_mode", fixed(if self.archive == ArchiveMode::Off { "off" } else { "always" })),
             (
@@ -272,6 +282,7 @@ mod tests {
     #[test]
     fn a_passive_member_streams_through_its_slot_under_another_name_and_without_feedback() {
         let file = Protocol { passive: true, ..following() }.render().unwrap();
+        assert!(file.contains("wal_retrieve_retry_interval = '2s'"));
         assert!(file.contains("primary_slot_name = 'm_0000000000000001'"));
         assert!(file.contains("user=''m_0000000000000001'' application_name=''s_0000000000000001''"));
         assert!(file.contains("tcp_user_timeout=''5000''") && file.contains("hot_standby_feedback = 'off'"));
