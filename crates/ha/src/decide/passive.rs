@@ -31,9 +31,9 @@ pub(super) fn decide_as_passive(ctx: &mut DecisionContext<'_>) {
         // There is no leader to follow, and this may be the only copy of the last commits.
         return;
     }
-    // Work here would compete for shared disks and CPUs with a new leader, and with the clients that reconnect.
+    // Work here would compete with a new leader for shared disks and CPUs, while clients wait for that leader.
     let due = standby::leader_opens_first_until(ctx);
-    if ctx.now < due {
+    if record.fence_xid.is_none() && ctx.now < due {
         ctx.wait_for(Awaited::OpenGate);
         ctx.wake_at(due);
     } else if view.role == Role::Shadow {

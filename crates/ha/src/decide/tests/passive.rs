@@ -10,11 +10,6 @@ fn passive(n: u64) -> Announcement {
     Announcement { passive: true, ..sent_by(n) }
 }
 
-/// The memory of a member that has known epoch 2 for a while.
-pub(super) fn settled() -> Memory {
-    Memory { epoch_seen: Some((Epoch(2), NOW.before(Duration::from_secs(60)))), ..Memory::default() }
-}
-
 fn seals(decision: &Decision) -> bool {
     decision.actions.contains(&ServerAction::Seal { below: Epoch(2) }.into())
 }
@@ -84,10 +79,10 @@ fn a_reporting_member_follows_and_rewinds_like_a_standby() {
         view
     };
     assert_eq!(
-        decide(&mut settled(), &ending_at(50), NOW).actions,
+        first_decision(&ending_at(50)).actions,
         [ServerAction::Follow { upstream: upstream(0, 2) }.into()]
     );
-    let (mut view, mut memory) = (ending_at(51), settled());
+    let (mut view, mut memory) = (ending_at(51), Memory::default());
     assert_eq!(decide(&mut memory, &view, NOW).actions, [STOP_FAST]);
     view.postgres =
         Postgres::Stopped(Stopped { timeline: Timeline(1), was_standby: true, clean: true, end: None });
@@ -98,8 +93,8 @@ fn a_reporting_member_follows_and_rewinds_like_a_standby() {
 }
 
 #[test]
-fn a_passive_member_lets_a_new_leader_and_its_clients_go_first() {
-    let new = Record { epoch: Epoch(2), leader: Some(life(2)), ..record() };
+fn a_passive_member_lets_a_new_leader_open_first() {
+    let new = Record { epoch: Epoch(2), leader: Some(life(2)), fence_xid: None, ..record() };
     let view = View { role: Role::Reporting, ..view(3, new, standby(None, Some(upstream(0, 1)))) };
     assert_eq!(first_decision(&view).actions, []);
     assert_eq!(decide_late(&view).actions, [ServerAction::Seal { below: Epoch(2) }.into()]);

@@ -1,6 +1,5 @@
 //! Tests the shadow `pg-3`. The leader `pg-0` is in epoch 2, on timeline 2, which forked from 1 at LSN 100 (§9).
 
-use super::passive::settled;
 use super::*;
 use crate::view::Spool;
 
@@ -34,10 +33,6 @@ fn shadow(spool: Spool) -> View {
     shadow_in(forked(), spool)
 }
 
-fn decided(view: &View) -> Decision {
-    decide(&mut settled(), view, NOW)
-}
-
 fn stopped(view: &View) -> View {
     let stopped = Stopped { timeline: Timeline(1), was_standby: true, clean: true, end: None };
     View { postgres: Postgres::Stopped(stopped), ..view.clone() }
@@ -58,16 +53,16 @@ fn waits_for(decision: &Decision, what: Awaited) -> bool {
 #[test]
 fn a_shadow_receives_from_the_recorded_life_even_before_postgres_runs() {
     let receiving = |receiving| shadow(Spool { receiving, ..spool(at(1, 50), at(1, 90)) });
-    assert_eq!(decided(&receiving(None)).actions, [receive()]);
+    assert_eq!(first_decision(&receiving(None)).actions, [receive()]);
     assert_eq!(decide_late(&stopped(&receiving(None))).actions, [receive(), START_STANDBY]);
-    assert_eq!(decided(&receiving(Some(upstream(1, 1)))).actions, [receive()]);
-    assert_eq!(decided(&receiving(Some(upstream(0, 2)))).actions, []);
+    assert_eq!(first_decision(&receiving(Some(upstream(1, 1)))).actions, [receive()]);
+    assert_eq!(first_decision(&receiving(Some(upstream(0, 2)))).actions, []);
 }
 
 #[test]
 fn a_shadow_announces_where_its_spool_goes_on() {
     let view = shadow(Spool { resumes_at: Lsn(80), ..spool(at(1, 50), at(1, 90)) });
-    let said = Announcement::compose(&view, &decided(&view), "", NOW);
+    let said = Announcement::compose(&view, &first_decision(&view), "", NOW);
     assert_eq!((said.flushed, said.streams_from, said.passive), (Some(Lsn(80)), None, true));
 }
 
@@ -75,7 +70,7 @@ fn a_shadow_announces_where_its_spool_goes_on() {
 fn a_diverged_spool_is_trimmed_even_while_held() {
     for held in [false, true] {
         let view = View { held, ..shadow(spool(at(1, 50), at(1, 120))) };
-        assert_eq!(decided(&view).actions, [ServerAction::TrimSpool { to: at(1, 100) }.into()]);
+        assert_eq!(first_decision(&view).actions, [ServerAction::TrimSpool { to: at(1, 100) }.into()]);
     }
 }
 
@@ -89,18 +84,18 @@ fn m5_nothing_is_released_past_a_fork() {
         (at(1, 101), at(2, 300), None),
         (at(1, 50), at(3, 300), None),
     ] {
-        assert_eq!(decided(&shadow(spool(released, end))).release_up_to, limit, "{released} {end}");
+        assert_eq!(first_decision(&shadow(spool(released, end))).release_up_to, limit, "{released} {end}");
     }
     let mut outdated = shadow(spool(at(1, 50), at(1, 90)));
     peer_mut(&mut outdated, 1).announcement.record_epoch = Epoch(3);
-    assert_eq!(decided(&outdated).release_up_to, None, "epoch 3 may have forked anywhere");
+    assert_eq!(first_decision(&outdated).release_up_to, None, "epoch 3 may have forked anywhere");
 }
 
 #[test]
 fn m6_a_held_shadow_releases_only_towards_a_named_time() {
     let limit = |advancing| {
         let view = View { held: true, ..shadow(Spool { advancing, ..spool(at(1, 50), at(1, 120)) }) };
-        decided(&view).release_up_to
+        first_decision(&view).release_up_to
     };
     assert_eq!((limit(false), limit(true)), (None, Some(at(1, 100))));
 }
@@ -109,13 +104,13 @@ fn m6_a_held_shadow_releases_only_towards_a_named_time() {
 fn a_copy_that_is_older_than_the_history_goes_on_if_its_spool_is_in_line() {
     let mut record = forked();
     record.history.clear();
-    let decision = decided(&shadow_in(record, spool(at(1, 50), at(2, 300))));
+    let decision = first_decision(&shadow_in(record, spool(at(1, 50), at(2, 300))));
     assert_eq!((decision.actions, decision.release_up_to), (vec![receive()], Some(at(2, 300))));
 }
 
 #[test]
 fn diverged_released_wal_is_cloned_anew_and_never_rewound() {
-    let (view, mut memory) = (shadow(spool(at(1, 110), at(1, 120))), settled());
+    let (view, mut memory) = (shadow(spool(at(1, 110), at(1, 120))), Memory::default());
     assert_eq!(decide(&mut memory, &view, NOW).actions, [STOP_FAST]);
     assert_eq!(decide(&mut memory, &stopped(&view), NOW).actions, [reclone(true)]);
 }
@@ -123,16 +118,16 @@ fn diverged_released_wal_is_cloned_anew_and_never_rewound() {
 #[test]
 fn without_the_next_segment_a_shadow_first_releases_what_it_has() {
     let lacking = |exhausted| shadow(Spool { exhausted, ..spool(at(1, 40), at(1, 50)) });
-    let decision = decided(&lacking(false));
+    let decision = first_decision(&lacking(false));
     assert!(waits_for(&decision, Awaited::EndOfSpool) && decision.release_up_to == Some(at(1, 50)));
-    assert_eq!(decided(&lacking(true)).actions, [STOP_FAST]);
-    assert_eq!(decided(&stopped(&lacking(true))).actions, [reclone(false)]);
+    assert_eq!(first_decision(&lacking(true)).actions, [STOP_FAST]);
+    assert_eq!(first_decision(&stopped(&lacking(true))).actions, [reclone(false)]);
 }
 
 #[test]
 fn m6_a_hold_prevents_a_clone_even_after_the_stop() {
-    let (view, mut memory) = (shadow(spool(at(1, 110), at(1, 120))), settled());
-    assert!(waits_for(&decided(&View { held: true, ..view.clone() }), Awaited::EndOfHold));
+    let (view, mut memory) = (shadow(spool(at(1, 110), at(1, 120))), Memory::default());
+    assert!(waits_for(&first_decision(&View { held: true, ..view.clone() }), Awaited::EndOfHold));
     assert_eq!(decide(&mut memory, &view, NOW).actions, [STOP_FAST]);
     let (held, later) = (View { held: true, ..stopped(&view) }, NOW.after(Duration::from_secs(1)));
     assert_eq!(decide(&mut memory, &held, later).actions, [START_STANDBY]);
@@ -140,7 +135,7 @@ fn m6_a_hold_prevents_a_clone_even_after_the_stop() {
 
 #[test]
 fn a_full_shadow_stops_receiving_and_says_so() {
-    let decision = decided(&shadow(Spool { full: true, ..spool(at(1, 50), at(1, 90)) }));
+    let decision = first_decision(&shadow(Spool { full: true, ..spool(at(1, 50), at(1, 90)) }));
     assert!(waits_for(&decision, Awaited::SpoolRoom));
 }
 
@@ -148,5 +143,5 @@ fn a_full_shadow_stops_receiving_and_says_so() {
 fn a_copy_that_would_need_a_stream_to_start_is_cloned_anew() {
     let mut view = View { held: true, spool: None, ..stopped(&shadow(spool(at(1, 50), at(1, 50)))) };
     view.promise.catching_up = Some(Timeline(2));
-    assert_eq!(decided(&view).actions, [reclone(true)]);
+    assert_eq!(first_decision(&view).actions, [reclone(true)]);
 }
