@@ -1,11 +1,13 @@
 //! Builds container images as cached archives and loads them into the nodes of the rig. Needs neither a
 //! container engine nor a registry.
 
+mod architecture;
 mod archive;
 pub(crate) mod clock;
 mod debian;
 pub(crate) mod drivers;
 pub(crate) mod earlier;
+pub(crate) mod emulated;
 mod patroni;
 pub(crate) mod pgbackrest;
 mod product;
@@ -22,7 +24,9 @@ use anyhow::{Context, Result, anyhow};
 
 use crate::cache::{Cache, Key};
 use crate::{command, packages, rig};
+pub(crate) use architecture::Architecture;
 use archive::Config;
+pub(crate) use archive::sha256;
 pub(crate) use debian::DEFAULT_MAJOR;
 use product::PRODUCTS;
 pub(crate) use product::programs;
@@ -41,6 +45,9 @@ pub(crate) struct Arguments {
     /// The cargo profile with which the product is compiled.
     #[arg(long, default_value = "release", global = true)]
     profile: String,
+    /// The processor for which the product's own images are built.
+    #[arg(long, value_enum, default_value_t = Architecture::HOST)]
+    architecture: Architecture,
     /// Only images whose name contains this.
     #[arg(long, global = true)]
     only: Option<String>,
@@ -72,15 +79,17 @@ enum ImagesCommand {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let cache = Cache::open()?;
-    packages::ensure_installed()?;
     let wanted = |name: &str| {
         arguments.extra.is_none() && arguments.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
     };
+    if arguments.extra.is_some() || wanted(PAUSE) || references().iter().any(|(_, name)| wanted(name)) {
+        packages::ensure_installed()?;
+    }
     let products: Vec<_> = PRODUCTS.iter().filter(|product| wanted(product.reference)).collect();
     let built = if products.is_empty() {
         Vec::new()
     } else {
-        product::ensure(&cache, &arguments.profile, &products)?
+        product::ensure(&cache, &arguments.profile, arguments.architecture, &products)?
     };
     let mut images: Vec<(String, PathBuf)> =
         products.iter().map(|product| product.reference.to_owned()).zip(built).collect();
@@ -114,6 +123,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         println!("{name}\t{}", shown.display());
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Builds the image with the operator and the agent. Returns its archive and its bill of materials.
+pub(crate) fn product(cache: &Cache, architecture: Architecture) -> Result<(PathBuf, PathBuf)> {
+    let [product, _] = &PRODUCTS;
+    let archive =
+        product::ensure(cache, "release", architecture, &[product])?.pop().context("no image was built")?;
+    let bill = archive.with_extension(sbom::SUFFIX.trim_start_matches('.'));
+    Ok((archive, bill))
 }
 
 pub(crate) fn is_oldest_or_newest(major: u8) -> bool {
@@ -154,7 +172,9 @@ fn pause(cache: &Cache) -> Result<PathBuf> {
         let (source, program) = (scratch.path().join("pause.c"), scratch.path().join("pause"));
         std::fs::write(&source, SOURCE).context("writing a program")?;
         command::output(Command::new("gcc").args(["-static", "-O2", "-s", "-o"]).arg(&program).arg(&source))?;
-        archive::write_with_layer(cache, PAUSE, &config, path, |tar| tar.program("pause", &program))
+        archive::write_with_layer(cache, PAUSE, Architecture::HOST, &config, path, |tar| {
+            tar.program("pause", &program)
+        })
     })
 }
 

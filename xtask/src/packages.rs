@@ -1,12 +1,15 @@
 //! Installs missing Debian packages that the rig and the images need. Installed packages are not upgraded.
+//! What the product's image needs can also be unpacked without root.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::cache::{Cache, Key};
 use crate::command;
 
-const NEEDED: [&str; 14] = [
+const NEEDED: [&str; 13] = [
     "ca-certificates",
     "conntrack",
     "containernetworking-plugins",
@@ -17,7 +20,6 @@ const NEEDED: [&str; 14] = [
     "iptables",
     "libc6-dev",
     "mmdebstrap",
-    "musl-tools",
     "nftables",
     "runc",
     "util-linux",
@@ -37,6 +39,11 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         return Ok(());
     }
     let list = missing.join(", ");
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "only root can install {list}: run `sudo apt-get install {}`",
+        missing.join(" ")
+    );
     command::run("refresh the list of Debian packages", command::command("apt-get", ["update", "-q"]))?;
     let mut install = command::command("apt-get", ["install", "-y", "-q", "--no-install-recommends"]);
     install.args(&missing).env("DEBIAN_FRONTEND", "noninteractive");
@@ -55,4 +62,51 @@ pub(crate) fn provide(program: &str, package: &str) -> Result<()> {
         install(&[package])?;
     }
     Ok(())
+}
+
+/// Returns the program of the Debian package with the same name. Unless it is in `PATH`, root installs the
+/// package, and any other user unpacks it into the cache.
+pub(crate) fn program(cache: &Cache, name: &str) -> Result<PathBuf> {
+    if !command::is_installed(name) && !rustix::process::geteuid().is_root() {
+        return unpacked_program(cache, name);
+    }
+    provide(name, name)?;
+    Ok(name.into())
+}
+
+/// Unpacks one package without its dependencies, and returns its program of the same name. Unlike an
+/// installation, this starts no service.
+pub(crate) fn unpacked_program(cache: &Cache, name: &str) -> Result<PathBuf> {
+    let root = cache.ensure("tools", name, &Key::new("unpacked 1"), "", |root| {
+        let scratch = tempfile::tempdir().context("making a directory for a package")?;
+        command::output(command::command("apt-get", ["download", name]).current_dir(&scratch)).with_context(|| {
+            format!("{name} is not installed and apt cannot fetch it; install it, or build the image with the Dockerfile")
+        })?;
+        let package = std::fs::read_dir(&scratch)?.next().context("apt has fetched nothing")??.path();
+        command::output(Command::new("dpkg-deb").arg("--extract").arg(package).arg(root)).map(drop)
+    })?;
+    Ok(root.join("usr/bin").join(name))
+}
+
+/// Unpacks packages of any Debian suite and architecture into `root`, with their dependencies. Runs nothing
+/// from them, and so needs neither root nor an emulator. The `.deb` files stay in apt's cache within `root`.
+pub(crate) fn extract(
+    cache: &Cache,
+    suite: &str,
+    architecture: &str,
+    packages: &[&str],
+    root: &Path,
+) -> Result<()> {
+    if !Path::new("/usr/share/keyrings/debian-archive-keyring.gpg").exists() {
+        install(&["debian-archive-keyring"])?;
+    }
+    let mut extract = Command::new(program(cache, "mmdebstrap")?);
+    extract.args([
+        "--mode=chrootless",
+        "--variant=extract",
+        "--skip=check/chrootless,check/qemu,essential/unlink,cleanup/apt",
+    ]);
+    extract.arg(format!("--architectures={architecture}")).arg(format!("--include={}", packages.join(",")));
+    extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", suite]).arg(root);
+    command::run(&format!("fetch {} ({suite}, {architecture})", packages.join(", ")), extract)
 }

@@ -30,7 +30,7 @@ pub(crate) enum Xtask {
     Tidy(tidy::Arguments),
     /// Write the custom resource definitions.
     Crd(crd::Arguments),
-    /// Check that the chart's PostgreSQL images are the newest minor versions.
+    /// Build and publish a release, or only check that the chart's PostgreSQL images are up to date.
     Release(release::Arguments),
     /// Write the tables of rights in docs/security.md.
     Rights(rights::Arguments),

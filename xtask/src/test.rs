@@ -8,6 +8,7 @@ mod chart;
 mod counts;
 mod environments;
 mod layers;
+mod packaging;
 mod suites;
 
 use std::process::ExitCode;
@@ -31,7 +32,8 @@ pub(crate) struct Arguments {
     layer: Option<Layer>,
     /// For `e2e`, `operator` and `postgres`: run only tests whose name contains one of these. For
     /// `environments`: Kubernetes versions, such as 1.34. For `agent`: `full`, `proxy`, `backups` or `pools`,
-    /// then parts of the names of its tests; or `suites`, then `pgx`, `asyncpg` or `psycopg2`.
+    /// then parts of the names of its tests; or `suites`, then `pgx`, `asyncpg` or `psycopg2`. For
+    /// `packaging`: `workflows`, `without-root`, `dockerfile`, `release` or `arm64`.
     names: Vec<String>,
     /// Run the long form: all scenarios of `e2e`; `postgres` and `agent` on every major version, with a crash
     /// after every step and the drivers' own suites; `operator` with a crash after every write.
@@ -76,6 +78,8 @@ enum Layer {
     /// `cargo xtask demo` and some `e2e` scenarios on other versions of Kubernetes, with IPv6 and dual stack.
     /// Runs only when named or with `--all`.
     Environments,
+    /// The Dockerfile, a release and arm64. Runs only when named.
+    Packaging,
 }
 
 impl Layer {
@@ -94,6 +98,7 @@ impl Layer {
             Self::Chart => layers::chart(),
             Self::E2e => layers::e2e(&arguments.names, arguments.all, arguments.keep, &arguments.from),
             Self::Environments => environments::run(&arguments.names),
+            Self::Packaging => packaging::run(&arguments.names),
         }
     }
 

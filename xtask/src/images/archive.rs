@@ -10,6 +10,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
+use super::Architecture;
 use crate::cache::{Cache, hexadecimal};
 use crate::command;
 
@@ -34,10 +35,16 @@ impl Config {
 }
 
 /// Writes an image whose only layer is the tar file `layer`. The same input gives the same bytes.
-pub(crate) fn write(reference: &str, config: &Config, layer: &Path, archive: &Path) -> Result<()> {
+pub(crate) fn write(
+    reference: &str,
+    architecture: Architecture,
+    config: &Config,
+    layer: &Path,
+    archive: &Path,
+) -> Result<()> {
     let digest = sha256(layer)?;
     let config = json!({
-        "architecture": "amd64", "os": "linux",
+        "architecture": architecture.name(), "os": "linux",
         "config": {"Env": config.environment, "Entrypoint": config.entrypoint, "User": config.user,
                    "WorkingDir": config.directory},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
@@ -62,6 +69,7 @@ pub(crate) fn write(reference: &str, config: &Config, layer: &Path, archive: &Pa
 pub(crate) fn write_with_layer(
     cache: &Cache,
     reference: &str,
+    architecture: Architecture,
     config: &Config,
     archive: &Path,
     fill: impl FnOnce(&mut LayerWriter) -> Result<()>,
@@ -71,7 +79,7 @@ pub(crate) fn write_with_layer(
     let mut tar = LayerWriter::create(&layer)?;
     fill(&mut tar)?;
     tar.finish()?;
-    write(reference, config, &layer, archive)
+    write(reference, architecture, config, &layer, archive)
 }
 
 pub(crate) struct LayerWriter(Builder<File>);
@@ -148,7 +156,7 @@ mod tests {
             tar.file("etc/passwd", 0o644, b"nobody:x:65532:65532::/:/nowhere\n").unwrap();
             tar.finish().unwrap();
             let archive = directory.path().join(name);
-            write("rig.test/x:1", &Config::default(), &layer, &archive).unwrap();
+            write("rig.test/x:1", Architecture::HOST, &Config::default(), &layer, &archive).unwrap();
             std::fs::read(archive).unwrap()
         };
         assert_eq!(make("one"), make("two"));

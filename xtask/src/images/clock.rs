@@ -9,6 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::Architecture;
 use super::{archive, debian};
 use crate::cache::{Cache, Key};
 use crate::command;
@@ -39,6 +40,6 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
         arguments.push("--customize-hook=echo /usr/lib/clock.so > \"$1\"/etc/ld.so.preload".to_owned());
         let layer = scratch.path().join("root.tar");
         postgres.bootstrap(&arguments, &layer)?;
-        archive::write(REFERENCE, &config, &layer, path)
+        archive::write(REFERENCE, Architecture::HOST, &config, &layer, path)
     })
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::Architecture;
 use super::archive::{self, Config};
 use crate::cache::{Cache, Key};
 use crate::command;
@@ -79,7 +80,7 @@ impl PostgresImage {
                 tempfile::tempdir_in(cache.root()).context("making a directory for a root file system")?;
             let layer = scratch.path().join("root.tar");
             self.bootstrap(&arguments, &layer)?;
-            archive::write(&self.reference(), &config, &layer, path)
+            archive::write(&self.reference(), Architecture::HOST, &config, &layer, path)
         })
     }
 

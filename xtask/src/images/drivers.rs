@@ -9,9 +9,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use super::Architecture;
 use super::archive::{self, Config};
+use super::debian;
 use super::wheels::{self, PYTHON};
-use super::{debian, product};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, packages};
 
@@ -48,7 +49,7 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
         arguments.push(format!("--customize-hook=copy-in {} /opt", home.display()));
         let layer = scratch.path().join("root.tar");
         postgres.bootstrap(&arguments, &layer)?;
-        archive::write(REFERENCE, &config, &layer, path)
+        archive::write(REFERENCE, Architecture::HOST, &config, &layer, path)
     })
 }
 
@@ -109,14 +110,14 @@ fn rust(source: &Path, target: &Path) -> Result<()> {
     let cargo = |task: &str| -> Result<Command> {
         let mut cargo = checkout::cargo([task, "--locked"]);
         cargo.current_dir(source).env("CARGO_TARGET_DIR", target);
-        product::make_static(&mut cargo)?;
+        Architecture::HOST.make_static(&mut cargo)?;
         Ok(cargo)
     };
     let mut lint = cargo("clippy")?;
     lint.args(["--", "--deny", "warnings"]);
     command::run("check the Rust program", lint)?;
     command::run("build the Rust program", cargo("build")?)?;
-    let program = target.join(product::TARGET).join("debug/drivers");
+    let program = target.join(Architecture::HOST.rust_target()).join("debug/drivers");
     std::fs::copy(&program, source.join("drivers"))
         .map(drop)
         .with_context(|| format!("copying {}", program.display()))

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
+use super::Architecture;
 use super::archive::{self, Config};
-use super::product::{TARGET, make_static};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, rig};
 
@@ -30,18 +30,25 @@ pub(crate) fn load(revision: &str) -> Result<PathBuf> {
             checkout::cargo(["build", "--locked", "--config=profile.dev.debug=false", "--target-dir"]);
         build.arg(scratch.path()).current_dir(tree).env("CARGO_INCREMENTAL", "0");
         build.args(PROGRAMS.iter().flat_map(|program| ["--package", program, "--bin", program]));
-        make_static(&mut build)?;
+        Architecture::HOST.make_static(&mut build)?;
         command::run(&format!("build the revision {revision}"), build)?;
-        let binaries = scratch.path().join(TARGET).join("debug");
-        archive::write_with_layer(&cache, REFERENCE, &Config::default(), &tree.join("image.tar"), |tar| {
-            for directory in ["usr/", "usr/local/", "usr/local/bin/"] {
-                tar.directory(directory, 0o755)?;
-            }
-            for program in PROGRAMS {
-                tar.program(&format!("usr/local/bin/{program}"), &binaries.join(program))?;
-            }
-            Ok(())
-        })
+        let binaries = scratch.path().join(Architecture::HOST.rust_target()).join("debug");
+        archive::write_with_layer(
+            &cache,
+            REFERENCE,
+            Architecture::HOST,
+            &Config::default(),
+            &tree.join("image.tar"),
+            |tar| {
+                for directory in ["usr/", "usr/local/", "usr/local/bin/"] {
+                    tar.directory(directory, 0o755)?;
+                }
+                for program in PROGRAMS {
+                    tar.program(&format!("usr/local/bin/{program}"), &binaries.join(program))?;
+                }
+                Ok(())
+            },
+        )
     })?;
     rig::load_images(&cache, &[tree.join("image.tar")])?;
     Ok(tree)

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::Architecture;
 use super::archive::{self, Config};
 use super::debian;
 use super::wheels::{self, PYTHON};
@@ -48,7 +49,7 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
         arguments.insert(at, hook);
         let layer = scratch.path().join("root.tar");
         postgres.bootstrap(&arguments, &layer)?;
-        archive::write(REFERENCE, &config, &layer, path)
+        archive::write(REFERENCE, Architecture::HOST, &config, &layer, path)
     })
 }
 

@@ -15,6 +15,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
+use super::Architecture;
 use super::archive::{self, LayerWriter};
 use crate::cache::{Cache, Key};
 use crate::{command, packages};
@@ -26,8 +27,6 @@ const OLDEST: (u32, u32) = (2, 59);
 const HOME: &str = "/matriarch/bin/pgbackrest";
 /// The bundle's directory in the agent's image. Must match `api::names::paths::PGBACKREST_IN_IMAGE`.
 const IN_IMAGE: &str = "usr/local/lib/pgbackrest";
-/// The C library's loader.
-const LOADER: &str = "ld-linux-x86-64.so.2";
 /// The Debian package with the public CA certificates.
 const AUTHORITIES: &str = "ca-certificates";
 const PROGRAM: &str = "pgbackrest";
@@ -47,9 +46,10 @@ pub(crate) struct PgbackrestBundle {
 }
 
 /// Returns the bundle. Builds it if it is not cached, which takes a minute.
-pub(crate) fn ensure(cache: &Cache) -> Result<PgbackrestBundle> {
-    let key = Key::new("pgbackrest 1").with(SUITE).with(HOME).with(format!("{OLDEST:?}"));
-    let root = cache.ensure("images", PROGRAM, &key, "", |root| build_bundle(cache, root))?;
+pub(crate) fn ensure(cache: &Cache, architecture: Architecture) -> Result<PgbackrestBundle> {
+    let key =
+        Key::new("pgbackrest 2").with(architecture.name()).with(SUITE).with(HOME).with(format!("{OLDEST:?}"));
+    let root = cache.ensure("images", PROGRAM, &key, "", |root| build_bundle(cache, architecture, root))?;
     let list = root.join("packages.json");
     let list = fs::read(&list).with_context(|| format!("reading {}", list.display()))?;
     let packages = serde_json::from_slice(&list).context("reading a list of packages")?;
@@ -108,32 +108,30 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(entries)
 }
 
-fn build_bundle(cache: &Cache, root: &Path) -> Result<()> {
-    packages::install(&["debian-archive-keyring", "mmdebstrap", "patchelf"])?;
+fn build_bundle(cache: &Cache, architecture: Architecture, root: &Path) -> Result<()> {
+    let patchelf = packages::program(cache, "patchelf")?;
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for packages")?;
     let suite = scratch.path().join("suite");
-    let mut extract = Command::new("mmdebstrap");
-    // Unpack without installing. Keep the `.deb` files, because `used_packages` reads their file lists.
-    extract.args(["--variant=extract", "--skip=essential/unlink,cleanup/apt"]);
-    extract.arg(format!("--include={PROGRAM},{AUTHORITIES},base-files"));
-    extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", SUITE]).arg(&suite);
-    command::run(&format!("fetch pgBackRest ({SUITE})"), extract)?;
+    packages::extract(cache, SUITE, architecture.name(), &[PROGRAM, AUTHORITIES, "base-files"], &suite)?;
 
     let program = root.join("program");
     fs::create_dir_all(&program).with_context(|| format!("creating {}", program.display()))?;
-    let libraries = suite.join("usr/lib/x86_64-linux-gnu");
-    let mut needed = vec![suite.join("usr/bin").join(PROGRAM), libraries.join(LOADER)];
-    needed.extend(dependencies(&libraries, &suite.join("usr/bin").join(PROGRAM))?);
+    let libraries = suite.join("usr/lib").join(architecture.triplet());
+    let start = vec![suite.join("usr/bin").join(PROGRAM), libraries.join(architecture.loader())];
+    let needed = with_dependencies(&patchelf, &libraries, start)?;
     for file in &needed {
         copy(file, &program.join(file.file_name().unwrap_or_default()))?;
     }
     write_authorities(&suite, &program.join("ca-certificates.crt"))?;
-    check_version(&program)?;
-    let mut patch = command::command("patchelf", ["--force-rpath", "--set-rpath", HOME]);
-    patch.arg("--set-interpreter").arg(Path::new(HOME).join(LOADER)).arg(program.join(PROGRAM));
+    let mut patch = command::command(&patchelf, ["--force-rpath", "--set-rpath", HOME]);
+    patch
+        .arg("--set-interpreter")
+        .arg(Path::new(HOME).join(architecture.loader()))
+        .arg(program.join(PROGRAM));
     command::output(&mut patch)?;
 
     let used = used_packages(&suite, &needed)?;
+    check_version(&used)?;
     for package in &used {
         let texts = root.join("doc").join(&package.name);
         fs::create_dir_all(&texts).with_context(|| format!("creating {}", texts.display()))?;
@@ -154,15 +152,21 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::copy(from, to).map(drop).with_context(|| format!("copying {}", from.display()))
 }
 
-/// The shared libraries that `program` loads, directly or indirectly.
-fn dependencies(libraries: &Path, program: &Path) -> Result<Vec<PathBuf>> {
-    let mut list = Command::new(libraries.join(LOADER));
-    list.arg("--library-path").arg(libraries).arg("--list").arg(program);
-    let list = command::output(&mut list)?;
-    let found = list.lines().filter_map(|line| line.split_once(" => ")?.1.split(" (").next());
-    let found = found.map(PathBuf::from).filter(|path| !path.ends_with(LOADER)).collect::<Vec<_>>();
-    ensure!(found.iter().all(|path| path.starts_with(libraries)), "a library is missing: {list}");
-    Ok(found)
+/// Adds the shared libraries that `files` load, directly or indirectly. Runs none of them, because they may
+/// be for another processor.
+fn with_dependencies(patchelf: &Path, libraries: &Path, mut files: Vec<PathBuf>) -> Result<Vec<PathBuf>> {
+    let mut pending = files.clone();
+    while let Some(file) = pending.pop() {
+        for name in command::output(Command::new(patchelf).arg("--print-needed").arg(&file))?.lines() {
+            let library = libraries.join(name);
+            ensure!(library.exists(), "{} needs {name}, which is missing", file.display());
+            if !files.contains(&library) {
+                files.push(library.clone());
+                pending.push(library);
+            }
+        }
+    }
+    Ok(files)
 }
 
 fn write_authorities(suite: &Path, to: &Path) -> Result<()> {
@@ -174,12 +178,13 @@ fn write_authorities(suite: &Path, to: &Path) -> Result<()> {
     fs::write(to, all).context("writing certificates")
 }
 
-fn check_version(directory: &Path) -> Result<()> {
-    let mut ask = Command::new(directory.join(LOADER));
-    ask.arg("--library-path").arg(directory).arg(directory.join(PROGRAM)).arg("version");
-    let answer = command::output(&mut ask)?;
-    let version = answer.split_whitespace().last().unwrap_or_default();
-    let mut numbers = version.split('.').map(|number| number.parse::<u32>().unwrap_or_default());
+fn check_version(packages: &[Package]) -> Result<()> {
+    let version = &packages
+        .iter()
+        .find(|package| package.name == PROGRAM)
+        .context("no package has pgBackRest")?
+        .version;
+    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().unwrap_or_default());
     let found = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
     ensure!(found >= OLDEST, "{SUITE} has pgBackRest {version}, and {}.{} is needed", OLDEST.0, OLDEST.1);
     Ok(())

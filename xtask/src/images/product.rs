@@ -2,18 +2,15 @@
 //! have no shell, and do not run as root.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::archive::{self, Config};
-use super::{pgbackrest, sbom};
+use super::{Architecture, pgbackrest, sbom};
 use crate::cache::{Cache, Key};
-use crate::{checkout, command, packages};
+use crate::{checkout, command};
 
-/// Programs for this target are statically linked and therefore run in any image.
-pub(super) const TARGET: &str = "x86_64-unknown-linux-musl";
 const UID: u32 = 65532;
 
 pub(crate) struct Product {
@@ -43,17 +40,26 @@ pub(crate) const PRODUCTS: [Product; 2] = [
 ];
 
 /// Builds the programs and packs the images. Unchanged images come from the cache.
-pub(crate) fn ensure(cache: &Cache, profile: &str, products: &[&Product]) -> Result<Vec<PathBuf>> {
-    let directory = programs(profile, &[])?;
-    products.iter().map(|product| product.pack(cache, &directory)).collect()
+pub(crate) fn ensure(
+    cache: &Cache,
+    profile: &str,
+    architecture: Architecture,
+    products: &[&Product],
+) -> Result<Vec<PathBuf>> {
+    let directory = programs_for(architecture, profile, &[])?;
+    products.iter().map(|product| product.pack(cache, architecture, &directory)).collect()
 }
 
 /// Builds the programs of all [`PRODUCTS`] and the programs in `more`. Returns the output directory.
 pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
+    programs_for(Architecture::HOST, profile, more)
+}
+
+fn programs_for(architecture: Architecture, profile: &str, more: &[&str]) -> Result<PathBuf> {
     // Always build all programs. Cargo derives the features of shared dependencies from the selected
     // packages, so it would recompile those dependencies whenever the selection changed.
     let programs = all_programs();
-    let directory = build(profile, &programs)?;
+    let directory = build(architecture, profile, &programs)?;
     for program in programs {
         let path = directory.join(program);
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
@@ -64,7 +70,7 @@ pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
         );
     }
     // Build `more` separately, so that the products do not get its test and benchmark features.
-    if more.is_empty() { Ok(directory) } else { build(profile, more) }
+    if more.is_empty() { Ok(directory) } else { build(architecture, profile, more) }
 }
 
 fn all_programs() -> Vec<&'static str> {
@@ -72,20 +78,28 @@ fn all_programs() -> Vec<&'static str> {
 }
 
 impl Product {
-    fn pack(&self, cache: &Cache, directory: &Path) -> Result<PathBuf> {
-        let config = Config {
+    pub(super) fn config(&self) -> Config {
+        Config {
             environment: vec!["PATH=/usr/local/bin".to_owned()],
             entrypoint: vec![self.entrypoint.to_owned()],
             user: format!("{UID}:{UID}"),
             directory: "/".to_owned(),
-        };
+        }
+    }
+
+    fn pack(&self, cache: &Cache, architecture: Architecture, directory: &Path) -> Result<PathBuf> {
+        let config = self.config();
         let mut programs = Vec::new();
         for name in self.programs {
             programs.push(sbom::ShippedProgram { name, sha256: archive::sha256(&directory.join(name))? });
         }
-        let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache)).transpose()?;
+        let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache, architecture)).transpose()?;
         let packages = pgbackrest.as_ref().map(pgbackrest::PgbackrestBundle::packages).unwrap_or_default();
-        let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all_programs())?, packages)?;
+        let bill = sbom::with_packages(
+            &sbom::document(self.file, architecture, &programs, &all_programs())?,
+            architecture,
+            packages,
+        )?;
         // The bill of materials contains the hashes of the programs and packages. So any change to a program
         // or package changes the cache key.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
@@ -93,7 +107,7 @@ impl Product {
             std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))
         })?;
         cache.ensure("images", self.file, &key, ".tar", |path| {
-            archive::write_with_layer(cache, self.reference, &config, path, |tar| {
+            archive::write_with_layer(cache, self.reference, architecture, &config, path, |tar| {
                 for directory in
                     ["etc/", "usr/", "usr/local/", "usr/local/bin/", "usr/share/", "usr/share/sbom/"]
                 {
@@ -118,36 +132,21 @@ impl Product {
     }
 }
 
-/// Makes `build` compile for [`TARGET`]. Installs that target's standard library and C compiler if necessary.
-pub(super) fn make_static(build: &mut Command) -> Result<()> {
-    packages::install(&["musl-tools"])?;
-    let targets =
-        command::output(&mut command::command("rustc", ["--print", "target-libdir", "--target", TARGET]))?;
-    if !Path::new(targets.trim()).exists() {
-        command::run(
-            &format!("add the target {TARGET}"),
-            command::command("rustup", ["target", "add", TARGET]),
-        )?;
-    }
-    build.args(["--target", TARGET]).env(format!("CC_{}", TARGET.replace('-', "_")), "musl-gcc");
-    Ok(())
-}
-
-/// Compiles programs for [`TARGET`] and returns the directory they are in.
-fn build(profile: &str, programs: &[&str]) -> Result<PathBuf> {
+/// Compiles programs for [`Architecture::rust_target`] and returns the directory they are in.
+fn build(architecture: Architecture, profile: &str, programs: &[&str]) -> Result<PathBuf> {
     let mut build = checkout::cargo(["build", "--locked", "--profile", profile]);
-    make_static(&mut build)?;
+    architecture.make_static(&mut build)?;
     for program in programs {
         build.args(["--package", program, "--bin", program]);
     }
-    command::run(&format!("build {} ({profile})", programs.join(", ")), build)?;
+    command::run(&format!("build {} ({profile}, {})", programs.join(", "), architecture.name()), build)?;
 
     let mut metadata = checkout::cargo(["metadata", "--format-version=1", "--no-deps", "--locked"]);
     let metadata: Value =
         serde_json::from_str(&command::output(&mut metadata)?).context("reading what cargo metadata says")?;
     let target = metadata["target_directory"].as_str().context("cargo metadata names no target directory")?;
     let directory = if profile == "dev" { "debug" } else { profile };
-    let directory = Path::new(target).join(TARGET).join(directory);
+    let directory = Path::new(target).join(architecture.rust_target()).join(directory);
     for program in programs {
         let path = directory.join(program);
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
@@ -192,7 +191,8 @@ mod tests {
         for program in product.programs {
             std::fs::write(directory.path().join(program), program).unwrap();
         }
-        let archive = product.pack(&Cache::at(directory.path()), directory.path()).unwrap();
+        let archive =
+            product.pack(&Cache::at(directory.path()), Architecture::HOST, directory.path()).unwrap();
         let stem = archive.file_stem().unwrap().display();
         let beside = std::fs::read_to_string(archive.with_file_name(format!("{stem}.cdx.json"))).unwrap();
         let image = std::fs::read(&archive).unwrap();
@@ -200,6 +200,17 @@ mod tests {
         for program in product.programs {
             assert!(beside.contains(&archive::sha256(&directory.path().join(program)).unwrap()), "{program}");
         }
+    }
+
+    #[test]
+    fn the_dockerfile_starts_the_image_in_the_same_way() {
+        let Config { environment, entrypoint, user, directory } = PRODUCTS[0].config();
+        let expected = format!(
+            "ENV {}\nUSER {user}\nWORKDIR {directory}\nENTRYPOINT {entrypoint:?}\n",
+            environment.join(" ")
+        );
+        let dockerfile = std::fs::read_to_string(checkout::root().join("Dockerfile")).unwrap();
+        assert!(dockerfile.ends_with(&expected), "the Dockerfile must end with:\n{expected}");
     }
 
     #[test]

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
+use super::Architecture;
 use super::pgbackrest::Package;
-use super::product::TARGET;
 use crate::{checkout, command};
 
 /// Image scanners recognize a bill of materials by this file name suffix.
@@ -35,8 +35,19 @@ struct DependencyTree {
 
 /// Returns the bill of materials of an image that contains `programs`. `all` names every package that cargo
 /// built in the same run, because those packages together determine the features of shared dependencies.
-pub(super) fn document(image: &str, programs: &[ShippedProgram<'_>], all: &[&str]) -> Result<String> {
-    let mut cargo = checkout::cargo(["tree", "--locked", "--target", TARGET, "--edges=normal,no-proc-macro"]);
+pub(super) fn document(
+    image: &str,
+    architecture: Architecture,
+    programs: &[ShippedProgram<'_>],
+    all: &[&str],
+) -> Result<String> {
+    let mut cargo = checkout::cargo([
+        "tree",
+        "--locked",
+        "--target",
+        architecture.rust_target(),
+        "--edges=normal,no-proc-macro",
+    ]);
     cargo
         .args(["--prefix=depth", "--format=|{p}|{l}"])
         .args(all.iter().flat_map(|name| ["--package", *name]));
@@ -90,12 +101,20 @@ pub(super) fn document(image: &str, programs: &[ShippedProgram<'_>], all: &[&str
     Ok(document.to_string())
 }
 
-pub(super) fn with_packages(document: &str, packages: &[Package]) -> Result<String> {
+pub(super) fn with_packages(
+    document: &str,
+    architecture: Architecture,
+    packages: &[Package],
+) -> Result<String> {
     let mut document: Value = serde_json::from_str(document).context("reading a bill of materials")?;
     for package in packages {
         let encode = |text: &str| text.replace('+', "%2B").replace(':', "%3A").replace('~', "%7E");
-        let purl =
-            format!("pkg:deb/debian/{}@{}?arch=amd64", encode(&package.name), encode(&package.version));
+        let purl = format!(
+            "pkg:deb/debian/{}@{}?arch={}",
+            encode(&package.name),
+            encode(&package.version),
+            architecture.name()
+        );
         let component = json!({
             "type": "library", "bom-ref": purl, "name": package.name, "version": package.version, "purl": purl,
             "hashes": [{"alg": "SHA-256", "content": package.sha256}],
@@ -179,7 +198,7 @@ mod tests {
     fn of(programs: &[&str], all: &[&str]) -> Value {
         let programs: Vec<ShippedProgram<'_>> =
             programs.iter().map(|name| ShippedProgram { name, sha256: "5".repeat(64) }).collect();
-        serde_json::from_str(&document("test", &programs, all).unwrap()).unwrap()
+        serde_json::from_str(&document("test", Architecture::HOST, &programs, all).unwrap()).unwrap()
     }
 
     fn names(document: &Value) -> BTreeSet<&str> {
@@ -196,7 +215,8 @@ mod tests {
             [("libssl3t64", "3.6.5-1"), ("zlib1g", "1:1.3.dfsg+really1.3.2-4")].map(|(name, version)| {
                 Package { name: name.to_owned(), version: version.to_owned(), sha256: "7".repeat(64) }
             });
-        let document = with_packages(&of(&programs, &programs).to_string(), &packages).unwrap();
+        let document =
+            with_packages(&of(&programs, &programs).to_string(), Architecture::HOST, &packages).unwrap();
         let document: Value = serde_json::from_str(&document).unwrap();
         assert!(names(&document).contains("zlib1g"));
         assert_eq!((&document["bomFormat"], &document["specVersion"]), (&json!("CycloneDX"), &json!("1.6")));

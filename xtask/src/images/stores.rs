@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::Architecture;
 use super::archive::{self, Config};
 use super::debian;
 use crate::cache::{Cache, Key};
@@ -42,7 +43,7 @@ pub(super) fn azure(cache: &Cache) -> Result<(String, PathBuf)> {
         command::run("fetch Azurite", install)?;
         arguments.push(format!("--customize-hook=copy-in {} /opt", home.display()));
         base.bootstrap(&arguments, &layer)?;
-        archive::write(&reference, &config, &layer, path)
+        archive::write(&reference, Architecture::HOST, &config, &layer, path)
     })?;
     Ok((reference, archive))
 }
@@ -56,7 +57,7 @@ fn of_program(cache: &Cache, store: &str, program: &Path) -> Result<(String, Pat
     // The program's path contains the hash of its sources, so the cache key changes with them.
     let key = Key::new("store 1").with(program.to_string_lossy().as_bytes()).with(config.fingerprint());
     let archive = cache.ensure("images", store, &key, ".tar", |path| {
-        archive::write_with_layer(cache, &reference(store), &config, path, |tar| {
+        archive::write_with_layer(cache, &reference(store), Architecture::HOST, &config, path, |tar| {
             tar.program("server", program)
         })
     })?;

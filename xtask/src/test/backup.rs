@@ -20,7 +20,7 @@ pub(super) fn command(program: &TestProgram, servers: &ServerRoot, names: &[&str
 /// Gives a command that runs in a [`ServerRoot`] pgBackRest and the S3 server.
 pub(super) fn with_tools(mut tests: Command) -> Result<Command> {
     let cache = Cache::open()?;
-    tests.env(PGBACKREST, images::pgbackrest::ensure(&cache)?.program());
+    tests.env(PGBACKREST, images::pgbackrest::ensure(&cache, images::Architecture::HOST)?.program());
     tests.env(S3_SERVER, golang::s3_server(&cache)?);
     Ok(tests)
 }

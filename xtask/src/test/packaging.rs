@@ -1,0 +1,108 @@
+//! Tests the ways in which the product reaches its users. They take too long for CI.
+
+mod arm64;
+mod building;
+mod release;
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::counts::Counts;
+use crate::cache::{Cache, Key};
+use crate::deploy::DeployTarget;
+use crate::rig::StartedRig;
+use crate::{checkout, command, packages};
+
+type Test = fn(&Cache) -> Result<()>;
+
+const TESTS: [(&str, Test); 5] = [
+    ("workflows", workflows),
+    ("without-root", building::without_root),
+    ("dockerfile", building::dockerfile),
+    ("release", release::run),
+    ("arm64", arm64::run),
+];
+
+pub(super) fn run(names: &[String]) -> Result<Counts> {
+    let known = TESTS.map(|(name, _)| name);
+    ensure!(names.iter().all(|name| known.contains(&name.as_str())), "the tests are {}", known.join(", "));
+    packages::ensure_installed()?;
+    let (cache, mut counts) = (Cache::open()?, Counts::default());
+    for (name, test) in TESTS {
+        if names.is_empty() || names.iter().any(|wanted| wanted == name) {
+            println!("== {name}");
+            counts += test(&cache)
+                .map_or_else(|error| Counts::failed(format!("{name}: {error:#}")), |()| Counts::passed());
+        }
+    }
+    Ok(counts)
+}
+
+fn workflows(cache: &Cache) -> Result<()> {
+    let installed = cache.ensure("tools", "actionlint", &Key::new("conda 1"), "", |directory| {
+        let mut create =
+            command::command("micromamba", ["create", "--yes", "--channel=conda-forge", "--prefix"]);
+        create.arg(directory).arg("actionlint");
+        command::run("install actionlint with micromamba", create)
+    })?;
+    let mut lint = Command::new(installed.join("bin/actionlint"));
+    lint.current_dir(checkout::root());
+    command::run("actionlint", lint)
+}
+
+/// Starts a rig on which nothing is installed.
+fn empty_rig() -> Result<StartedRig> {
+    let started = StartedRig::unless_running(None, &["--nodes", "1"])?;
+    started.context("this test needs a rig of its own; run `cargo xtask rig down` first")
+}
+
+fn kubectl<const N: usize>(arguments: [&str; N]) -> Result<String> {
+    command::output(&mut DeployTarget::Rig.kubectl(arguments)?)
+}
+
+/// Creates the cluster `pg` with one member, and waits until its first backup is complete.
+fn run_cluster(mut spec: Value) -> Result<()> {
+    spec["instances"] = json!(1);
+    spec["deletionPolicy"] = json!("Delete");
+    spec["storage"] = json!({"size": "1Gi"});
+    spec["backup"] = json!({"repositories": [{"name": "local", "volume": {"size": "1Gi"}}]});
+    let cluster = json!({"apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster", "metadata": {"name": "pg"}, "spec": spec});
+    command::feed(
+        &mut DeployTarget::Rig.kubectl(["apply", "--filename=-"])?,
+        cluster.to_string().as_bytes(),
+    )?;
+    for (what, wanted) in [
+        ("ready", "--for=condition=Ready"),
+        ("backed up", "--for=jsonpath={.status.backup.repositories[0].lastBackup}"),
+    ] {
+        let wait = DeployTarget::Rig.kubectl(["wait", "postgrescluster/pg", wanted, "--timeout=5m"])?;
+        command::run(&format!("wait until the cluster is {what}"), wait).inspect_err(|_| {
+            for seen in [kubectl(["describe", "postgrescluster/pg"]), kubectl(["logs", "pg-0", "--tail=40"])]
+            {
+                println!("{}", seen.unwrap_or_else(|error| format!("{error:#}")));
+            }
+        })?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workflows_only_call_xtask() {
+        for name in ["test.yaml", "release.yaml"] {
+            let text =
+                std::fs::read_to_string(checkout::root().join(".github/workflows").join(name)).unwrap();
+            let commands: Vec<&str> =
+                text.lines().filter_map(|line| Some(line.split_once(" run: ")?.1)).collect();
+            assert!(
+                !commands.is_empty() && commands.iter().all(|it| it.contains("cargo xtask ")),
+                "{commands:?}"
+            );
+        }
+    }
+}

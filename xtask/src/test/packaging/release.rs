@@ -1,0 +1,107 @@
+//! Publishes a release to a registry on loopback, and installs it on an empty rig from that result alone.
+
+use std::fs;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{empty_rig, kubectl, run_cluster};
+use crate::cache::Cache;
+use crate::deploy::{DeployTarget, RELEASE};
+use crate::images::Architecture;
+use crate::release::{NAMESPACE, VERSION};
+use crate::{checkout, command, packages};
+
+pub(super) fn run(cache: &Cache) -> Result<()> {
+    let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the release")?;
+    let [out, storage, config] = ["out", "storage", "registry.json"].map(|name| scratch.path().join(name));
+    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+    let settings = json!({"version": "0.1", "http": {"addr": address}, "storage": {"filesystem": {"rootdirectory": storage}}});
+    fs::write(&config, settings.to_string()).context("configuring the registry")?;
+    let program = packages::unpacked_program(cache, "docker-registry")?;
+    let _registry = Server::start(Command::new(&program).arg("serve").arg(&config))?;
+    command::wait_until(
+        Duration::from_secs(30),
+        Duration::from_millis(100),
+        "the registry does not listen",
+        || Ok(TcpStream::connect(address).is_ok()),
+    )?;
+
+    let registry = format!("{address}/team");
+    let release = || -> Result<Command> {
+        let mut release = checkout::xtask([
+            "release",
+            "--plain-http",
+            "--allow-outdated",
+            "--registry",
+            &registry,
+            "--out",
+        ])?;
+        release.arg(&out);
+        Ok(release)
+    };
+    command::run("make a release", release()?)?;
+    command::run("repeat it", release()?)?;
+    command::output(command::command("sha256sum", ["--check", "--strict", "SHA256SUMS"]).current_dir(&out))?;
+    let image = format!("docker://{registry}/matriarch:{VERSION}");
+    for name in Architecture::ALL.map(Architecture::name) {
+        let inspect = ["--override-arch", name, "inspect", "--config", "--tls-verify=false", &image];
+        let found: Value = serde_json::from_str(&command::output(&mut command::command("skopeo", inspect))?)?;
+        ensure!(found["architecture"] == name, "the image for {name} is {found}");
+    }
+
+    let _rig = empty_rig()?;
+    // The node cannot reach the host, so the same files are served on its own loopback too.
+    let _in_node =
+        Server::start(checkout::xtask(["rig", "shell", "1"])?.arg(&program).arg("serve").arg(&config))?;
+    install_both_ways(&out.join("install.yaml"), &registry)?;
+
+    let mut overwrite = command::command(
+        "skopeo",
+        ["copy", "--insecure-policy", "--src-tls-verify=false", "--dest-tls-verify=false"],
+    );
+    command::output(overwrite.args([&image, &image]))?;
+    ensure!(!command::succeeds(&mut release()?)?, "the release has replaced another image of its version");
+    Ok(())
+}
+
+fn install_both_ways(manifest: &Path, registry: &str) -> Result<()> {
+    let manifest = format!("--filename={}", manifest.display());
+    kubectl(["apply", "--server-side", &manifest])?;
+    check_installation(&format!("{registry}/matriarch@sha256:"))?;
+    kubectl(["delete", &manifest, "--timeout=3m"])?;
+
+    let chart = format!("oci://{registry}/charts/matriarch-operator");
+    let mut install =
+        DeployTarget::Rig.helm(["install", RELEASE, &chart, "--version", VERSION, "--plain-http"])?;
+    install.args(["--namespace", NAMESPACE, "--create-namespace"]);
+    command::run("install the published chart", install)?;
+    check_installation(&format!("{registry}/matriarch:{VERSION}"))
+}
+
+fn check_installation(image: &str) -> Result<()> {
+    kubectl(["rollout", "status", "deployment", "--namespace", NAMESPACE, "--timeout=3m"])?;
+    run_cluster(json!({"image": "rig.test/pg:17"}))?;
+    let agent = kubectl(["get", "pod/pg-0", "--output=jsonpath={.spec.initContainers[0].image}"])?;
+    ensure!(agent.starts_with(image), "the agent comes from {agent}, not from {image}");
+    kubectl(["delete", "postgrescluster/pg", "--cascade=foreground", "--timeout=3m"]).map(drop)
+}
+
+struct Server(Child);
+
+impl Server {
+    fn start(command: &mut Command) -> Result<Self> {
+        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self).context("starting a registry")
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
