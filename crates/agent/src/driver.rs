@@ -44,7 +44,7 @@ use crate::server::crash_loop::CrashLoop;
 use crate::server::postgres_probe::PostgresProbe;
 use crate::server::postmaster::Postmaster;
 use decision_log::DecisionLog;
-use pod_termination::PodTermination;
+use pod_termination::{PodTermination, Work};
 use record_upkeep::RecordUpkeep;
 use switchover_checkpoints::SwitchoverCheckpoints;
 use wakeups::Wakeups;
@@ -122,12 +122,18 @@ impl Driver {
         self.log.decided(now, &view, &decision);
         let announcement = self.publish(&wanted, &view, &decision, now);
         self.act(&wanted, &view, &decision, &announcement, now);
-        let finished = view.terminating && self.pod_termination.may_end(&view, self.is_busy(), now);
+        let finished = view.terminating && self.pod_termination.may_end(&view, self.work(), now);
         Some(IterationOutcome { wake_at: decision.wake_at, finished })
     }
 
-    fn is_busy(&self) -> bool {
-        self.swap.is_some() || self.act_slot.running_act().is_some() || self.routes.is_busy()
+    fn work(&self) -> Work {
+        if self.act_slot.running_act().is_some() {
+            Work::Act
+        } else if self.swap.is_some() || self.routes.is_busy() {
+            Work::ApiCall
+        } else {
+            Work::None
+        }
     }
 
     /// Waits briefly for a probe of PostgreSQL that is newer than the last act, because older probes do not

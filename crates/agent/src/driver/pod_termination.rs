@@ -18,6 +18,16 @@ use ha::{Instant, Postgres, RecordView, View};
 const PROXY_DELAY: Duration = Duration::from_secs(2);
 const MAX_LINGER: Duration = Duration::from_secs(15);
 
+/// What the agent is still doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    None,
+    /// Calls may be repeated forever, for example after the member's Role was deleted with its cluster.
+    ApiCall,
+    /// Work on PostgreSQL or its files.
+    Act,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct PodTermination {
     stopped_since: Option<Instant>,
@@ -31,10 +41,9 @@ impl PodTermination {
         }
     }
 
-    /// Whether the pod may end. `busy` means that work on PostgreSQL or an API call is still running.
-    pub(super) fn may_end(&mut self, view: &View, busy: bool, now: Instant) -> bool {
+    pub(super) fn may_end(&mut self, view: &View, work: Work, now: Instant) -> bool {
         let down = matches!(view.postgres, Postgres::Absent | Postgres::Stopped(_));
-        if !down || busy {
+        if !down || work == Work::Act {
             self.stopped_since = None;
             return false;
         }
@@ -50,6 +59,22 @@ impl PodTermination {
         let another = leader.is_some_and(|leader| leader.member() != view.member);
         let left = |at: Instant| another && now.since(at) < PROXY_DELAY;
         let routed = matches!(view.route, ha::Route::Here { .. }) || self.routed_at.is_some_and(left);
-        lingered || !(routed || leads)
+        lingered || !(routed || leads || work == Work::ApiCall)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn api_calls_that_never_succeed_do_not_keep_the_pod() {
+        let (view, start) = (fixtures::view(fixtures::record(1, 3), Postgres::Absent), Instant(1));
+        for (work, ends) in [(Work::ApiCall, true), (Work::Act, false)] {
+            let mut termination = PodTermination::default();
+            assert!(!termination.may_end(&view, work, start));
+            assert_eq!(termination.may_end(&view, work, start.after(MAX_LINGER)), ends, "{work:?}");
+        }
     }
 }
