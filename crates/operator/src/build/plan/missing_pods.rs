@@ -12,9 +12,12 @@ use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts};
 
 /// Returns a value that changes every minute while a pod is missing, and `None` otherwise.
 ///
-/// A pod that is being deleted does not count as missing, because it still occupies its name.
+/// A pod that is being deleted does not count as missing, because it still occupies its name. A pending
+/// pod without its claim does: the controller would recreate the claim, but does not notice its deletion.
 pub fn retry_annotation(facts: &ClusterFacts, pool: &PoolFacts, now: Timestamp) -> Option<String> {
-    let missing = pool.pod_names(0..pool.replicas?).into_iter().find(|pod| facts.member(pod).is_none())?;
+    let is_missing =
+        |pod: &String| facts.member(pod).is_none_or(|member| member.never_started && member.claim.is_none());
+    let missing = pool.pod_names(0..pool.replicas?).into_iter().find(is_missing)?;
     let whole = TimestampRound::new().smallest(Unit::Minute).mode(RoundMode::Trunc);
     let minute = now.round(whole).unwrap_or(now);
     Some(format!("{missing} {minute}"))
@@ -45,6 +48,14 @@ mod tests {
             "not at every reconciliation"
         );
         assert_ne!(retry_annotation(&facts, &facts.default_pool(), at("2026-01-01T00:11:01Z")), first_value);
+    }
+
+    #[test]
+    fn a_pod_that_waits_for_its_deleted_claim_changes_it_too() {
+        let mut facts = healthy(3);
+        let member = facts.members.get_mut("pg-1").unwrap();
+        (member.never_started, member.claim) = (true, None);
+        assert!(retry_annotation(&facts, &facts.default_pool(), Timestamp::UNIX_EPOCH).is_some());
     }
 
     #[test]
