@@ -45,10 +45,15 @@ pub(crate) struct PgbackrestBundle {
     packages: Vec<Package>,
 }
 
-/// Returns the bundle. Builds it if it is not cached, which takes a minute.
+/// Returns the bundle. Builds it if it is not cached, which takes a minute. Each version of the product gets
+/// fresh packages.
 pub(crate) fn ensure(cache: &Cache, architecture: Architecture) -> Result<PgbackrestBundle> {
-    let key =
-        Key::new("pgbackrest 2").with(architecture.name()).with(SUITE).with(HOME).with(format!("{OLDEST:?}"));
+    let key = Key::new("pgbackrest 2")
+        .with(env!("CARGO_PKG_VERSION"))
+        .with(architecture.name())
+        .with(SUITE)
+        .with(HOME)
+        .with(format!("{OLDEST:?}"));
     let root = cache.ensure("images", PROGRAM, &key, "", |root| build_bundle(cache, architecture, root))?;
     let list = root.join("packages.json");
     let list = fs::read(&list).with_context(|| format!("reading {}", list.display()))?;

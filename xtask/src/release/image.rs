@@ -13,6 +13,8 @@ use crate::command;
 use crate::images::Architecture;
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+/// The error codes of the OCI distribution specification for a missing image, as skopeo prints them.
+const ABSENT: [&str; 2] = ["manifest unknown", "name unknown"];
 
 pub(super) struct Image {
     /// An OCI image layout whose only entry is the index of all architectures.
@@ -54,11 +56,15 @@ impl Image {
         let (name, verify) = (format!("{}:{VERSION}", registry.image()), !registry.plain_http);
         let target = format!("docker://{name}");
         let inspect = ["inspect", "--raw", &format!("--tls-verify={verify}"), &target];
-        if let Ok(there) = command::output(&mut command::command("skopeo", inspect)) {
-            ensure!(
+        match command::output(&mut command::command("skopeo", inspect)) {
+            Ok(there) => ensure!(
                 digest_of(&there) == self.digest,
                 "{name} is published already, with other contents; raise the version in Cargo.toml and in both charts"
-            );
+            ),
+            Err(error) if ABSENT.iter().any(|code| error.to_string().contains(code)) => {}
+            Err(error) => {
+                return Err(error.context(format!("cannot tell whether {name} is published already")));
+            }
         }
         let mut copy =
             command::command("skopeo", ["copy", "--insecure-policy", "--all", "--preserve-digests"]);
