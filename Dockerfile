@@ -1,7 +1,7 @@
 # Builds the image with the operator and the agent, for amd64 or arm64. `cargo xtask images` decides what it
 # contains. The compiler runs on the builder's own processor, so no emulator is needed.
 
-# Any Debian 12 or newer with rustup, gcc and perl will do.
+# The base must be Debian, with rustup, gcc and perl.
 ARG RUST_IMAGE=rust:1.95-bookworm
 
 FROM --platform=$BUILDPLATFORM $RUST_IMAGE AS build
