@@ -92,6 +92,8 @@ pub(crate) fn kubectl(layout: &RigLayout, programs: &RigPrograms) -> std::proces
 fn apply(layout: &RigLayout, programs: &RigPrograms, objects: &Value) -> Result<()> {
     let mut apply = kubectl(layout, programs);
     apply.args(["apply", "--server-side", "--force-conflicts", "--field-manager=rig", "-f", "-"]);
+    // Validation would fetch the OpenAPI document, which a slow API server does not build within the timeout.
+    apply.arg("--validate=false");
     command::feed(&mut apply, objects.to_string().as_bytes())
         .map(drop)
         .context("creating the rig's own objects")

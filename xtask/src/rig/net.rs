@@ -13,7 +13,7 @@ use rustix::thread::LinkNameSpaceType;
 
 use super::addresses::Stack;
 use super::layout::{RigNode, Setup, control_netns, netns_prefix};
-use crate::command;
+use crate::{command, packages};
 
 pub(crate) fn exists(netns: &str) -> bool {
     Path::new("/run/netns").join(netns).exists()
@@ -120,6 +120,19 @@ pub(crate) fn within<T: Send>(netns: &str, act: impl FnOnce() -> Result<T> + Sen
         });
         inside.join().map_err(|_| anyhow!("a thread inside a network namespace died"))?
     })
+}
+
+/// Without `br_netfilter`, a pod gets no answer through a Service from a pod of the same node. Distributions
+/// build it as a module, which nothing loads by itself.
+pub(crate) fn load_bridge_filter() -> Result<()> {
+    if Path::new("/proc/sys/net/bridge").exists() {
+        return Ok(());
+    }
+    packages::provide("modprobe", "kmod")?;
+    let loaded = command::output(&mut command::command("modprobe", ["br_netfilter"]));
+    loaded
+        .map(drop)
+        .context("the rig needs the kernel module br_netfilter; in a container, load it on the host")
 }
 
 fn create_namespace(netns: &str, stack: Stack) -> Result<()> {

@@ -114,6 +114,9 @@ fn ensure_all(layout: &RigLayout, setup: &Setup) -> Result<()> {
     layout.write_setup(setup)?;
     pki::create(layout, setup).context("making certificates")?;
     cgroup::create(&host_cgroup())?;
+    if setup.nodes > 0 {
+        net::load_bridge_filter()?;
+    }
     net::create_control(setup.stack).context("making the control plane's network")?;
     undo_faults(layout, setup)?;
     // A dead node stays `Ready` until its heartbeat times out. So remember its last heartbeat: only a newer
