@@ -30,14 +30,17 @@ pub(crate) fn has_kubernetes(version: &str) -> bool {
 pub(crate) fn kubernetes(cache: &Cache, version: &str, compiled: &Path) -> Result<PathBuf> {
     let key = Key::new("conda 1").with(version).with(KUBE).with(compiled.as_os_str().as_encoded_bytes());
     let installed = cache.ensure("bin", "kube", &key, "", |directory| {
-        let mut create =
-            command::command("micromamba", ["create", "--yes", "--channel=conda-forge", "--prefix"]);
-        create.arg(directory).args(["server", "client"].map(|part| format!("kubernetes-{part}={version}")));
-        command::run(&format!("install Kubernetes {version}"), create)?;
+        install(directory, &["server", "client"].map(|part| format!("kubernetes-{part}={version}")))?;
         symlink(compiled, directory.join("bin/rig-provisioner")).context("linking the provisioner")?;
         fs::write(directory.join("kube"), KUBE).context("writing kube")?;
         fs::set_permissions(directory.join("kube"), Permissions::from_mode(0o755))
             .context("making kube executable")
     })?;
     Ok(installed.join("kube"))
+}
+
+pub(crate) fn install(directory: &Path, packages: &[String]) -> Result<()> {
+    let mut create = command::command("micromamba", ["create", "--yes", "--channel=conda-forge", "--prefix"]);
+    create.arg(directory).args(packages);
+    command::run(&format!("install {} with micromamba", packages.join(", ")), create)
 }

@@ -20,10 +20,11 @@ use crate::deploy::{self, DeployTarget, ImageNames};
 use crate::rig::StartedRig;
 use crate::{command, packages};
 
-const NAMESPACE: &str = "matriarch-demo";
+pub(crate) const NAMESPACE: &str = "matriarch-demo";
 /// The name of the cluster in `examples/minimal.yaml`.
 const CLUSTER: &str = "pg";
 const MEMBER_SELECTOR: &str = "matriarch.dev/cluster=pg";
+pub(crate) const CLIENT_IMAGE: &str = "rig.test/matriarch-client:dev";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Starts three members, kills the primary, and shows that a client sees only a short pause.
@@ -82,7 +83,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
 fn target_and_images(arguments: &Arguments) -> Result<(DeployTarget, ImageNames, String)> {
     let defaults = ImageNames::default();
     let Some(kubeconfig) = &arguments.kubeconfig else {
-        return Ok((DeployTarget::Rig, defaults, client::IMAGE.to_owned()));
+        return Ok((DeployTarget::Rig, defaults, CLIENT_IMAGE.to_owned()));
     };
     let image =
         arguments.image.clone().context("--kubeconfig needs --image: your nodes must be able to pull it")?;

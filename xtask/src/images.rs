@@ -150,6 +150,17 @@ pub(crate) fn base(cache: &Cache) -> Result<Vec<PathBuf>> {
     Ok(std::iter::once(pause(cache)?).chain(postgres).collect())
 }
 
+pub(crate) fn default_postgres() -> String {
+    debian::reference(DEFAULT_MAJOR)
+}
+
+/// Returns the archives of all images that the demonstration runs.
+pub(crate) fn for_demo(cache: &Cache) -> Result<Vec<PathBuf>> {
+    let mut archives = product::ensure(cache, "release", Architecture::HOST, &PRODUCTS.each_ref())?;
+    archives.extend([pause(cache)?, debian::of_major(DEFAULT_MAJOR)?.ensure(cache)?]);
+    Ok(archives)
+}
+
 /// Returns the archives of the wanted PostgreSQL images, oldest first. Missing images are built concurrently,
 /// because a build mostly waits for the network.
 pub(crate) fn postgres(cache: &Cache, wanted: impl Fn(u8) -> bool) -> Result<Vec<(u8, PathBuf)>> {

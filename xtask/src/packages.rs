@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use crate::cache::{Cache, Key};
 use crate::command;
 
-const NEEDED: [&str; 13] = [
+pub(crate) const NEEDED: [&str; 13] = [
     "ca-certificates",
     "conntrack",
     "containernetworking-plugins",

@@ -32,6 +32,7 @@ use crate::golang::RigPrograms;
 pub(crate) use layout::CONTROL_PLANE_RIG;
 use layout::{RigLayout, RigNode};
 pub(crate) use started::StartedRig;
+pub(crate) use up::RigParts;
 
 /// Selects the action to perform on the rig.
 #[derive(clap::Args)]

@@ -45,6 +45,9 @@ pub(crate) enum Xtask {
     /// Run a program in the root file system of one major version of PostgreSQL.
     #[command(hide = true)]
     Servers(servers::Arguments),
+    /// Run the test of cgroup v2 inside its guest.
+    #[command(hide = true)]
+    Guest,
 }
 
 impl Xtask {
@@ -65,6 +68,7 @@ impl Xtask {
             Self::Fuzz(arguments) => fuzz::run(&arguments),
             Self::Vocabulary => vocabulary::run(),
             Self::Servers(arguments) => servers::run(&arguments),
+            Self::Guest => test::packaging::cgroup_v2::run(),
         }
     }
 }

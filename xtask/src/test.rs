@@ -8,7 +8,7 @@ mod chart;
 mod counts;
 mod environments;
 mod layers;
-mod packaging;
+pub(crate) mod packaging;
 mod suites;
 
 use std::process::ExitCode;

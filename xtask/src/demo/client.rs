@@ -10,8 +10,6 @@ use super::{CLUSTER, NAMESPACE, kubectl, until};
 use crate::command;
 use crate::deploy::DeployTarget;
 
-pub(super) const IMAGE: &str = "rig.test/matriarch-client:dev";
-
 const POD: &str = "client";
 const PORT: u16 = 8080;
 

@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use super::addresses::Stack;
 use super::layout::{MAX_NODES, RigLayout, RigNode, Setup, host_cgroup};
 use super::{api_faults, cgroup, control, down, net, node, pki, process, relay, status};
+use crate::cache::Cache;
 use crate::command;
 use crate::golang::{KUBERNETES, RigPrograms};
 use crate::{images, packages};
@@ -39,6 +40,29 @@ pub(crate) struct UpArguments {
     /// Let etcd call fsync, which the failover benchmarks need.
     #[arg(long)]
     fsync: bool,
+    /// Build nothing, and take the [`RigParts`] that this JSON file names.
+    #[arg(long, hide = true)]
+    parts: Option<PathBuf>,
+}
+
+/// What has to be built before a rig can start.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct RigParts {
+    pub(crate) programs: RigPrograms,
+    /// See [`Setup::images`].
+    pub(crate) images: PathBuf,
+}
+
+impl RigParts {
+    fn build(cache: &Cache, kubernetes: &str, nodes: u8) -> Result<Self> {
+        let programs = RigPrograms::ensure(cache, kubernetes)?;
+        let images = if nodes == 0 {
+            PathBuf::new()
+        } else {
+            images::template::ensure(cache, &programs, &images::base(cache)?)?
+        };
+        Ok(Self { programs, images })
+    }
 }
 
 pub(crate) fn run(layout: &RigLayout, wanted: &UpArguments) -> Result<()> {
@@ -81,12 +105,9 @@ fn prepare(layout: &RigLayout, wanted: &UpArguments) -> Result<Setup> {
     ensure!(nodes <= MAX_NODES, "at most {MAX_NODES} nodes, not {nodes}");
     let kubernetes = wanted.kubernetes.clone().unwrap_or_else(|| KUBERNETES.to_owned());
     packages::ensure_installed()?;
-    let programs = RigPrograms::ensure(layout.cache(), &kubernetes)?;
-    let images = if nodes == 0 {
-        PathBuf::new()
-    } else {
-        let archives = images::base(layout.cache())?;
-        images::template::ensure(layout.cache(), &programs, &archives)?
+    let RigParts { programs, images } = match &wanted.parts {
+        Some(file) => serde_json::from_slice(&std::fs::read(file)?).context("reading the rig's parts")?,
+        None => RigParts::build(layout.cache(), &kubernetes, nodes)?,
     };
     let relay_port = relay::choose_port()?;
     let stack = wanted.ip_family.unwrap_or_default();

@@ -2,6 +2,8 @@
 
 mod arm64;
 mod building;
+pub(crate) mod cgroup_v2;
+mod guest;
 mod release;
 
 use std::process::Command;
@@ -13,16 +15,17 @@ use super::counts::Counts;
 use crate::cache::{Cache, Key};
 use crate::deploy::DeployTarget;
 use crate::rig::StartedRig;
-use crate::{checkout, command, packages};
+use crate::{checkout, command, conda, packages};
 
 type Test = fn(&Cache) -> Result<()>;
 
-const TESTS: [(&str, Test); 5] = [
+const TESTS: [(&str, Test); 6] = [
     ("workflows", workflows),
     ("without-root", building::without_root),
     ("dockerfile", building::dockerfile),
     ("release", release::run),
     ("arm64", arm64::run),
+    ("cgroup-v2", guest::run),
 ];
 
 pub(super) fn run(names: &[String]) -> Result<Counts> {
@@ -42,10 +45,7 @@ pub(super) fn run(names: &[String]) -> Result<Counts> {
 
 fn workflows(cache: &Cache) -> Result<()> {
     let installed = cache.ensure("tools", "actionlint", &Key::new("conda 1"), "", |directory| {
-        let mut create =
-            command::command("micromamba", ["create", "--yes", "--channel=conda-forge", "--prefix"]);
-        create.arg(directory).arg("actionlint");
-        command::run("install actionlint with micromamba", create)
+        conda::install(directory, &["actionlint".to_owned()])
     })?;
     let mut lint = Command::new(installed.join("bin/actionlint"));
     lint.current_dir(checkout::root());
