@@ -3819,6 +3819,10 @@ spec:
                     description: The position in the write-ahead log, such as `16/B374D848`.
                     maxLength: 17
                     type: string
+                  missingSegment:
+                    description: The WAL segment at which the restore ended, if the archive lacks it although it has a few later ones.
+                    maxLength: 24
+                    type: string
                   secondsBeforeTarget:
                     description: 'If `end` is `BeforeTarget`: by how many seconds the data ends before the target time.'
                     format: int64

@@ -179,6 +179,8 @@ pub mod reasons {
     pub const END_OF_ARCHIVE: &str = "EndOfArchive";
     /// The archive ends before the target time, and nothing shows whether the original wrote more.
     pub const ENDS_BEFORE_TARGET: &str = "EndsBeforeTarget";
+    /// The original was lost while it archived several segments, and the data ends at the first that is missing.
+    pub const ENDS_AT_MISSING_SEGMENT: &str = "EndsAtMissingSegment";
     /// The restored data ends after `DROP DATABASE` has begun, and before it has committed.
     pub const DATABASE_UNUSABLE: &str = "DatabaseUnusable";
     /// The restore into a temporary cluster and all checks succeeded.

@@ -112,6 +112,11 @@ pub async fn waiting_since(layout: &Layout, file: &str) -> std::io::Result<Optio
     }
 }
 
+/// Whether `archive_command` has succeeded for this file, so that PostgreSQL may recycle it at any moment.
+pub async fn is_marked_archived(layout: &Layout, file: &str) -> std::io::Result<bool> {
+    tokio::fs::try_exists(layout.wal().join(format!("archive_status/{file}.done"))).await
+}
+
 /// The position at which a primary inserts its next WAL record. Every finished segment lies before it.
 pub async fn insert_position(session: &Session) -> Result<Lsn, SqlError> {
     const WHAT: &str = "read the insert position";

@@ -6,6 +6,7 @@ mod failover;
 mod fixture;
 mod lag;
 mod lifecycle;
+mod parallel;
 mod released;
 mod roll_back;
 mod store;
@@ -21,8 +22,9 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 8] = [
+const TESTS: [(&str, Test); 9] = [
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
+    ("archive-in-parallel", |it| Box::pin(parallel::overtaken_segment_is_archived(it))),
     ("archive-with-a-hole", |it| Box::pin(failover::window_begins_after_a_hole(it))),
     ("history-is-renewed", |it| Box::pin(lifecycle::history_is_renewed(it))),
     ("info-files-are-lost", |it| Box::pin(lifecycle::info_files_are_lost(it))),

@@ -154,6 +154,14 @@ impl LocalMember {
         self.processes().into_iter().find(has_title)
     }
 
+    pub fn has_process_with(&self, argument: &str) -> bool {
+        let commands =
+            self.processes().into_iter().filter_map(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok());
+        commands
+            .into_iter()
+            .any(|command| command.split(|byte| *byte == 0).any(|it| it == argument.as_bytes()))
+    }
+
     /// The PID and the arguments of a program that the agent runs, such as `pg_receivewal`.
     pub fn program(&self, name: &str) -> Option<(i32, String)> {
         self.processes().into_iter().find_map(|pid| {

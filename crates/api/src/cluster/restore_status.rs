@@ -25,6 +25,10 @@ pub struct Restored {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 10), inner(length(max = 63)))]
     pub unusable_databases: Vec<String>,
+    /// The WAL segment at which the restore ended, if the archive lacks it although it has a few later ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 24))]
+    pub missing_segment: Option<String>,
 }
 
 impl Restored {

@@ -9,7 +9,8 @@ use kubernetes::conditions::WantedCondition;
 
 /// Returns `None` if the member that restored the cluster did not say why the restore ended.
 pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
-    let Restored { lsn, last_commit, end, seconds_before_target, unusable_databases } = restored;
+    let Restored { lsn, last_commit, end, seconds_before_target, unusable_databases, missing_segment } =
+        restored;
     let ends = match last_commit {
         Some(time) => format!("the data ends at {lsn}, and its last commit was at {}", time.0),
         None => format!("the data ends at {lsn}, without a commit after the backup"),
@@ -21,6 +22,12 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         )
     });
     let ends = unusable.as_ref().map_or_else(|| ends.clone(), |unusable| format!("{ends}; {unusable}"));
+    if let Some(segment) = missing_segment {
+        let message = format!(
+            "the archive lacks the WAL segment {segment}, so the few later ones could not be replayed: {ends}; that happens when the original is lost while it archives, so check for missing writes before you rely on this cluster"
+        );
+        return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_AT_MISSING_SEGMENT, message));
+    }
     let (reason, outcome) = match (*end)? {
         RestoreEnd::Target => (reasons::TARGET_REACHED, "the target was reached"),
         RestoreEnd::EndOfArchive => (reasons::END_OF_ARCHIVE, "everything that was archived is restored"),

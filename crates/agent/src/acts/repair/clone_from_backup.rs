@@ -17,6 +17,7 @@ use postgres::wal::SegmentSize;
 use super::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::acts::backup_files::BackupCopy;
 use crate::acts::context::Context;
+use crate::backups::wal::read_ahead::ReadAhead;
 use crate::backups::{is_abandoned, open};
 
 /// This timeout is short, so that an unresponsive repository does not delay cloning from the leader.
@@ -149,13 +150,13 @@ impl CloneSource {
             "the backup is not part of the leader's history"
         );
         let begin = first * size.bytes();
-        let mut end = Lsn(begin);
+        let (mut end, mut reader) = (Lsn(begin), ReadAhead::new(&self.repository, &data, size)?);
         loop {
             let file = history.segment_name(size.segment(end), size);
             // Read the leader's position again, because the leader writes and removes WAL during the fetch.
             // If the fetch ended at an old position, the leader might no longer have the next segment.
             written = leader_position(context, leader).unwrap_or(written);
-            if end > written || !self.repository.fetch(&file, &data).await? {
+            if end > written || !reader.fetch(&file, &data.join("pg_wal").join(&file)).await? {
                 return Ok(end);
             }
             end.0 += size.bytes();

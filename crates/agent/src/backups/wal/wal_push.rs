@@ -1,4 +1,5 @@
-//! Pushes the leader's finished WAL to one repository, in order.
+//! Pushes the leader's finished WAL to one repository. Several files travel at once, but a segment counts as
+//! archived only when all earlier ones are.
 //!
 //! Each repository's task lists the finished files itself, instead of waiting for `archive_command`.
 //! PostgreSQL runs that command for one file at a time, and the command waits until every repository has the
@@ -9,21 +10,23 @@
 //! between the end of the archive and the next marked one (B3). PostgreSQL does not recycle such a segment
 //! unasked: a checkpoint first marks it, and waits for `archive_command`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::GapCause;
-use backup::{Error, PgBackRest};
+use backup::{Error, Info, PgBackRest};
 use ha::{Lsn, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use postgres::archiver::{waiting_files, waiting_since};
+use postgres::archiver::{is_marked_archived, waiting_files, waiting_since};
 use postgres::wal::zero_padding;
 use tokio::time::Instant;
 
 use super::own_wal::OwnWal;
+use super::transfers::{self, MAX_AT_ONCE, Transfers};
 use super::{gaps, history_files};
 use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::Destination;
@@ -34,6 +37,8 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// How often finished files are listed, unless a call of `archive_command` wakes the task sooner.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The same while files are being pushed. `archive_command` then waits for the oldest, and wakes nobody.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the status is updated with the last archived segment. Each update is a write to the API server.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -43,6 +48,17 @@ struct Pusher<'a> {
     timeline: Timeline,
     pause: Duration,
     reported: Option<Instant>,
+    pushes: Transfers<Push, Result<(), Error>>,
+}
+
+/// A file that is being pushed.
+struct Push {
+    file: String,
+    /// `None` unless the file is a segment.
+    number: Option<u64>,
+    written: Timestamp,
+    /// What is pushed instead of the file in `pg_wal`.
+    copy: Option<PathBuf>,
 }
 
 /// Never returns. Rereads the repository's Secrets after each failure, so fixing a Secret needs no restart.
@@ -53,7 +69,9 @@ pub(crate) async fn keep_pushing(
 ) {
     let mut pusher = Pusher::new(&context, &destination, timeline);
     loop {
-        let Err(error) = pusher.connect_and_push().await else { continue };
+        let ended = pusher.connect_and_push().await;
+        pusher.pushes.reset();
+        let Err(error) = ended else { continue };
         let problem = format!("{error:#}");
         if destination.state().archive_problem.replace(problem.clone()).as_ref() != Some(&problem) {
             tracing::warn!(repository = destination.name(), problem, "WAL is not archived");
@@ -72,12 +90,17 @@ pub(crate) async fn push_once(
 ) -> anyhow::Result<()> {
     let repository = repository::open_own(context, destination, "archive", None).await?;
     let wal = OwnWal::load(&context.server, timeline).await?;
-    Pusher::new(context, destination, timeline).push_waiting(&repository, &wal).await
+    let mut pusher = Pusher::new(context, destination, timeline);
+    pusher.start_waiting(&repository, &wal).await?;
+    pusher.finish_all(&wal).await
 }
 
 impl<'a> Pusher<'a> {
     fn new(context: &'a BackupContext, destination: &'a Destination, timeline: Timeline) -> Self {
-        Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None }
+        let backup = context.cluster_config.settings().ok().and_then(|settings| settings.backup.clone());
+        let repositories = backup.map_or(1, |backup| backup.written().count().max(1));
+        let pushes = Transfers::new(transfers::affordable() / repositories as u64);
+        Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None, pushes }
     }
 
     /// Pushes until an error occurs, or until a backup to this repository fails. A failed backup returns
@@ -86,43 +109,47 @@ impl<'a> Pusher<'a> {
         let wal = OwnWal::load(&self.context.server, self.timeline).await?;
         let repository = self.connect(&wal).await?;
         loop {
-            self.push_waiting(&repository, &wal).await?;
-            self.report_success();
+            self.start_waiting(&repository, &wal).await?;
+            let is_idle = self.pushes.keys().next().is_none();
+            if is_idle {
+                self.report_success();
+            }
             tokio::select! {
+                Some(ended) = self.pushes.next() => self.finish(&wal, ended?).await?,
                 () = self.destination.wal_ready.notified() => {}
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = tokio::time::sleep(if is_idle { POLL_INTERVAL } else { BUSY_POLL_INTERVAL }) => {}
                 () = self.destination.backup_failed.notified() => return Ok(()),
             }
         }
     }
 
-    async fn push_waiting(&mut self, repository: &PgBackRest, wal: &OwnWal) -> anyhow::Result<()> {
+    /// Starts a push for each file that waits. Returns when the last one has started.
+    async fn start_waiting(&mut self, repository: &PgBackRest, wal: &OwnWal) -> anyhow::Result<()> {
         let layout = self.context.server.layout.clone();
         let waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await??;
         let files: Vec<String> = {
             let settled = &mut self.destination.state().settled;
             settled.retain(|file| waiting.contains(file));
-            waiting.difference(settled).cloned().collect()
+            let is_new = |file: &&String| self.pushes.keys().all(|push| push.file != **file);
+            waiting.difference(settled).filter(is_new).cloned().collect()
         };
         for file in files {
-            if self.is_needed(&file, wal).await? {
-                if let Some(number) = wal.number(&file) {
-                    self.push_unmarked(repository, wal, number).await?;
-                    self.push_segment(repository, wal, number).await?;
-                } else {
-                    repository.push(&self.path_of(&file)).await?;
-                }
-                self.report_success();
+            self.make_room(wal).await?;
+            if !self.is_needed(&file, wal).await? {
+                self.settle(file);
+                continue;
             }
-            self.destination.state().settled.insert(file);
-            self.context.archiving.destinations.send_modify(|_| {});
+            if let Some(number) = wal.number(&file) {
+                self.start_unmarked(repository, wal, number).await?;
+            }
+            self.start(repository, wal, file).await?;
         }
-        self.push_unmarked(repository, wal, wal.first_own_segment()).await
+        self.start_unmarked(repository, wal, wal.first_own_segment()).await
     }
 
     /// Prepares the repository, checks that it is this cluster's, and finds out where its archive ends.
-    async fn connect(&self, wal: &OwnWal) -> anyhow::Result<PgBackRest> {
-        let Self { context, destination, .. } = self;
+    async fn connect(&mut self, wal: &OwnWal) -> anyhow::Result<PgBackRest> {
+        let Self { context, destination, .. } = *self;
         let repository = repository::open_own(context, destination, "archive", None).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
@@ -130,8 +157,41 @@ impl<'a> Pusher<'a> {
         history_files::push_missing(&context.server.layout, &repository, &info, wal, &archived).await?;
         let record = context.protocol.last_known_record().context("the record has not been read yet")?;
         let last = info.last_segment().and_then(|last| wal.last_archived(last, &record));
+        // An aborted push may have left its copy behind.
+        let copies = self.directory_of_copies();
+        tokio::task::spawn_blocking(move || postgres::durable::remove_tree(&copies)).await??;
+        if let Some(last) = last {
+            self.fill_holes(&repository, &info, wal, last).await?;
+        }
         destination.state().last_segment = last.map(|number| wal.name(number));
         Ok(repository)
+    }
+
+    /// Pushes the segments before `last` whose pushes were overtaken and then aborted. Until that is done,
+    /// standbys must not hear that the archive reaches `last`.
+    async fn fill_holes(
+        &mut self,
+        repository: &PgBackRest,
+        info: &Info,
+        wal: &OwnWal,
+        last: u64,
+    ) -> anyhow::Result<()> {
+        let mut listed = BTreeSet::new();
+        for file in (last.saturating_sub(MAX_AT_ONCE)..last).map(|number| wal.name(number)) {
+            // A segment that this member lacks or has given up is a gap, which `completeness` records.
+            if !tokio::fs::try_exists(self.path_of(&file)).await?
+                || is_marked_archived(&self.context.server.layout, &file).await?
+            {
+                continue;
+            }
+            if !listed.contains(&file) {
+                listed = repository.archived_beside(info, &file).await?;
+            }
+            if !listed.contains(&file) {
+                self.start(repository, wal, file).await?;
+            }
+        }
+        self.finish_all(wal).await
     }
 
     async fn is_needed(&self, file: &str, wal: &OwnWal) -> anyhow::Result<bool> {
@@ -147,10 +207,16 @@ impl<'a> Pusher<'a> {
         Ok(waiting_since(&self.context.server.layout, file).await?.is_some())
     }
 
-    /// Pushes the segments between the end of the archive and `end`. Records a gap if `pg_wal` lacks one.
-    async fn push_unmarked(&mut self, repository: &PgBackRest, wal: &OwnWal, end: u64) -> anyhow::Result<()> {
+    /// Starts to push the segments between the end of the archive and `end`. Records a gap if `pg_wal` lacks one.
+    async fn start_unmarked(
+        &mut self,
+        repository: &PgBackRest,
+        wal: &OwnWal,
+        end: u64,
+    ) -> anyhow::Result<()> {
         let Self { context, destination, .. } = *self;
         let last = destination.state().last_segment.as_deref().and_then(|last| wal.number(last));
+        let last = last.max(self.pushes.keys().filter_map(|push| push.number).max());
         let Some(next) = last.map(|last| last + 1) else { return Ok(()) };
         // Segments that were dropped may still exist, but a slow repository would never catch up with them.
         let dropped = gaps::open_gap(&context.archiving, destination).map(|gap| gap.last_segment);
@@ -164,22 +230,70 @@ impl<'a> Pusher<'a> {
             first -= 1;
         }
         for number in first..end {
-            self.push_segment(repository, wal, number).await?;
-            tracing::info!(segment = wal.name(number), "a segment without a mark was archived");
-            self.report_success();
+            tracing::info!(segment = wal.name(number), "a segment without a mark is archived");
+            self.start(repository, wal, wal.name(number)).await?;
         }
         Ok(())
     }
 
-    async fn push_segment(&self, repository: &PgBackRest, wal: &OwnWal, number: u64) -> anyhow::Result<()> {
-        let (Self { context, destination, .. }, name) = (self, wal.name(number));
-        let (path, is_received) = (self.path_of(&name), number < wal.first_own_segment());
+    async fn start(&mut self, repository: &PgBackRest, wal: &OwnWal, file: String) -> anyhow::Result<()> {
+        self.make_room(wal).await?;
+        let (path, number) = (self.path_of(&file), wal.number(&file));
         let written = Timestamp::try_from(tokio::fs::metadata(&path).await?.modified()?)?;
-        let copy = if is_received { self.copy_with_zero_padding(wal, number).await? } else { None };
-        let pushed = repository.push(copy.as_ref().unwrap_or(&path)).await;
-        if let Some(copy) = copy {
+        let copy = match number.filter(|number| *number < wal.first_own_segment()) {
+            Some(received) => self.copy_with_zero_padding(wal, received).await?,
+            None => None,
+        };
+        let (repository, path) = (repository.clone(), copy.clone().unwrap_or(path));
+        self.pushes.start(Push { file, number, written, copy }, async move { repository.push(&path).await });
+        Ok(())
+    }
+
+    async fn make_room(&mut self, wal: &OwnWal) -> anyhow::Result<()> {
+        while !self.pushes.has_room()
+            && let Some(ended) = self.pushes.next().await
+        {
+            self.finish(wal, ended?).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish_all(&mut self, wal: &OwnWal) -> anyhow::Result<()> {
+        while let Some(ended) = self.pushes.next().await {
+            self.finish(wal, ended?).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(
+        &mut self,
+        wal: &OwnWal,
+        (push, pushed): (Push, Result<(), Error>),
+    ) -> anyhow::Result<()> {
+        if let Some(copy) = &push.copy {
             tokio::fs::remove_file(copy).await?;
         }
+        match push.number {
+            Some(number) => self.finish_segment(&push, number < wal.first_own_segment(), pushed).await?,
+            None => pushed?,
+        }
+        self.report_success();
+        self.settle(push.file);
+        Ok(())
+    }
+
+    fn settle(&self, file: String) {
+        self.destination.state().settled.insert(file);
+        self.context.archiving.destinations.send_modify(|_| {});
+    }
+
+    async fn finish_segment(
+        &self,
+        push: &Push,
+        is_received: bool,
+        pushed: Result<(), Error>,
+    ) -> anyhow::Result<()> {
+        let (Self { context, destination, .. }, name) = (self, push.file.clone());
         match pushed {
             // Retrying would only make WAL pile up (B4).
             Err(Error::Differs { .. }) if is_received => {
@@ -192,14 +306,14 @@ impl<'a> Pusher<'a> {
             return Ok(());
         }
         // PostgreSQL may recycle and overwrite a segment that was dropped, even while pgBackRest reads it.
-        if !tokio::fs::try_exists(&path).await? {
+        if !tokio::fs::try_exists(self.path_of(&name)).await? {
             gaps::record(&context.archiving, destination, &name, GapCause::Unavailable).await;
         }
         let has_gap = gaps::open_gap(&context.archiving, destination).is_some();
         let mut state = destination.state();
         state.last_segment = Some(name);
         if !has_gap {
-            state.archived_until = Some(Timestamp::from_second(written.as_second())?);
+            state.archived_until = Some(Timestamp::from_second(push.written.as_second())?);
         }
         Ok(())
     }
@@ -208,21 +322,22 @@ impl<'a> Pusher<'a> {
     /// members then push the same content, which the archive accepts any number of times.
     async fn copy_with_zero_padding(&self, wal: &OwnWal, number: u64) -> anyhow::Result<Option<PathBuf>> {
         let (path, start) = (self.path_of(&wal.name(number)), Lsn(number * wal.size.bytes()));
-        let directory =
-            self.context.server.layout.state_directory().join("archiving").join(self.destination.name());
+        let directory = self.directory_of_copies();
         let copy = directory.join(wal.name(number));
         let copied = tokio::task::spawn_blocking(move || {
             let mut segment = std::fs::read(path)?;
             if !zero_padding(&mut segment, start) {
                 return Ok(None);
             }
-            // An aborted push may have left its copy behind.
-            postgres::durable::remove_tree(&directory)?;
             std::fs::create_dir_all(&directory)?;
             std::fs::write(&copy, segment).with_context(|| format!("writing {}", copy.display()))?;
             anyhow::Ok(Some(copy))
         });
         copied.await?
+    }
+
+    fn directory_of_copies(&self) -> PathBuf {
+        self.context.server.layout.state_directory().join("archiving").join(self.destination.name())
     }
 
     fn path_of(&self, file: &str) -> PathBuf {

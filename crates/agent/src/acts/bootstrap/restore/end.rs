@@ -26,6 +26,7 @@ pub(super) fn judge(
         end: Some(why),
         seconds_before_target,
         unusable_databases: Vec::new(),
+        missing_segment: unfinished_push(plan, end).filter(|_| why != RestoreEnd::Target),
     };
     let wanted = plan.target.lsn.as_ref().map(|lsn| lsn.parse::<Lsn>()).transpose()?;
     if let Some(original) = original.position() {
@@ -54,6 +55,14 @@ pub(super) fn judge(
     }
     let known = end.last_commit.map(jiff::Timestamp::as_second).max(Some(plan.backup.timestamp.stop));
     Ok(restored(RestoreEnd::BeforeTarget, known.map(|known| (target - known).max(1))))
+}
+
+/// The segment at which the replay has ended, if the original was lost while it pushed that and later ones.
+fn unfinished_push(plan: &RestorePlan, end: &ReplayEnd) -> Option<String> {
+    let missing = end.missing.clone()?;
+    let (_, number) = end.size.parse_file_name(&missing)?;
+    let is_hole = Some(&missing) < plan.last_segment.as_ref() && plan.is_at_the_end(number, end.size);
+    (is_hole && number <= end.size.segment(end.lsn) + 1).then_some(missing)
 }
 
 /// Whether every record that ends before `wanted` was replayed. The last record of a segment may continue in the
@@ -91,7 +100,7 @@ fn find_missing_wal(
         let timeline = segment(backup.archive.stop.as_deref()).map(|(timeline, _)| timeline.0);
         timeline == Some(plan.timeline) && ends_after(backup, end.lsn)
     });
-    if is_archive_longer || has_later_backup {
+    if (is_archive_longer && unfinished_push(plan, end).is_none()) || has_later_backup {
         return Some(format!("the archive lacks the WAL after {}, although it has later WAL", end.lsn));
     }
     let OriginalPosition { name, lsn, segment: last } = match original {
@@ -132,6 +141,7 @@ mod tests {
             last_commit: Timestamp::from_second(2400).ok(),
             is_target_found,
             unreadable: None,
+            missing: None,
             history: History::first().child(Timeline(4), Lsn(0x0100_0000)),
             size: SegmentSize::new(16 << 20).unwrap(),
         }
@@ -163,6 +173,21 @@ mod tests {
             "it lies before the gap"
         );
         assert!(verdict(at(3000), &ended(GAP, false), None).is_err());
+    }
+
+    #[test]
+    fn a_push_that_did_not_finish_ends_the_restore_with_a_warning() {
+        let segment = |number: u64| format!("00000004{number:016X}");
+        let judged = |last, original: &OriginalReport| {
+            let plan =
+                RestorePlan { last_segment: Some(segment(last)), ..plan(RestoreTarget::default()).unwrap() };
+            let end = ReplayEnd { missing: Some(segment(0xA)), ..ended(END, true) };
+            judge(&plan, &info(), &end, original).map(|restored| restored.missing_segment).ok()
+        };
+        assert_eq!(judged(9, &OriginalReport::Nothing), Some(None), "the end of the archive");
+        assert_eq!(judged(0x29, &OriginalReport::Nothing), Some(Some(segment(0xA))));
+        assert_eq!(judged(0x2A, &OriginalReport::Nothing), None, "too far from the end");
+        assert_eq!(judged(0xB, &OriginalReport::Position(original(0x0B00_0100))), None, "the original runs");
     }
 
     #[test]

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use postgres::wal::SegmentSize;
 
 use super::original::OriginalPosition;
+use crate::backups::wal::transfers::MAX_AT_ONCE;
 
 /// The choices that are made before anything is copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,10 +67,16 @@ impl RestorePlan {
         let (timeline, number) = size.parse_file_name(file)?;
         let start = Lsn(number * size.bytes());
         let is_expected = timeline.0 == self.timeline
-            && self.last_segment.as_deref().is_some_and(|last| last < file)
+            && self.is_at_the_end(number, size)
             && file <= original.segment.as_str();
         let target = self.target.lsn.as_ref().and_then(|lsn| lsn.parse::<Lsn>().ok());
         (is_expected && target.is_none_or(|target| target > start)).then_some(start)
+    }
+
+    /// Whether this segment lies after the archive, or so near its end that its push may not have finished.
+    pub(super) fn is_at_the_end(&self, number: u64, size: SegmentSize) -> bool {
+        let last = self.last_segment.as_deref().and_then(|last| size.parse_file_name(last));
+        last.is_some_and(|(_, last)| number + MAX_AT_ONCE > last)
     }
 
     pub(super) fn has_target(&self) -> bool {
@@ -245,7 +252,7 @@ pub(super) mod tests {
         let awaits =
             |target, file| plan(target).unwrap().awaits(file, &original, size).map(|lsn| lsn.0 >> 24);
         for (file, start) in [
-            ("000000040000000000000009", None),
+            ("000000040000000000000008", Some(8)),
             ("00000004000000000000000A", Some(0xA)),
             ("00000004000000000000000B", Some(0xB)),
             ("00000004000000000000000C", None),
@@ -256,5 +263,8 @@ pub(super) mod tests {
         }
         assert_eq!(awaits(lsn("0/A000000"), "00000004000000000000000A"), None);
         assert_eq!(awaits(lsn("0/A000028"), "00000004000000000000000A"), Some(0xA));
+        let last_segment = Some("000000040000000000000028".to_owned());
+        let longer = RestorePlan { last_segment, ..plan(at(3000)).unwrap() };
+        assert_eq!(longer.awaits("000000040000000000000008", &original, size), None, "no push is that late");
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct ReplayEnd {
     /// False if PostgreSQL reported that it did not reach its target.
     pub(super) is_target_found: bool,
     pub(super) unreadable: Option<UnreadableFile>,
+    /// The last segment that PostgreSQL asked for, and that the archive lacked.
+    pub(super) missing: Option<String>,
     /// The history of the timeline that was replayed.
     pub(super) history: History,
     pub(super) size: SegmentSize,
@@ -90,7 +92,15 @@ pub(super) async fn recover(
     let mut ancestors = own.map(|history| history.ancestors).unwrap_or_default();
     let fork = ancestors.pop().context("the restored database is on no timeline of its own")?;
     let history = History { timeline: fork.timeline, ancestors };
-    Ok(ReplayEnd { lsn: fork.at, last_commit, is_target_found, unreadable, history, size: control.segment })
+    Ok(ReplayEnd {
+        lsn: fork.at,
+        last_commit,
+        is_target_found,
+        unreadable,
+        missing: fetcher.missing(),
+        history,
+        size: control.segment,
+    })
 }
 
 /// Stops the server. With `verify`, checks the tables and indexes before that, and the checksums after it.

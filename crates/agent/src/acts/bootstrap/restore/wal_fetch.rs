@@ -13,11 +13,14 @@ use ha::Lsn;
 use postgres::wal::SegmentSize;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
+use tokio::time::Instant;
 
 use super::original::OriginalPosition;
 use super::plan::RestorePlan;
-use super::source::Source;
+use super::source::{Retries, Source};
 use crate::acts::context::Context;
+use crate::backups::wal::read_ahead::ReadAhead;
+use crate::backups::wal::transfers::MAX_AT_ONCE;
 use crate::cli::archive_command::quote;
 use crate::cli::restore_command::{FETCHED, MISSING};
 
@@ -25,6 +28,8 @@ const PROGRESS: &str = "replaying the archive";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// If the original reports no problem, a wait for one segment becomes a problem after this time.
 const TOLERATED_WAIT: Duration = Duration::from_secs(600);
+/// How long the original may take to push a segment that later ones have overtaken. That covers one timeout.
+const TOLERATED_HOLE: Duration = Duration::from_secs(240);
 
 pub(super) struct WalFetcher<'a> {
     context: &'a Context,
@@ -36,6 +41,7 @@ pub(super) struct WalFetcher<'a> {
     listener: UnixListener,
     is_fetching: AtomicBool,
     unreadable: Mutex<Option<UnreadableFile>>,
+    missing: Mutex<Option<String>>,
 }
 
 /// A file that the archive has, but cannot deliver.
@@ -59,8 +65,8 @@ impl<'a> WalFetcher<'a> {
         let listener =
             UnixListener::bind(&socket).with_context(|| format!("listening on {}", socket.display()))?;
         context.act_progress.note(PROGRESS, 0, None);
-        let (is_fetching, unreadable) = Default::default();
-        Ok(Self { context, source, plan, original, size, socket, listener, is_fetching, unreadable })
+        let (is_fetching, unreadable, missing) = Default::default();
+        Ok(Self { context, source, plan, original, size, socket, listener, is_fetching, unreadable, missing })
     }
 
     pub(super) fn restore_command(&self) -> anyhow::Result<String> {
@@ -76,29 +82,41 @@ impl<'a> WalFetcher<'a> {
         self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// The segment that the archive lacked when it was last asked for one that it does not have.
+    pub(super) fn missing(&self) -> Option<String> {
+        self.missing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Answers requests until the socket fails.
     pub(super) async fn serve(&self) -> anyhow::Result<std::convert::Infallible> {
+        let data = self.context.server.layout.data();
+        let mut reader = ReadAhead::new(&self.source.repository, &data, self.size)?;
         loop {
             let mut stream = BufReader::new(self.listener.accept().await?.0);
             let mut request = String::new();
             stream.read_line(&mut request).await?;
             let (file, path) = request.trim_end().split_once(' ').context("restore_command names no file")?;
             self.is_fetching.store(true, Ordering::Relaxed);
-            let is_fetched = self.fetch(file, &self.context.server.layout.data().join(path)).await;
+            let is_fetched = self.fetch(&mut reader, file, &data.join(path)).await;
             self.is_fetching.store(false, Ordering::Relaxed);
             stream.write_all(if is_fetched { FETCHED } else { MISSING }.as_bytes()).await?;
         }
     }
 
-    async fn fetch(&self, file: &str, to: &Path) -> bool {
+    async fn fetch(&self, reader: &mut ReadAhead, file: &str, to: &Path) -> bool {
         if self.unreadable().is_some_and(|known| known.name == file) {
             return false;
         }
-        let fetched = self.fetch_when_archived(file, to).await;
+        let fetched = self.fetch_when_archived(reader, file, to).await;
         self.context.act_progress.forget_obstacle();
         match fetched {
             Ok(true) => self.note_progress(file),
-            Ok(false) => return false,
+            Ok(false) => {
+                if self.size.parse_file_name(file).is_some() {
+                    *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = Some(file.to_owned());
+                }
+                return false;
+            }
             Err(error) => {
                 let unreadable = UnreadableFile { name: file.to_owned(), error: format!("{error:#}") };
                 *self.unreadable.lock().unwrap_or_else(PoisonError::into_inner) = Some(unreadable);
@@ -108,21 +126,48 @@ impl<'a> WalFetcher<'a> {
         true
     }
 
-    async fn fetch_when_archived(&self, file: &str, to: &Path) -> anyhow::Result<bool> {
+    async fn fetch_when_archived(
+        &self,
+        reader: &mut ReadAhead,
+        file: &str,
+        to: &Path,
+    ) -> anyhow::Result<bool> {
         let awaited = self.original.and_then(|original| self.plan.awaits(file, original, self.size));
+        let mut overtaken_at = None;
         loop {
-            if self.source.fetch(file, to).await? {
+            if self.fetch_through_outages(reader, file, to).await? {
                 return Ok(true);
             }
             let Some((start, original)) = awaited.zip(self.context.settings()?.original.clone()) else {
                 return Ok(false);
             };
-            // Segments are archived in order. If a later one is there, this one is there now or never.
-            if self.source.await_info().await.0.last_segment() >= Some(file) {
-                return self.source.fetch(file, to).await;
+            let info = self.source.await_info().await.0;
+            let last = info.last_segment().and_then(|last| self.size.parse_file_name(last));
+            let lead = last.and_then(|(_, last)| last.checked_sub(self.size.segment(start)));
+            // If the archive has gone on for too far or too long, the segment is there now or never.
+            if lead.is_some_and(|lead| {
+                lead >= MAX_AT_ONCE
+                    || overtaken_at.get_or_insert_with(Instant::now).elapsed() > TOLERATED_HOLE
+            }) {
+                return self.fetch_through_outages(reader, file, to).await;
             }
             self.note_wait(&original, start);
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn fetch_through_outages(
+        &self,
+        reader: &mut ReadAhead,
+        file: &str,
+        to: &Path,
+    ) -> anyhow::Result<bool> {
+        let mut retries = Retries::default();
+        loop {
+            match reader.fetch(file, to).await {
+                Ok(found) => return Ok(found),
+                Err(error) => self.source.prepare_retry(&mut retries, error).await?,
+            }
         }
     }
 

@@ -1,0 +1,140 @@
+//! Runs several pushes or fetches of WAL at once, and hands out their results in order.
+//!
+//! One pgBackRest process moves one file, and mostly waits for a distant store. The number of processes follows
+//! how long they take: a near store needs few, and many would starve each other on a thin line.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::Instant;
+
+/// A segment is pushed only after the one this many places before it. So a leader that dies leaves holes only
+/// among this many segments at the end of the archive. Restores rely on that: never lower it.
+pub(crate) const MAX_AT_ONCE: u64 = 32;
+/// What a near store gets.
+const FEW: u64 = 4;
+/// One process is allowed for each such time that the quickest transfer took.
+const INTERVAL: Duration = Duration::from_millis(40);
+/// A transfer that is quicker than this allows `GROWTH` more. One that is slower than `SLOW` takes one away.
+const QUICK: Duration = Duration::from_secs(5);
+const SLOW: Duration = Duration::from_secs(20);
+const GROWTH: u64 = 3;
+
+/// The memory of one pgBackRest process that it shares with no other.
+const PROCESS_BYTES: u64 = 16 << 20;
+/// The processes may take one of this many parts of the container's memory limit.
+const MEMORY_PARTS: u64 = 8;
+/// The container's memory limit with cgroup v2 and v1.
+const MEMORY_LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
+
+/// Dropping this aborts the transfers.
+pub(crate) struct Transfers<K, T> {
+    running: VecDeque<(K, JoinHandle<(T, Duration)>)>,
+    limit: Limit,
+}
+
+#[derive(Debug)]
+struct Limit {
+    now: u64,
+    most: u64,
+    quickest: Duration,
+}
+
+/// How many processes fit into the container's memory limit.
+pub(crate) fn affordable() -> u64 {
+    let limit = MEMORY_LIMITS.iter().find_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
+    limit.unwrap_or(u64::MAX) / MEMORY_PARTS / PROCESS_BYTES
+}
+
+impl<K, T: Send + 'static> Transfers<K, T> {
+    /// Begins with one transfer at a time, and never runs more than `most`.
+    pub(crate) fn new(most: u64) -> Self {
+        let limit = Limit { now: 1, most: most.clamp(1, MAX_AT_ONCE), quickest: Duration::MAX };
+        Self { running: VecDeque::new(), limit }
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        (self.running.len() as u64) < self.limit.now
+    }
+
+    /// The transfers whose results have not been taken, oldest first.
+    pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
+        self.running.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn start(&mut self, key: K, transfer: impl Future<Output = T> + Send + 'static) {
+        let began = Instant::now();
+        self.running.push_back((key, tokio::spawn(async move { (transfer.await, began.elapsed()) })));
+    }
+
+    /// Waits for the oldest transfer. Returns `None` if there is none. Cancelling this loses nothing.
+    pub(crate) async fn next(&mut self) -> Option<Result<(K, T), JoinError>> {
+        let ended = (&mut self.running.front_mut()?.1).await;
+        let (key, _) = self.running.pop_front()?;
+        Some(ended.map(|(result, took)| {
+            self.limit.adapt(took);
+            (key, result)
+        }))
+    }
+
+    /// Aborts all transfers, and begins again with one at a time.
+    pub(crate) fn reset(&mut self) {
+        *self = Self::new(self.limit.most);
+    }
+}
+
+impl<K, T> Drop for Transfers<K, T> {
+    fn drop(&mut self) {
+        self.running.iter().for_each(|(_, task)| task.abort());
+    }
+}
+
+impl Limit {
+    fn adapt(&mut self, took: Duration) {
+        self.quickest = self.quickest.min(took);
+        let useful = u64::try_from(self.quickest.as_millis() / INTERVAL.as_millis()).unwrap_or(u64::MAX);
+        let wanted = if took < QUICK { self.now + GROWTH } else { self.now - u64::from(took > SLOW) };
+        self.now = wanted.min(useful.max(FEW)).clamp(1, self.most);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit_after(most: u64, milliseconds: &[u64]) -> u64 {
+        let mut transfers = Transfers::<(), ()>::new(most);
+        for took in milliseconds {
+            (0..50).for_each(|_| transfers.limit.adapt(Duration::from_millis(*took)));
+        }
+        transfers.limit.now
+    }
+
+    #[test]
+    fn a_distant_store_gets_many_transfers_and_a_near_or_thin_one_few() {
+        assert_eq!(limit_after(100, &[1500]), MAX_AT_ONCE);
+        assert_eq!([0, 2].map(|most| limit_after(most, &[1500])), [1, 2], "little memory");
+        assert_eq!(limit_after(100, &[100, 2000]), FEW, "a near store, also when the processors are busy");
+        assert_eq!(limit_after(100, &[8000]), 1, "a thin line");
+        assert_eq!(limit_after(100, &[1500, 30_000]), 1, "a line that has become thin");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transfer_that_hangs_keeps_later_ones_from_running_ahead() {
+        let mut transfers = Transfers::new(3);
+        let seconds = |seconds| tokio::time::sleep(Duration::from_secs(seconds));
+        transfers.start(0, seconds(1));
+        assert!(!transfers.has_room());
+        transfers.next().await.unwrap().unwrap();
+        for (key, time) in [(1, 100), (2, 1), (3, 1)] {
+            assert!(transfers.has_room());
+            transfers.start(key, seconds(time));
+        }
+        assert!(tokio::time::timeout(Duration::from_secs(50), transfers.next()).await.is_err());
+        assert!(!transfers.has_room());
+        for key in 1..=3 {
+            assert_eq!(transfers.next().await.unwrap().unwrap().0, key);
+        }
+    }
+}
