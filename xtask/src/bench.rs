@@ -31,7 +31,7 @@ enum Benchmark {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Compares a backup with plain pgBackRest, and measures how much archiving slows pgbench down.
+    /// Compares backups and the transfer of WAL with plain pgBackRest, and measures how much archiving slows pgbench down.
     #[command(disable_help_flag = true)]
     Backup {
         /// `--megabytes`, `--reps`, `--turns`, `--seconds`; `--help` explains them.

@@ -4,6 +4,7 @@
 //! was only partly caused. Processes are identified by container and command line, because PIDs are reused.
 
 mod clock;
+pub(crate) mod delay_line;
 mod fault;
 mod links;
 mod objects;

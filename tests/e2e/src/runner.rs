@@ -50,6 +50,9 @@ enum Benchmark {
     Failover(Box<bench::Arguments>),
     /// Compares backup speed with a manual pgBackRest run, and measures how much archiving slows pgbench.
     BackupSpeed(speed::Arguments),
+    /// Part of `backup-speed`: delays what the pod in whose network namespace this runs sends.
+    #[command(hide = true)]
+    DelayLine { milliseconds: u64 },
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
@@ -124,6 +127,9 @@ async fn run_scenarios(world: &E2eWorld, scenarios: Vec<&Scenario>, keep: bool) 
 }
 
 async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
+    if let Benchmark::DelayLine { milliseconds } = task {
+        return crate::faults::delay_line::run(Duration::from_millis(*milliseconds));
+    }
     if let Benchmark::Failover(what) = task
         && what.table
     {
@@ -134,6 +140,7 @@ async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
         match task {
             Benchmark::Failover(what) => bench::run(&world, what).await,
             Benchmark::BackupSpeed(what) => speed::measure(&world, what).await,
+            Benchmark::DelayLine { .. } => Ok(()),
         }
     };
     let outcome = unless_interrupted(Box::pin(measurement)).await;

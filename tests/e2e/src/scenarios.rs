@@ -222,6 +222,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::restore_present_and_dropped(world)),
     scenario!(long "restore-broken-archive", "a target after the archive broke: awaited, or restored with a warning", rig: true,
         |world| backup::restore_after_archive_broke(world)),
+    scenario!(long "restore-hole", "an archive whose last segments have overtaken another: restored up to that, with a warning", rig: true,
+        |world| backup::restore_up_to_a_hole(world)),
     scenario!(long "restore-fit", "another major version and database than the backup's: reported and corrected", rig: true,
         |world| backup::correct_manifest(world)),
     scenario!(long "restore-outages", "minutes without the store and without its name, while copying and replaying", rig: true,

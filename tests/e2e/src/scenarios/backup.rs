@@ -3,6 +3,7 @@
 mod broken_archive;
 mod clones;
 mod continuity;
+mod distant;
 mod drill;
 mod fit;
 mod gap;
@@ -39,6 +40,7 @@ use crate::world::E2eWorld;
 pub(crate) use broken_archive::restore_after_archive_broke;
 pub(crate) use clones::spare_leader;
 pub(crate) use continuity::continue_archive;
+pub(crate) use distant::restore_up_to_a_hole;
 pub(crate) use drill::drills;
 pub(crate) use fit::correct_manifest;
 pub(crate) use gap::close_gap;

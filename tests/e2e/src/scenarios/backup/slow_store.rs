@@ -65,9 +65,9 @@ pub(crate) async fn restore_through_outages(world: &E2eWorld) -> Result<()> {
 
     expect_condition(world, &copy, types::READY, "False", "copying the backup: ").await?;
     let reset = "add table inet e2e; add chain inet e2e in { type filter hook input priority 0; }; add rule inet e2e in tcp dport 7070 reject with tcp reset";
-    run_beside_store(world, namespace, &format!("nft '{reset}'")).await?;
+    store::run_beside(world, namespace, &format!("nft '{reset}'")).await?;
     watch_outage(world, &copy, "copying the backup").await?;
-    run_beside_store(world, namespace, "nft delete table inet e2e").await?;
+    store::run_beside(world, namespace, "nft delete table inet e2e").await?;
 
     expect_condition(world, &copy, types::READY, "False", "replaying the archive: ").await?;
     let services = world.api::<Service>(namespace);
@@ -116,15 +116,5 @@ async fn read_ready(world: &E2eWorld, namespace: &str, name: &str) -> Result<Opt
 async fn limit_rate(world: &E2eWorld, namespace: &str, bytes_per_second: u64) -> Result<()> {
     let limit =
         format!("tc qdisc replace dev eth0 root tbf rate {bytes_per_second}bps burst 16kb latency 400ms");
-    run_beside_store(world, namespace, &limit).await
-}
-
-/// Runs a command in the network namespace of the store's pod. What it changes there ends with the pod.
-async fn run_beside_store(world: &E2eWorld, namespace: &str, command: &str) -> Result<()> {
-    let pod = world.api::<Pod>(namespace).get("s3").await?;
-    let address = pod.status.and_then(|status| status.pod_ip).context("the store has no address")?;
-    let script = format!(
-        "for pod in /var/run/netns/*; do nsenter --net=$pod ip -o address | grep -qF ' {address}/' && exec nsenter --net=$pod {command}; done; exit 1"
-    );
-    world.shell(&store::node(world, namespace).await?, &script).await.map(drop)
+    store::run_beside(world, namespace, &limit).await
 }

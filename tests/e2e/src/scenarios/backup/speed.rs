@@ -1,6 +1,7 @@
-//! `bench backup` makes two comparisons:
+//! `bench backup` makes these comparisons:
 //! - a backup through Matriarch against a manual pgBackRest run,
-//! - pgbench with WAL archiving against pgbench without archiving.
+//! - pgbench with WAL archiving against pgbench without archiving,
+//! - pushing and fetching WAL against pgBackRest's asynchronous mode, in [`super::distant`].
 //!
 //! The machine's speed varies, and this must not bias the results. So the two backups take turns at going
 //! first. The two pgbench runs happen at the same time, in two pods with equal CPU shares. The CPU time for
@@ -16,7 +17,7 @@ use kube::api::PostParams;
 use kube::runtime::wait::await_condition;
 use serde_json::json;
 
-use super::{archive_all, backup, sql, store, wait_for_backup};
+use super::{archive_all, backup, distant, sql, store, wait_for_backup};
 use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::world::E2eWorld;
 
@@ -41,9 +42,29 @@ pub(crate) struct Arguments {
     /// The duration of each pgbench run. It should be long enough to fill several WAL segments.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: u32,
+    /// The round trip to the store in milliseconds, while WAL is pushed and fetched.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    round_trip: u64,
+    /// How many megabytes of WAL are pushed and fetched, `--reps` times.
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u32).range(100..=2000))]
+    wal_megabytes: u32,
+    /// Measures only pushing and fetching WAL.
+    #[arg(long)]
+    only_wal: bool,
 }
 
 pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
+    let Arguments { reps, round_trip, wal_megabytes, .. } = *arguments;
+    let mut rows = Box::pin(distant::measure(world, reps, round_trip, wal_megabytes)).await?;
+    if !arguments.only_wal {
+        rows.extend(Box::pin(measure_backups(world, arguments)).await?);
+    }
+    println!("| what | compared with | repetitions | Matriarch | peer | share of peer % | target % |");
+    println!("|---|---|---|---|---|---|---|\n{}", rows.join("\n"));
+    Ok(())
+}
+
+async fn measure_backups(world: &E2eWorld, arguments: &Arguments) -> Result<[String; 2]> {
     let namespace = world.namespace("backup-speed").await?;
     store::start(world, &namespace).await?;
     let form = async |name: &str, backup| {
@@ -92,31 +113,35 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
         Ok(if we_begin { (first, second) } else { (second, first) })
     })
     .await?;
-    println!("| what | compared with | repetitions | Matriarch | peer | share of peer % | target % |");
-    println!("|---|---|---|---|---|---|---|");
-    println!("| full backup of {megabytes:.0} MB, MB/s | pgBackRest by hand | {throughput} | 95 |");
-    println!("| pgbench with archiving, commits/s | a cluster without backups | {commits} | 97 |");
-    Ok(())
+    Ok([
+        format!("| full backup of {megabytes:.0} MB, MB/s | pgBackRest by hand | {throughput} | 95 |"),
+        format!("| pgbench with archiving, commits/s | a cluster without backups | {commits} | 97 |"),
+    ])
 }
 
 /// Calls `measure_pair` `pairs` times. Each call returns Matriarch's rate and the reference rate.
 /// Returns these cells of the results table: the number of pairs, the median of each rate, and Matriarch's
 /// rate as a percentage of the reference (median, lowest and highest).
 async fn compare(pairs: u32, measure_pair: impl AsyncFn(u32) -> Result<(f64, f64)>) -> Result<String> {
-    let (mut our_rates, mut peer_rates, mut shares) = (Vec::new(), Vec::new(), Vec::new());
+    let mut measured = Vec::new();
     for pair in 0..pairs {
         let (our, peer) = measure_pair(pair).await?;
         eprintln!("{} of {pairs}: {our:.1} against {peer:.1}", pair + 1);
-        our_rates.push(our);
-        peer_rates.push(peer);
-        shares.push(100.0 * our / peer);
+        measured.push((our, peer));
     }
+    Ok(cells(&measured))
+}
+
+pub(super) fn cells(measured: &[(f64, f64)]) -> String {
+    let (mut our_rates, mut peer_rates): (Vec<_>, Vec<_>) = measured.iter().copied().unzip();
+    let mut shares: Vec<_> = measured.iter().map(|(our, peer)| 100.0 * our / peer).collect();
+    let pairs = measured.len();
     let [our, peer, share] = [&mut our_rates, &mut peer_rates, &mut shares].map(|values| {
         values.sort_by(f64::total_cmp);
         values[(values.len() - 1) / 2]
     });
     let (lowest, highest) = (shares[0], shares[shares.len() - 1]);
-    Ok(format!("{pairs} | {our:.0} | {peer:.0} | {share:.1} ({lowest:.1} to {highest:.1})"))
+    format!("{pairs} | {our:.0} | {peer:.0} | {share:.1} ({lowest:.1} to {highest:.1})")
 }
 
 async fn pgbench(world: &E2eWorld, cluster: &Cluster, seconds: u32) -> Result<f64> {
@@ -154,7 +179,7 @@ async fn back_up_by_hand(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
 }
 
 /// Uses `kubectl exec`, because the benchmark's commands would exceed the timeout of `faults::exec`.
-async fn run_in_member(world: &E2eWorld, cluster: &Cluster, command: &[&str]) -> Result<String> {
+pub(super) async fn run_in_member(world: &E2eWorld, cluster: &Cluster, command: &[&str]) -> Result<String> {
     let pod = names::pod(&cluster.name, 0);
     world.rig(&[&["kubectl", "exec", "-n", &cluster.namespace, &pod, "--"], command].concat()).await
 }

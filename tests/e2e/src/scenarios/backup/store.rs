@@ -111,3 +111,13 @@ pub(super) async fn start_server(
     Box::pin(wait::until(&format!("the store {name} listens"), FORM_TIMEOUT, listens)).await?;
     Ok(authority.certificate_pem().to_owned())
 }
+
+/// Runs a command in the network namespace of the store's pod. What it changes there ends with the pod.
+pub(super) async fn run_beside(world: &E2eWorld, namespace: &str, command: &str) -> Result<()> {
+    let pod = world.api::<Pod>(namespace).get(S3_SERVER).await?;
+    let address = pod.status.and_then(|status| status.pod_ip).context("the store has no address")?;
+    let script = format!(
+        "for pod in /var/run/netns/*; do nsenter --net=$pod ip -o address | grep -qF ' {address}/' && exec nsenter --net=$pod {command}; done; exit 1"
+    );
+    world.shell(&node(world, namespace).await?, &script).await.map(drop)
+}
