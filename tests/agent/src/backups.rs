@@ -10,6 +10,7 @@ mod parallel;
 mod released;
 mod roll_back;
 mod store;
+mod without_kubernetes;
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -22,7 +23,8 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 9] = [
+const TESTS: [(&str, Test); 10] = [
+    ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
     ("archive-in-parallel", |it| Box::pin(parallel::overtaken_segment_is_archived(it))),
     ("archive-with-a-hole", |it| Box::pin(failover::window_begins_after_a_hole(it))),
