@@ -62,4 +62,6 @@ for way in "$@"; do
   "$here/go/drivers" "$way" || true
   java -cp "$here/java:$here/java/*" Drivers "$way" || true
   "$here/rust/drivers" "$way" || true
+  php "$here/php/drivers.php" "$way" || true
+  perl "$here/perl/drivers.pl" "$way" || true
 done

@@ -17,7 +17,8 @@ use crate::cache::{Cache, Key};
 use crate::{checkout, command, packages};
 
 pub(crate) const REFERENCE: &str = "rig.test/drivers:dev";
-const RUNTIMES: [&str; 3] = ["python3", "nodejs", "openjdk-21-jre-headless"];
+const RUNTIMES: [&str; 6] =
+    ["python3", "nodejs", "openjdk-21-jre-headless", "php-cli", "php-pgsql", "libdbd-pg-perl"];
 /// Where the programs are in the image.
 const HOME: &str = "/opt/drivers";
 

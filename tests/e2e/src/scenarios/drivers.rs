@@ -22,20 +22,22 @@ const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The ways to connect that `tests/drivers/run.sh` supports.
 const WAYS: [&str; 3] = ["uri", "keys", "environment"];
-/// Each driver, and whether it reads libpq's environment variables.
-const DRIVERS: [(&str, bool); 12] = [
-    ("psql", true),
-    ("psycopg", true),
-    ("asyncpg", true),
-    ("SQLAlchemy", true),
-    ("node-postgres", true),
-    ("postgres.js", true),
-    ("pgx", true),
-    ("lib/pq", true),
-    ("pgjdbc", false),
-    ("HikariCP", false),
-    ("tokio-postgres", false),
-    ("sqlx", true),
+/// Each driver, and the one of `WAYS` that it lacks.
+const DRIVERS: [(&str, Option<&str>); 14] = [
+    ("psql", None),
+    ("psycopg", None),
+    ("asyncpg", None),
+    ("SQLAlchemy", None),
+    ("node-postgres", None),
+    ("postgres.js", None),
+    ("pgx", None),
+    ("lib/pq", None),
+    ("pgjdbc", Some("environment")),
+    ("HikariCP", Some("environment")),
+    ("tokio-postgres", Some("environment")),
+    ("sqlx", None),
+    ("PDO", Some("uri")),
+    ("DBD::Pg", None),
 ];
 
 /// Fails if a driver rejects a parameter of the URI in the Secret, or if the server's certificate is not
@@ -90,11 +92,11 @@ fn table(outcomes: &Outcomes<'_>) -> Vec<String> {
 
 fn failures(outcomes: &Outcomes<'_>) -> Vec<String> {
     let mut failures = Vec::new();
-    for (driver, reads_environment) in DRIVERS {
+    for (driver, lacks) in DRIVERS {
         for way in WAYS {
             match outcomes.get(&(driver, way)) {
                 Some(&"ok") => {}
-                None if way == "environment" && !reads_environment => {}
+                None if lacks == Some(way) => {}
                 None => failures.push(format!("{driver} by {way}: no outcome")),
                 Some(outcome) => failures.push(format!("{driver} by {way}: {outcome}")),
             }
