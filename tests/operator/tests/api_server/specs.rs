@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Namespace, Pod, ResourceQuota};
+use k8s_openapi::api::core::v1::{Namespace, Pod, ResourceQuota, Secret};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use operator::config::Defaults;
 use serde_json::{Value, json};
@@ -338,5 +338,33 @@ async fn manifests_of_the_first_release_are_accepted() {
         clusters.patch("pg", &PatchParams::apply("user"), &Patch::Apply(manifest)).await.unwrap();
         world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
         world.wait_for_object(&world::STATEFUL_SET, "pg").await;
+    }
+}
+
+/// The CRD schema and the operator must accept each part of a spec that these pages show.
+#[tokio::test]
+async fn specs_in_the_manual_are_accepted() {
+    let world = OperatorWorld::new("manual").await;
+    let _operator = TestOperator::start(&world).await;
+    let ldap = json!({"metadata": {"name": "pg-ldap"}, "stringData": {"bind-password": "only-for-tests"}});
+    world
+        .api::<Secret>()
+        .create(&PostParams::default(), &serde_json::from_value(ldap).unwrap())
+        .await
+        .unwrap();
+    for page in ["configure", "access", "migrate"] {
+        let text = std::fs::read_to_string(world::tree().join(format!("docs/{page}.md"))).unwrap();
+        let blocks = text.split("\n```yaml\n").skip(1).map(|rest| rest.split_once("\n```").unwrap().0);
+        let blocks = blocks.map(|block| serde_yaml::from_str::<Value>(block).expect(block));
+        let is_cluster = |block: &Value| block.get("kind").is_none_or(|kind| kind == "PostgresCluster");
+        let specs: Vec<_> =
+            blocks.filter(is_cluster).filter_map(|block| block.get("spec").cloned()).collect();
+        assert!(!specs.is_empty(), "{page} shows no spec");
+        for (number, mut spec) in specs.into_iter().enumerate() {
+            let name = format!("{page}-{number}");
+            spec["storage"] = json!({"size": "1Gi"});
+            apply(&world, &name, spec).await.expect(&name);
+            world.wait_for_condition(&name, "SpecValid", "True", &[]).await;
+        }
     }
 }
