@@ -31,7 +31,7 @@ fn claim(uid: &str, adopt: bool) -> Claim {
     Claim { uid: uid.to_owned(), adopt, tenant: None }
 }
 
-fn role(uid: &str, adopt: bool, password: &str) -> RoleSpec {
+pub(crate) fn role(uid: &str, adopt: bool, password: &str) -> RoleSpec {
     let password = PasswordSpec { verifier: Verifier::new(password), generated: true };
     RoleSpec {
         claim: claim(uid, adopt),

@@ -1,17 +1,23 @@
-//! Tests the exact commands of `docs/migrate.md`, which move a database from plain PostgreSQL into a member.
+//! Tests the exact commands of `docs/migrate.md`, which move a database into a member: from plain
+//! PostgreSQL, from a server that has no superuser for its customer, and from another cluster.
+//!
+//! Only one major version is at hand here. The end-to-end scenario `migration` moves between versions.
 
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 
+use ha::Names;
+use postgres::databases::{RoleSpec, ensure_role};
 use postgres::passwords::{self, Account};
 
-use crate::common::{PgLab, PgMember, TIMEOUT, any_of, each_major};
+use crate::common::{COPY_TIMEOUT, PgLab, PgMember, TestQueries, any_of, each_major};
 use crate::stock::Stock;
 
 /// The test runs this page's `sh` blocks in order. The blocks expect connection strings in `$OLD` and `$NEW`.
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("migration/source.sql");
+const MANAGED: &str = include_str!("migration/managed.sql");
 
 /// Runs shell scripts against the old and the new server. Clients and servers have the same major version.
 struct MigrationShell {
@@ -22,6 +28,42 @@ struct MigrationShell {
 }
 
 impl MigrationShell {
+    /// Loads `sql` into the stock server, and opens a shell between that server and `new`.
+    async fn from_stock(old: &Stock, sql: &str, new: &PgMember) -> Self {
+        let directory = new.lab.path().join("client");
+        std::fs::create_dir(&directory).unwrap();
+        std::fs::write(directory.join("source.sql"), sql).unwrap();
+        let old = format!("host={} user=postgres", old.socket().display());
+        let shell = Self { lab: new.lab.clone(), directory, old, new: as_superuser(new) };
+        shell
+            .run("PGOPTIONS='-c client_min_messages=error' psql -Xqv ON_ERROR_STOP=1 -f source.sql \"$OLD\"")
+            .await;
+        shell
+    }
+
+    /// Runs the blocks of the page whose text contains `words`, and returns their output.
+    async fn follow(&self, words: &str) -> String {
+        let mut output = String::new();
+        let blocks: Vec<_> = commands(PAGE).filter(|block| block.contains(words)).collect();
+        assert!(!blocks.is_empty(), "the page has no block with {words}");
+        for block in blocks {
+            output += &self.run(block).await;
+        }
+        output
+    }
+
+    async fn compare_databases(&self) {
+        let dump = |server| format!("pg_dump --create --no-tablespaces \"${server} dbname=shop\"");
+        let (theirs, ours) = (self.dump(&dump("OLD")).await, self.dump(&dump("NEW")).await);
+        let first = theirs.iter().zip(&ours).find(|(theirs, ours)| theirs != ours);
+        assert!(
+            theirs == ours,
+            "{} lines became {}; the first that differ: {first:?}",
+            theirs.len(),
+            ours.len()
+        );
+    }
+
     /// Runs a script and returns its output. The script must succeed without warnings.
     async fn run(&self, script: &str) -> String {
         let programs = self.lab.binaries.program("psql");
@@ -32,10 +74,11 @@ impl MigrationShell {
             .env("PATH", format!("{}:/usr/bin:/bin", programs.parent().unwrap().display()))
             .env("OLD", &self.old)
             .env("NEW", &self.new)
+            .envs([("DB", "shop"), ("OWNER", "shop")])
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
-        let output = tokio::time::timeout(TIMEOUT, run).await.expect("ends in time").unwrap();
+        let output = tokio::time::timeout(COPY_TIMEOUT, run).await.expect("ends in time").unwrap();
         let complaints = String::from_utf8(output.stderr).unwrap();
         assert!(
             output.status.success() && complaints.is_empty(),
@@ -56,45 +99,97 @@ fn commands(page: &str) -> impl Iterator<Item = &str> {
     page.split("\n```sh\n").skip(1).map(|rest| rest.split_once("\n```").unwrap().0)
 }
 
-each_major!(a_database_of_a_stock_server_moves_in_without_an_error, async |lab| {
+/// Each cluster has other passwords in its Secrets.
+fn password(member: &PgMember, role: &str) -> String {
+    format!("{role}-{}", member.layout.port())
+}
+
+fn login(member: &PgMember, role: &str, password: &str) -> String {
+    format!("host=127.0.0.1 port={} sslmode=require user={role} password='{password}'", member.layout.port())
+}
+
+fn as_superuser(member: &PgMember) -> String {
+    login(member, "postgres", &password(member, "postgres"))
+}
+
+/// The leader of a new cluster whose database and owner are `shop`. It has no standby.
+async fn new_cluster(lab: &Arc<PgLab>, number: u64) -> PgMember {
+    let mut member = PgMember::primary(lab, number).await;
+    member.set_names(Names::Alone).await;
+    member.create_application("shop", &password(&member, "shop")).await;
+    let session = member.session().await;
+    passwords::apply(&session, Account::Superuser, &password(&member, "postgres")).await.unwrap();
+    member
+}
+
+/// Fails unless the application finds its data with the password of the cluster's Secret.
+async fn expect_application(shell: &MigrationShell, member: &PgMember) {
+    let words = "SELECT count(*) FROM catalogue.articles WHERE to_tsvector(body) @@ to_tsquery('run')";
+    let login = login(member, "shop", &password(member, "shop"));
+    assert_eq!(shell.run(&format!("psql -XAtc \"{words}\" \"{login} dbname=shop\"")).await, "100\n");
+}
+
+/// The roles that are not PostgreSQL's or the agent's, as a dump shows them. The owner has another password.
+async fn users_roles(shell: &MigrationShell, server: &str) -> Vec<String> {
+    let mut lines = shell.dump(&format!("pg_dumpall --roles-only -d \"${server}\"")).await;
+    let own = ["matriarch_", "ROLE postgres", "ALTER ROLE shop WITH"];
+    lines.retain(|line| line.ends_with(';') && !own.iter().any(|words| line.contains(words)));
+    lines.retain(|line| !line.contains("ROLE m_"));
+    assert!(lines.iter().any(|line| line.starts_with("GRANT readers TO alice")), "{lines:?}");
+    lines
+}
+
+/// The roles that the agent has made, with their passwords and comments.
+const OWN_ROLES: &str = "SELECT string_agg(concat_ws(' ', rolname, rolpassword, \
+     shobj_description(oid, 'pg_authid')), ', ' ORDER BY rolname) \
+     FROM pg_authid WHERE rolname ~ '^(postgres|shop|matriarch_.*|m_.*)$'";
+
+each_major!(a_database_moves_in_from_a_stock_server_and_on_to_another_cluster, async |lab| {
     lab.make_locale("en_US").await;
     let old = Stock::start(&lab, &["--locale=en_US.utf8"]).await;
-    let mut new = PgMember::primary(&lab, 1).await;
-    let standby = PgMember::standby_of(&mut new, 2).await;
-    new.set_names(any_of(&[&standby])).await;
-    new.create_application("shop", "its new password").await;
-    passwords::apply(&new.session().await, Account::Superuser, "secret").await.unwrap();
+    let mut first = new_cluster(&lab, 1).await;
+    let standby = PgMember::standby_of(&mut first, 2).await;
+    first.set_names(any_of(&[&standby])).await;
+    let shell = MigrationShell::from_stock(&old, SOURCE, &first).await;
+    assert_eq!(shell.follow("").await, "watcher\n", "only this role has no password");
+    shell.compare_databases().await;
+    assert_eq!(users_roles(&shell, "OLD").await, users_roles(&shell, "NEW").await);
+    expect_application(&shell, &first).await;
 
-    let directory = lab.path().join("client");
-    std::fs::create_dir(&directory).unwrap();
-    std::fs::write(directory.join("source.sql"), SOURCE).unwrap();
-    let address = format!("host=127.0.0.1 port={} sslmode=require", new.layout.port());
-    let client = MigrationShell {
-        lab: lab.clone(),
-        directory,
-        old: format!("host={} user=postgres", old.socket().display()),
-        new: format!("{address} user=postgres password=secret"),
-    };
-    client
-        .run("PGOPTIONS='-c client_min_messages=error' psql -Xqv ON_ERROR_STOP=1 -f source.sql \"$OLD\"")
-        .await;
+    let resource =
+        RoleSpec { name: "mover".to_owned(), ..crate::databases::role("r", true, "of its Secret") };
+    ensure_role(&first.session().await, &resource).await.unwrap();
+    let second = new_cluster(&lab, 3).await;
+    let session = second.session().await;
+    let own_roles: String = session.get(OWN_ROLES).await;
+    let shell = MigrationShell { old: as_superuser(&first), new: as_superuser(&second), ..shell };
+    shell.follow("$OLD").await;
+    shell.follow("$OLD").await;
+    shell.compare_databases().await;
+    assert_eq!(users_roles(&shell, "OLD").await, users_roles(&shell, "NEW").await);
+    assert_eq!(session.get::<String>(OWN_ROLES).await, own_roles);
+    expect_application(&shell, &second).await;
+    ensure_role(&session, &resource).await.unwrap();
+    second.login("mover", "postgres", Some("of its Secret")).await.unwrap();
+});
 
-    for command in commands(PAGE) {
-        client.run(command).await;
-    }
+each_major!(a_database_moves_in_without_a_superuser_on_the_old_server, async |lab| {
+    lab.make_locale("en_US").await;
+    let old = Stock::start(&lab, &["--locale=en_US.utf8"]).await;
+    let new = new_cluster(&lab, 1).await;
+    let session = new.session().await;
+    let own_roles: String = session.get(OWN_ROLES).await;
+    let shell = MigrationShell::from_stock(&old, &format!("{SOURCE}{MANAGED}"), &new).await;
+    assert_eq!(shell.run("psql -XAtc 'SHOW is_superuser' \"$OLD\"").await, "off\n");
+    shell.follow("$OLD").await;
+    session.sql("ALTER ROLE alice PASSWORD 'set in the cluster'").await;
+    shell.follow("old-roles.sql").await;
+    shell.compare_databases().await;
 
-    let dump = |server| format!("pg_dump --create --no-tablespaces \"${server} dbname=shop\"");
-    let (theirs, ours) = (client.dump(&dump("OLD")).await, client.dump(&dump("NEW")).await);
-    let first = theirs.iter().zip(&ours).find(|(theirs, ours)| theirs != ours);
-    assert!(theirs == ours, "{} lines became {}; the first that differ: {first:?}", theirs.len(), ours.len());
-
-    let roles = client.dump("pg_dumpall --roles-only -d \"$NEW\"").await;
-    for line in client.dump("cat roles.sql").await {
-        assert!(roles.contains(&line), "{line}");
-    }
-
-    let words = "SELECT count(*) FROM catalogue.articles WHERE to_tsvector(body) @@ to_tsquery('run')";
-    let search =
-        format!("psql -XAtc \"{words}\" \"{address} user=shop password='its new password' dbname=shop\"");
-    assert_eq!(client.run(&search).await, "100\n");
+    assert_eq!(shell.follow("rolpassword").await, "Bob Jr.\ndeputy\nprovider\nwatcher\n");
+    new.login("alice", "shop", Some("set in the cluster")).await.unwrap();
+    assert!(session.get::<bool>("SELECT pg_has_role('Bob Jr.', 'readers', 'USAGE')").await);
+    assert!(!session.get::<bool>("SELECT pg_has_role('deputy', 'postgres', 'MEMBER')").await);
+    assert_eq!(session.get::<String>(OWN_ROLES).await, own_roles);
+    expect_application(&shell, &new).await;
 });
