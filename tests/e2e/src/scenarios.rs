@@ -23,6 +23,7 @@ mod namespaces;
 mod objects;
 mod outdated;
 mod parameters;
+mod passwords;
 mod pools;
 mod proxy;
 mod quiet;
@@ -256,8 +257,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::spare_leader(world)),
     scenario!(long "backup-forced", "restored after the cluster was created again and promoted by force", rig: true,
         |world| backup::continue_archive(world)),
-    scenario!(long "migration", "a database of PostgreSQL 15 moves in by the commands of the manual", rig: true,
-        |world| migration::from_15(world)),
+    scenario!(long "migration", "a database moves from PostgreSQL 15 into a cluster of 17, and on to 18, by the commands of the manual", rig: true,
+        |world| migration::follow_manual(world)),
+    scenario!(long "passwords-manual", "the manual's commands reach the leader as superuser, and change a password", rig: true,
+        |world| passwords::follow_manual(world)),
     scenario!(long "elector", "the elector as a sidecar: deleted, killed, cut off, without an API server, rolled", rig: true,
         |world| elector::sidecar(world)),
 ];

@@ -47,6 +47,11 @@ impl ManualWalkthrough {
 
     /// Runs the first unread block that contains `words`, with kubectl in `namespace`. Returns its output.
     pub(crate) async fn run(&mut self, namespace: &str, words: &str) -> Result<String> {
+        self.run_after("", namespace, words).await
+    }
+
+    /// Like [`Self::run`], after the shell commands `first`. They do what the page's text asks of the reader.
+    pub(crate) async fn run_after(&mut self, first: &str, namespace: &str, words: &str) -> Result<String> {
         let block = self.take_block(words)?;
         // With a wrong JSONPath, kubectl succeeds but prints nothing. grep turns that into a failure.
         let kubectl = format!(
@@ -54,7 +59,7 @@ impl ManualWalkthrough {
             COMMAND_TIMEOUT.as_secs()
         );
         let mut shell = tokio::process::Command::new("bash");
-        shell.args(["-euo", "pipefail", "-c", &format!("{}\n{kubectl}\n{block}", self.environment)]);
+        shell.args(["-euo", "pipefail", "-c", &format!("{}\n{kubectl}\n{first}\n{block}", self.environment)]);
         let output = shell
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(&self.directory)

@@ -38,8 +38,8 @@ pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
     let data = [("username", SUPERUSER.to_owned()), ("user", SUPERUSER.to_owned()), ("password", password)];
     let mut secret = opaque(cluster, names::superuser_secret(&cluster.name), there, bytes(data));
     let description = format!(
-        "For logins as superuser over the network, which spec.postgres.superuserLogin: network allows. Inside a member's pod no password is needed: kubectl exec -it {} -c {} -- psql -U {SUPERUSER}",
-        names::pod(&cluster.name, 0),
+        "For logins as superuser over the network, which spec.postgres.superuserLogin: network allows. Inside the leader's pod no password is needed: kubectl exec -it \"$(kubectl get postgrescluster {} -o jsonpath='{{.status.master}}')\" -c {} -- psql -U {SUPERUSER}",
+        cluster.name,
         names::CONTAINER
     );
     secret.metadata.annotations.get_or_insert_default().insert(DESCRIPTION.to_owned(), description);
