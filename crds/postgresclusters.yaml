@@ -110,11 +110,12 @@ spec:
                               pattern: ^[a-z0-9][a-z0-9-]*$
                               type: string
                             credentialsSecret:
+                              default: ''
                               description: |-
                                 Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
                                 needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
+                                Required unless `identity` is set.
                               maxLength: 253
-                              minLength: 1
                               type: string
                             endpoint:
                               default: blob.core.windows.net
@@ -123,22 +124,38 @@ spec:
                               minLength: 1
                               type: string
                               x-kubernetes-validations:
-                              - message: 'backup.repositories.azure.endpoint: write the host without https://, such as blob.core.windows.net'
+                              - message: 'backup.repositories.azure.endpoint: write the host without https:// and slashes, such as blob.core.windows.net; for http://, add plainHttp: true'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
+                            identity:
+                              description: 'How members get a token for Azure: `nodeIdentity`.'
+                              enum:
+                              - nodeIdentity
+                              type: string
                             pathStyle:
                               description: Puts the account name into the path of each request, not into the host name. Needed for emulators.
+                              type: boolean
+                            plainHttp:
+                              description: |-
+                                Connects to `endpoint` without TLS. The backups are still encrypted, but others on the network can
+                                read and change the requests.
                               type: boolean
                             prefix:
                               description: Directory within the bucket or container. Defaults to the root.
                               maxLength: 512
                               minLength: 1
-                              pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
                               type: string
+                              x-kubernetes-validations:
+                              - message: 'backup.repositories: write prefix without a slash at either end, and only with letters, digits and ._-, such as shop/pg'
+                                rule: self.matches('^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$')
                           required:
                           - account
                           - container
-                          - credentialsSecret
                           type: object
+                          x-kubernetes-validations:
+                          - message: 'backup.repositories.azure: write either credentialsSecret or identity: nodeIdentity'
+                            rule: (self.credentialsSecret != '') != has(self.identity)
+                          - message: 'backup.repositories.azure: plainHttp would show the token of the identity to the network; remove one of them'
+                            rule: '!has(self.identity) || !has(self.plainHttp) || !self.plainHttp'
                         encryptionSecret:
                           description: |-
                             Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. When
@@ -164,11 +181,12 @@ spec:
                               minLength: 1
                               type: string
                             credentialsSecret:
+                              default: ''
                               description: |-
                                 Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
                                 needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
+                                Required unless `identity` is set.
                               maxLength: 253
-                              minLength: 1
                               type: string
                             endpoint:
                               default: storage.googleapis.com
@@ -177,18 +195,34 @@ spec:
                               minLength: 1
                               type: string
                               x-kubernetes-validations:
-                              - message: 'backup.repositories.gcs.endpoint: write the host without https://, such as storage.googleapis.com'
+                              - message: 'backup.repositories.gcs.endpoint: write the host without https:// and slashes, such as storage.googleapis.com; for http://, add plainHttp: true'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
+                            identity:
+                              description: 'How members get a token for Google Cloud Storage: `workloadIdentity`.'
+                              enum:
+                              - workloadIdentity
+                              type: string
+                            plainHttp:
+                              description: |-
+                                Connects to `endpoint` without TLS. The backups are still encrypted, but others on the network can
+                                read and change the requests.
+                              type: boolean
                             prefix:
                               description: Directory within the bucket or container. Defaults to the root.
                               maxLength: 512
                               minLength: 1
-                              pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
                               type: string
+                              x-kubernetes-validations:
+                              - message: 'backup.repositories: write prefix without a slash at either end, and only with letters, digits and ._-, such as shop/pg'
+                                rule: self.matches('^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$')
                           required:
                           - bucket
-                          - credentialsSecret
                           type: object
+                          x-kubernetes-validations:
+                          - message: 'backup.repositories.gcs: write either credentialsSecret or identity: workloadIdentity'
+                            rule: (self.credentialsSecret != '') != has(self.identity)
+                          - message: 'backup.repositories.gcs: plainHttp would show the token of the identity to the network; remove one of them'
+                            rule: '!has(self.identity) || !has(self.plainHttp) || !self.plainHttp'
                         name:
                           description: The name by which the rest of the spec refers to this repository.
                           maxLength: 63
@@ -224,8 +258,10 @@ spec:
                               description: Name of the bucket, which must exist.
                               maxLength: 255
                               minLength: 1
-                              pattern: ^[A-Za-z0-9][A-Za-z0-9._-]*$
                               type: string
+                              x-kubernetes-validations:
+                              - message: 'backup.repositories.s3.bucket: write only the name, such as backups, without s3://; a directory goes into prefix'
+                                rule: self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')
                             caSecret:
                               description: |-
                                 Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
@@ -234,31 +270,47 @@ spec:
                               minLength: 1
                               type: string
                             credentialsSecret:
+                              default: ''
                               description: |-
                                 Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
                                 needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
+                                Required unless `identity` is set.
                               maxLength: 253
-                              minLength: 1
                               type: string
                             endpoint:
-                              description: Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. Uses HTTPS.
+                              description: |-
+                                Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. Uses HTTPS,
+                                unless `plainHttp` is set.
                               maxLength: 253
                               minLength: 1
                               type: string
                               x-kubernetes-validations:
-                              - message: 'backup.repositories.s3.endpoint: write the host without https://, such as s3.eu-central-1.amazonaws.com'
+                              - message: 'backup.repositories.s3.endpoint: write the host without https:// and slashes, such as s3.eu-central-1.amazonaws.com; for http://, add plainHttp: true'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
+                            identity:
+                              description: 'How members get temporary keys for S3: `webIdentity` or `podIdentity`.'
+                              enum:
+                              - webIdentity
+                              - podIdentity
+                              type: string
                             pathStyle:
                               description: |-
                                 Puts the bucket name into the path of each request, not into the host name. Most stores other than AWS
-                                need this option.
+                                need this option, and so does a bucket with dots in its name.
+                              type: boolean
+                            plainHttp:
+                              description: |-
+                                Connects to `endpoint` without TLS. The backups are still encrypted, but others on the network can
+                                read and change the requests.
                               type: boolean
                             prefix:
                               description: Directory within the bucket or container. Defaults to the root.
                               maxLength: 512
                               minLength: 1
-                              pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
                               type: string
+                              x-kubernetes-validations:
+                              - message: 'backup.repositories: write prefix without a slash at either end, and only with letters, digits and ._-, such as shop/pg'
+                                rule: self.matches('^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$')
                             region:
                               default: us-east-1
                               description: Region of the bucket.
@@ -266,11 +318,25 @@ spec:
                               minLength: 1
                               pattern: ^[A-Za-z0-9-]+$
                               type: string
+                            stsEndpoint:
+                              description: |-
+                                Host of the service that exchanges the token of `identity: webIdentity` for temporary keys, such as
+                                `sts.eu-central-1.amazonaws.com`. Always uses HTTPS.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                              x-kubernetes-validations:
+                              - message: 'backup.repositories.s3.stsEndpoint: write the host without https:// and slashes, such as sts.eu-central-1.amazonaws.com'
+                                rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                           required:
                           - bucket
-                          - credentialsSecret
                           - endpoint
                           type: object
+                          x-kubernetes-validations:
+                          - message: 'backup.repositories.s3: write either credentialsSecret, or identity: webIdentity or podIdentity'
+                            rule: (self.credentialsSecret != '') != has(self.identity)
+                          - message: 'backup.repositories.s3: identity: webIdentity and stsEndpoint need each other; write for example stsEndpoint: sts.eu-central-1.amazonaws.com'
+                            rule: has(self.stsEndpoint) == (has(self.identity) && self.identity == 'webIdentity')
                         volume:
                           description: |-
                             A volume in this Kubernetes cluster, for installations without an object store. If the volume's disk
@@ -331,6 +397,21 @@ spec:
                         maxLength: 63
                         minLength: 1
                         type: string
+                      serviceAccount:
+                        description: |-
+                          The ServiceAccount of the temporary cluster, `<cluster>-drill-member`. Defaults to
+                          `spec.serviceAccount`. A drill only reads the repository.
+                        properties:
+                          annotations:
+                            additionalProperties:
+                              maxLength: 1024
+                              type: string
+                            description: |-
+                              Annotations of the ServiceAccount, such as `eks.amazonaws.com/role-arn` or
+                              `iam.gke.io/gcp-service-account`.
+                            maxProperties: 64
+                            type: object
+                        type: object
                       sql:
                         description: |-
                           Queries that must return true in the restored database, such as `select count(*) > 0 from orders`.
@@ -549,11 +630,15 @@ spec:
                           dropped on purpose in the original. The application's Secret does not work then.
                         type: boolean
                       backup:
-                        description: The backup to start from, such as `20261224-150150F`. Defaults to the last backup before the target.
+                        description: |-
+                          The backup to start from: the name of a PostgresBackup in this namespace, or a name in the repository
+                          such as `20261224-150150F`. Defaults to the last backup before the target.
                         maxLength: 63
                         minLength: 1
-                        pattern: ^[0-9]{8}-[0-9]{6}F(_[0-9]{8}-[0-9]{6}[DI])?$
                         type: string
+                        x-kubernetes-validations:
+                        - message: 'bootstrap.restore.backup: write the name of a PostgresBackup, or its status.backup.name, such as 20261224-150150F'
+                          rule: self.matches('^([0-9]{8}-[0-9]{6}F(_[0-9]{8}-[0-9]{6}[DI])?|[a-z0-9]([-.a-z0-9]*[a-z0-9])?)$')
                       checks:
                         description: |-
                           Queries that must succeed before clients can connect, such as `select count(*) > 0 from orders`. Each
@@ -611,9 +696,14 @@ spec:
                             minLength: 1
                             type: string
                           time:
-                            description: Keeps the commits up to this time. Must include a time zone, as in `2026-12-24T15:30:00Z`.
-                            format: date-time
+                            description: |-
+                              Keeps the commits up to this time. Must include a time zone, as in `2026-12-24T15:30:00Z` or, as psql
+                              prints it, `2026-12-24 16:30:00.123456+01`.
+                            maxLength: 64
                             type: string
+                            x-kubernetes-validations:
+                            - message: 'bootstrap.restore.target.time: write a date, a time with seconds and the offset from UTC, such as 2026-12-24 16:30:00+01 or 2026-12-24T15:30:00Z'
+                              rule: self.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ]([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]([.,][0-9]{1,9})?([Zz]|[-+]([01][0-9]|2[0-3])(:?[0-5][0-9])?)$') && timestamp(self.substring(0, 10) + 'T00:00:00Z') < timestamp('9999-01-01T00:00:00Z')
                           timeline:
                             description: |-
                               The timeline to follow. Defaults to the timeline on which the source cluster continued. Choose an
@@ -2929,6 +3019,21 @@ spec:
                     maximum: 4294967294.0
                     minimum: 1.0
                     type: integer
+                type: object
+              serviceAccount:
+                description: |-
+                  The members' ServiceAccount, `<cluster>-member`. Changing an annotation that begins with
+                  `eks.amazonaws.com/` replaces all pods, because EKS reads these only when a pod is created.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                    description: |-
+                      Annotations of the ServiceAccount, such as `eks.amazonaws.com/role-arn` or
+                      `iam.gke.io/gcp-service-account`.
+                    maxProperties: 64
+                    type: object
                 type: object
               services:
                 default:

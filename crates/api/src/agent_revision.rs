@@ -121,6 +121,10 @@ capabilities! {
         ["bootstrap.init.localeProvider", "bootstrap.init.icuLocale", "bootstrap.init.builtinLocale"];
     ArchiveChecks: 2, Awaited, "find gaps, foreign files and a backlog in the WAL archive", [];
     VolumePrefix: 2, Reported, "use a directory on a backup volume", ["backup.repositories.volume.prefix"];
+    StoreIdentity: 2, Replaced, "log in to a store without keys",
+        ["backup.repositories.s3.identity", "backup.repositories.s3.stsEndpoint", "backup.repositories.azure.identity", "backup.repositories.gcs.identity"];
+    PlainHttp: 2, Reported, "reach a store without TLS",
+        ["backup.repositories.s3.plainHttp", "backup.repositories.azure.plainHttp", "backup.repositories.gcs.plainHttp"];
     WalSwitch: 2, Awaited, "tell a restore how far the cluster has written", [];
     ObjectNamespaces: 2, Awaited, "store which namespace a role or database belongs to", [];
     Assignments: 2, Reported, "assign a role or database to a namespace", ["databaseAssignments"];

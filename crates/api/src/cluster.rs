@@ -22,6 +22,7 @@ mod restore;
 mod restore_drill;
 mod restore_status;
 mod scheduling;
+mod service_account;
 mod services;
 pub mod status;
 mod storage;
@@ -30,7 +31,9 @@ mod update;
 
 pub use backup::{Backup, BackupSource, BackupType, Repository, Retention, Schedule};
 pub use backup_status::{ArchiveGap, BackupStatus, GapCause, LastBackup, RepositoryStatus};
-pub use backup_store::{Azure, Gcs, S3, Store, StoreAccess, Volume, keys as backup_keys};
+pub use backup_store::{
+    Azure, AzureIdentity, Gcs, GcsIdentity, S3, S3Identity, Store, StoreAccess, Volume, keys as backup_keys,
+};
 pub use bootstrap::{Bootstrap, Init, LocaleProvider, ObjectKey, SqlFile};
 pub use codes::{FailoverCode, ProblemCode, RefusalCode};
 pub use durability::{Durability, DurabilityMode, Failover, WhenShort};
@@ -42,6 +45,7 @@ pub use restore::{Restore, RestoreTarget};
 pub use restore_drill::{LastDrill, Obstacle, RestoreDrill, RestoreDrillStatus, RunningDrill};
 pub use restore_status::{RestoreEnd, Restored, WalSwitch};
 pub use scheduling::{Resources, Scheduling, SecurityContext};
+pub use service_account::MemberAccount;
 pub use services::{IpFamilyPolicy, ReadService, ServiceType, Services, WriteService};
 pub use status::{FixedField, Pinned, PostgresClusterStatus};
 pub use storage::Storage;
@@ -176,6 +180,11 @@ pub struct PostgresClusterSpec {
     /// User and group of the members' processes. Write `{}` if the platform assigns the IDs itself.
     #[serde(default)]
     pub security_context: SecurityContext,
+
+    /// The members' ServiceAccount, `<cluster>-member`. Changing an annotation that begins with
+    /// `eks.amazonaws.com/` replaces all pods, because EKS reads these only when a pod is created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_account: Option<MemberAccount>,
 
     /// The Services that route to the primary and to the standbys.
     #[serde(default)]

@@ -34,6 +34,25 @@ pub(crate) fn string_map(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
+/// A time with a zone, in the form of RFC 3339 or of psql. The format `date-time` would refuse the second.
+/// The rule admits nothing that the operator cannot parse: `timestamp` fails for a day that does not exist.
+pub(crate) fn target_time(_: &mut SchemaGenerator) -> Schema {
+    const HOUR: &str = "([01][0-9]|2[0-3])";
+    const SIXTY: &str = "[0-5][0-9]";
+    let form = format!(
+        "^[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}[Tt ]{HOUR}:{SIXTY}:{SIXTY}([.,][0-9]{{1,9}})?([Zz]|[-+]{HOUR}(:?{SIXTY})?)$"
+    );
+    let has_day = "timestamp(self.substring(0, 10) + 'T00:00:00Z') < timestamp('9999-01-01T00:00:00Z')";
+    json_schema!({
+        "type": "string",
+        "maxLength": 64,
+        "x-kubernetes-validations": [{
+            "rule": format!("self.matches('{form}') && {has_day}"),
+            "message": "bootstrap.restore.target.time: write a date, a time with seconds and the offset from UTC, such as 2026-12-24 16:30:00+01 or 2026-12-24T15:30:00Z",
+        }],
+    })
+}
+
 /// A quantity such as `500m` or `1.5Gi`.
 const QUANTITY: &str = r"^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$";
 

@@ -14,7 +14,13 @@ use serde_json::{Value, json};
 const RELEASES: [(&str, AgentRevision); 2] = [("v1", AgentRevision(0)), ("v2", AgentRevision(1))];
 
 /// Fields that are newer than the first release, and that only the operator acts on.
-const OF_THE_OPERATOR: &[&str] = &["networkPolicy", "update", "postgres.superuserLogin: network"];
+const OF_THE_OPERATOR: &[&str] = &[
+    "networkPolicy",
+    "update",
+    "postgres.superuserLogin: network",
+    "serviceAccount",
+    "backup.restoreDrill.serviceAccount",
+];
 
 /// All fields of the spec in a definition, and each value of an enumeration as `field: value`.
 fn spec_fields(definition: &Value) -> BTreeSet<String> {

@@ -28,6 +28,20 @@ const SHOWN_TO_BE_WIDER: [&str; 11] = [
     "!has(self.pools) || self.pools.all(pool, !has(pool.storage) || !isQuantity(pool.storage.size) || !isQuantity(self.storage.size) || !quantity(pool.storage.size).isLessThan(quantity(self.storage.size)))",
 ];
 
+/// The same for the fields of stores and restore targets.
+const WIDER_FOR_STORES: [&str; 7] = [
+    // These replace patterns, to give better error messages. The third also takes names of objects.
+    "self.matches('^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$')",
+    "self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')",
+    "self.matches('^([0-9]{8}-[0-9]{6}F(_[0-9]{8}-[0-9]{6}[DI])?|[a-z0-9]([-.a-z0-9]*[a-z0-9])?)$')",
+    // Replaces the format `date-time`, and takes every past time that a released operator could parse.
+    "self.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ]([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]([.,][0-9]{1,9})?([Zz]|[-+]([01][0-9]|2[0-3])(:?[0-5][0-9])?)$') && timestamp(self.substring(0, 10) + 'T00:00:00Z') < timestamp('9999-01-01T00:00:00Z')",
+    // A released store has a `credentialsSecret` that is not empty, and none of the other fields.
+    "(self.credentialsSecret != '') != has(self.identity)",
+    "has(self.stsEndpoint) == (has(self.identity) && self.identity == 'webIdentity')",
+    "!has(self.identity) || !has(self.plainHttp) || !self.plainHttp",
+];
+
 /// Upper limits, which may be raised.
 const MOST: [&str; 4] = ["maximum", "maxLength", "maxItems", "maxProperties"];
 /// Lower limits, which may be lowered.
@@ -87,8 +101,11 @@ fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
         differs(what);
     }
     let limit = |schema: &Value, what: &str, none: f64| schema[what].as_f64().unwrap_or(none);
+    // The longest time that the operator can parse has nanoseconds and an offset.
+    let implied = if released["format"] == "date-time" { 35.0 } else { f64::INFINITY };
     for what in MOST {
-        if limit(today, what, f64::INFINITY) < limit(released, what, f64::INFINITY) {
+        let implied = if what == "maxLength" { implied } else { f64::INFINITY };
+        if limit(today, what, f64::INFINITY) < limit(released, what, implied) {
             differs(what);
         }
     }
@@ -108,7 +125,9 @@ fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
     }
     let before = items(released, "x-kubernetes-validations");
     for rule in items(today, "x-kubernetes-validations").iter().map(|rule| &rule["rule"]) {
-        let reviewed = rule.as_str().is_some_and(|rule| SHOWN_TO_BE_WIDER.contains(&rule));
+        let reviewed = rule
+            .as_str()
+            .is_some_and(|rule| SHOWN_TO_BE_WIDER.contains(&rule) || WIDER_FOR_STORES.contains(&rule));
         if !reviewed && before.iter().all(|known| known["rule"] != *rule) {
             found.push(format!("{path}: a new rule may refuse what was taken: {rule}"));
         }

@@ -13,7 +13,7 @@ use crate::remote::Remote;
 /// A stanza is pgBackRest's term for a database cluster. All clusters can use the same stanza name, because
 /// each cluster has its own repository path.
 pub(crate) const STANZA: &str = "postgres";
-/// The file that holds [`Gcs::key`], in the same directory as the configuration.
+/// The file that holds [`GcsLogin::Key`], in the same directory as the configuration.
 pub(crate) const GCS_KEY_FILE: &str = "gcs-key.json";
 /// The number of full backups to retain. It is so large that pgBackRest never removes a backup by itself. The
 /// option cannot simply be omitted, because pgBackRest would then warn.
@@ -29,6 +29,8 @@ pub struct RepositoryConfig {
     pub passphrase: Secret,
     /// The store's CA certificates (PEM). If `None`, the public CAs are trusted.
     pub authority: Option<String>,
+    /// Whether an object store is reached without TLS.
+    pub plain_http: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,8 +51,52 @@ pub struct S3 {
     pub region: String,
     /// Whether the bucket's name goes in the URL's path instead of in the host name.
     pub path_style: bool,
-    pub key: Secret,
-    pub key_secret: Secret,
+    pub login: S3Login,
+}
+
+/// With an identity, pgBackRest reads the token's file whenever it needs new keys, so the token may rotate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum S3Login {
+    Keys {
+        key: Secret,
+        key_secret: Secret,
+    },
+    /// The host `sts_endpoint` exchanges the token for temporary keys of `role`.
+    WebIdentity {
+        role: String,
+        token_file: String,
+        sts_endpoint: String,
+    },
+    /// The agent of EKS Pod Identity at `url` exchanges the token for temporary keys.
+    PodIdentity {
+        url: String,
+        token_file: String,
+    },
+}
+
+/// The environment variables in which EKS describes an identity to a pod, and pgBackRest expects it.
+pub mod aws_variables {
+    pub const ROLE: &str = "AWS_ROLE_ARN";
+    pub const WEB_TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+    pub const POD_URL: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+    pub const POD_TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+}
+
+impl Store {
+    /// What pgBackRest takes only from its environment. None of it is secret (B9).
+    pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
+        use aws_variables::{POD_TOKEN_FILE, POD_URL, ROLE, WEB_TOKEN_FILE};
+        let Self::S3(s3) = self else { return Vec::new() };
+        match &s3.login {
+            S3Login::Keys { .. } => Vec::new(),
+            S3Login::WebIdentity { role, token_file, .. } => {
+                vec![(ROLE, role.clone()), (WEB_TOKEN_FILE, token_file.clone())]
+            }
+            S3Login::PodIdentity { url, token_file } => {
+                vec![(POD_URL, url.clone()), (POD_TOKEN_FILE, token_file.clone())]
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,15 +107,17 @@ pub struct Azure {
     pub endpoint: String,
     /// Whether the account's name goes in the URL's path instead of in the host name.
     pub path_style: bool,
-    pub key: AzureKey,
+    pub login: AzureLogin,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AzureKey {
+pub enum AzureLogin {
     /// The key of the whole account.
     Shared(Secret),
     /// A shared access signature.
     Signature(Secret),
+    /// The managed identity that Azure's metadata service has for this machine.
+    NodeIdentity,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,8 +125,15 @@ pub struct Gcs {
     pub bucket: String,
     /// The host of the store, with a port if it is not 443.
     pub endpoint: String,
+    pub login: GcsLogin,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GcsLogin {
     /// The key file (JSON) of a service account.
-    pub key: Secret,
+    Key(Secret),
+    /// The identity that Google's metadata server has for this pod.
+    WorkloadIdentity,
 }
 
 /// The PostgreSQL server that is backed up.
@@ -102,10 +157,10 @@ pub(crate) fn render(
     authorities: &Path,
     state: &Path,
 ) -> Result<String, Error> {
-    let RepositoryConfig { store, path, passphrase, authority: _ } = repository;
+    let RepositoryConfig { store, path, passphrase, authority: _, plain_http } = repository;
     let path_of = |path: &Path| path.to_string_lossy().into_owned();
     let mut out = IniFile("[global]\n".to_owned());
-    render_store(&mut out, store, state)?;
+    render_store(&mut out, store, *plain_http, state)?;
     out.line("repo1-path", path, "prefix")?;
     if !matches!(store, Store::Host(_)) {
         out.line("repo1-storage-ca-file", &path_of(authorities), "the path of the certificates")?;
@@ -153,53 +208,79 @@ pub(crate) fn render(
     Ok(out.0)
 }
 
-fn render_store(out: &mut IniFile, store: &Store, state: &Path) -> Result<(), Error> {
+fn render_store(out: &mut IniFile, store: &Store, plain_http: bool, state: &Path) -> Result<(), Error> {
     let style = |path_style| if path_style { "path" } else { "host" };
+    let url = |endpoint: &str| if plain_http { format!("http://{endpoint}") } else { endpoint.to_owned() };
     match store {
         Store::Host(remote) => {
             let options = remote.client_options(state, "repo1-host")?;
             options.iter().try_for_each(|(name, value)| out.line(name, value, "volume"))
         }
         Store::S3(s3) => {
+            // pgBackRest refuses this too, but advises renaming the bucket.
+            if s3.bucket.contains('.') && !s3.path_style {
+                return Err(Error::DottedBucket { bucket: s3.bucket.clone() });
+            }
             out.line("repo1-type", "s3", "the store")?;
             out.line("repo1-s3-bucket", &s3.bucket, "bucket")?;
-            out.line("repo1-s3-endpoint", &s3.endpoint, "endpoint")?;
+            out.line("repo1-s3-endpoint", &url(&s3.endpoint), "endpoint")?;
             out.line("repo1-s3-region", &s3.region, "region")?;
             out.line("repo1-s3-uri-style", style(s3.path_style), "pathStyle")?;
-            out.line("repo1-s3-key", &s3.key.0, "the access key in credentialsSecret")?;
-            out.line("repo1-s3-key-secret", &s3.key_secret.0, "the secret key in credentialsSecret")
+            render_s3_login(out, &s3.login)
         }
         Store::Azure(azure) => {
-            let (kind, key) = match &azure.key {
-                AzureKey::Shared(key) => ("shared", key),
-                AzureKey::Signature(signature) => ("sas", signature),
-            };
-            // Check the signature here, because pgBackRest's parse error would reveal part of it (B9).
-            if kind == "sas" && key.0.split('&').any(|pair| pair.matches('=').count() != 1) {
-                return Err(Error::Credentials {
-                    expected: "a shared access signature such as sv=…&sig=…"
-                });
-            }
             out.line("repo1-type", "azure", "the store")?;
             out.line("repo1-azure-account", &azure.account, "account")?;
             out.line("repo1-azure-container", &azure.container, "container")?;
-            out.line("repo1-azure-endpoint", &azure.endpoint, "endpoint")?;
+            out.line("repo1-azure-endpoint", &url(&azure.endpoint), "endpoint")?;
             out.line("repo1-azure-uri-style", style(azure.path_style), "pathStyle")?;
-            out.line("repo1-azure-key-type", kind, "the kind of key")?;
-            out.line("repo1-azure-key", &key.0, "the key in credentialsSecret")
+            render_azure_login(out, &azure.login)
         }
         Store::Gcs(gcs) => {
-            // Check the key file here, because pgBackRest's parse error would reveal part of it (B9).
-            let key: serde_json::Value = serde_json::from_str(&gcs.key.0).unwrap_or_default();
-            if !["client_email", "private_key", "token_uri"].iter().all(|field| key[field].is_string()) {
-                return Err(Error::Credentials { expected: "the JSON key file of a service account" });
-            }
             out.line("repo1-type", "gcs", "the store")?;
             out.line("repo1-gcs-bucket", &gcs.bucket, "bucket")?;
-            out.line("repo1-gcs-endpoint", &gcs.endpoint, "endpoint")?;
-            out.line("repo1-gcs-key", &state.join(GCS_KEY_FILE).to_string_lossy(), "the path of the key")
+            out.line("repo1-gcs-endpoint", &url(&gcs.endpoint), "endpoint")?;
+            render_gcs_login(out, &gcs.login, state)
         }
     }
+}
+
+fn render_s3_login(out: &mut IniFile, login: &S3Login) -> Result<(), Error> {
+    match login {
+        S3Login::Keys { key, key_secret } => {
+            out.line("repo1-s3-key", &key.0, "the access key in credentialsSecret")?;
+            out.line("repo1-s3-key-secret", &key_secret.0, "the secret key in credentialsSecret")
+        }
+        S3Login::WebIdentity { sts_endpoint, .. } => {
+            out.line("repo1-s3-key-type", "web-id", "identity")?;
+            out.line("repo1-s3-sts-host", sts_endpoint, "stsEndpoint")
+        }
+        S3Login::PodIdentity { .. } => out.line("repo1-s3-key-type", "pod-id", "identity"),
+    }
+}
+
+fn render_azure_login(out: &mut IniFile, login: &AzureLogin) -> Result<(), Error> {
+    let (kind, key) = match login {
+        AzureLogin::Shared(key) => ("shared", key),
+        AzureLogin::Signature(signature) => ("sas", signature),
+        AzureLogin::NodeIdentity => return out.line("repo1-azure-key-type", "auto", "identity"),
+    };
+    // Check the signature here, because pgBackRest's parse error would reveal part of it (B9).
+    if kind == "sas" && key.0.split('&').any(|pair| pair.matches('=').count() != 1) {
+        return Err(Error::Credentials { expected: "a shared access signature such as sv=…&sig=…" });
+    }
+    out.line("repo1-azure-key-type", kind, "the kind of key")?;
+    out.line("repo1-azure-key", &key.0, "the key in credentialsSecret")
+}
+
+fn render_gcs_login(out: &mut IniFile, login: &GcsLogin, state: &Path) -> Result<(), Error> {
+    let GcsLogin::Key(key) = login else { return out.line("repo1-gcs-key-type", "auto", "identity") };
+    // Check the key file here, because pgBackRest's parse error would reveal part of it (B9).
+    let key: serde_json::Value = serde_json::from_str(&key.0).unwrap_or_default();
+    if !["client_email", "private_key", "token_uri"].iter().all(|field| key[field].is_string()) {
+        return Err(Error::Credentials { expected: "the JSON key file of a service account" });
+    }
+    out.line("repo1-gcs-key", &state.join(GCS_KEY_FILE).to_string_lossy(), "the path of the key")
 }
 
 struct IniFile(String);
@@ -226,14 +307,14 @@ mod tests {
             endpoint: "s3.example".to_owned(),
             region: "eu".to_owned(),
             path_style: true,
-            key: Secret::new("key"),
-            key_secret: Secret::new("geheim"),
+            login: S3Login::Keys { key: Secret::new("key"), key_secret: Secret::new("geheim") },
         });
         RepositoryConfig {
             store,
             path: "/a/b".to_owned(),
             passphrase: Secret::new("losung"),
             authority: None,
+            plain_http: false,
         }
     }
 
@@ -255,21 +336,54 @@ mod tests {
     #[test]
     fn b9_malformed_credentials_are_refused_without_being_quoted() {
         let (name, key) = (|| "name".to_owned(), || Secret::new("geheim"));
-        let signature = AzureKey::Signature(key());
+        let signature = AzureLogin::Signature(key());
         for store in [
-            Store::Gcs(Gcs { bucket: name(), endpoint: name(), key: key() }),
+            Store::Gcs(Gcs { bucket: name(), endpoint: name(), login: GcsLogin::Key(key()) }),
             Store::Azure(Azure {
                 account: name(),
                 container: name(),
                 endpoint: name(),
                 path_style: false,
-                key: signature,
+                login: signature,
             }),
         ] {
-            let error =
-                render_store(&mut IniFile(String::new()), &store, Path::new("/")).unwrap_err().to_string();
+            let error = render_store(&mut IniFile(String::new()), &store, false, Path::new("/"))
+                .unwrap_err()
+                .to_string();
             assert!(error.starts_with("credentialsSecret") && !error.contains("geheim"), "{error}");
         }
+    }
+
+    /// pgBackRest asks fixed addresses for these two identities, so no test runs it with them.
+    #[test]
+    fn the_identities_of_azure_and_gcs_are_rendered_without_keys() {
+        let name = || "name".to_owned();
+        let rendered = |store: Store| {
+            let mut out = IniFile(String::new());
+            render_store(&mut out, &store, false, Path::new("/")).unwrap();
+            assert_eq!(store.environment(), []);
+            out.0
+        };
+        let gcs = Gcs { bucket: name(), endpoint: name(), login: GcsLogin::WorkloadIdentity };
+        assert_eq!(
+            rendered(Store::Gcs(gcs)),
+            "repo1-type=gcs\nrepo1-gcs-bucket=name\nrepo1-gcs-endpoint=name\nrepo1-gcs-key-type=auto\n"
+        );
+        let login = AzureLogin::NodeIdentity;
+        let azure = Azure { account: name(), container: name(), endpoint: name(), path_style: false, login };
+        let text = rendered(Store::Azure(azure));
+        assert!(text.ends_with("\nrepo1-azure-uri-style=host\nrepo1-azure-key-type=auto\n"), "{text}");
+    }
+
+    #[test]
+    fn a_bucket_with_dots_needs_the_path_style() {
+        let Store::S3(s3) = repository("my.backups").store else { panic!("it is S3") };
+        let rendered = |path_style| {
+            let store = Store::S3(S3 { path_style, ..s3.clone() });
+            render_store(&mut IniFile(String::new()), &store, false, Path::new("/"))
+        };
+        rendered(true).unwrap();
+        assert!(rendered(false).unwrap_err().to_string().ends_with("add pathStyle: true"));
     }
 
     #[test]

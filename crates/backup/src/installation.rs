@@ -15,7 +15,7 @@ use crate::remote::RemoteIdentity;
 const PROGRAM: &str = "pgbackrest";
 const PUBLIC_AUTHORITIES: &str = "ca-certificates.crt";
 
-/// The complete environment of pgBackRest. The container's variables are not passed on, because `LD_PRELOAD`
+/// The environment that pgBackRest always gets. The container's variables are not passed on, because `LD_PRELOAD`
 /// and similar variables are meant for the image's libraries. `OPENSSL_CONF` disables the image's OpenSSL
 /// configuration, which may need modules that pgBackRest lacks.
 const ENVIRONMENT: [(&str, &str); 4] =

@@ -5,6 +5,7 @@
 //! written only to files of mode 0600 below the directory that the caller names. `tests/repository.rs` tests
 //! the crate with a real PostgreSQL and a real S3 server.
 
+mod advice;
 mod archive;
 mod configuration;
 mod error;
@@ -19,7 +20,9 @@ mod restore;
 mod retention;
 mod stanza;
 
-pub use configuration::{Azure, AzureKey, Gcs, RepositoryConfig, S3, Server, Store};
+pub use configuration::{
+    Azure, AzureLogin, Gcs, GcsLogin, RepositoryConfig, S3, S3Login, Server, Store, aws_variables,
+};
 pub use error::Error;
 pub use info::{
     ArchiveInfo, BackupInfo, Info, LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps,

@@ -12,7 +12,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
-use crate::configuration::{GCS_KEY_FILE, RepositoryConfig, STANZA, Server, Store, render};
+use crate::advice::Adviser;
+use crate::configuration::{GCS_KEY_FILE, Gcs, GcsLogin, RepositoryConfig, STANZA, Server, Store, render};
 use crate::error::Error;
 use crate::error_text::summarise;
 use crate::info::{Info, InfoOutput};
@@ -49,6 +50,9 @@ pub enum BackupKind {
 pub struct PgBackRest {
     installation: Installation,
     configuration: PathBuf,
+    /// The variables that the store's login needs.
+    environment: Vec<(&'static str, String)>,
+    adviser: Adviser,
 }
 
 impl PgBackRest {
@@ -63,8 +67,8 @@ impl PgBackRest {
         repository: &RepositoryConfig,
         server: &Server,
     ) -> Result<Self, Error> {
-        if let Store::Gcs(gcs) = &repository.store {
-            write_private(directory, GCS_KEY_FILE, &gcs.key.0)?;
+        if let Store::Gcs(Gcs { login: GcsLogin::Key(key), .. }) = &repository.store {
+            write_private(directory, GCS_KEY_FILE, &key.0)?;
         }
         let authorities = match &repository.authority {
             None => installation.authorities(),
@@ -72,12 +76,17 @@ impl PgBackRest {
         };
         let text = render(repository, server, &authorities, directory)?;
         let configuration = write_private(directory, "pgbackrest.conf", &text)?;
-        Ok(Self { installation: installation.clone(), configuration })
+        Ok(Self {
+            installation: installation.clone(),
+            configuration,
+            environment: repository.store.environment(),
+            adviser: Adviser::new(repository),
+        })
     }
 
     pub async fn info(&self) -> Result<Info, Error> {
         let answer = self.run_info(&[]).await?;
-        answer.into_info().map_err(|said| Error::Failed { command: INFO, code: None, said })
+        answer.into_info().map_err(|said| self.failure(INFO, None, said))
     }
 
     /// The progress, in percent, of the backup that is running on this machine. `None` until copying starts.
@@ -132,6 +141,10 @@ impl PgBackRest {
         self.run_command("expire", &arguments.map(OsString::from), LONG_TIMEOUT).await.map(drop)
     }
 
+    pub(crate) fn failure(&self, command: &'static str, code: Option<i32>, said: String) -> Error {
+        Error::Failed { command, code, advice: self.adviser.advise(code, &said), said }
+    }
+
     pub(crate) async fn run_command(
         &self,
         command: &'static str,
@@ -142,6 +155,7 @@ impl PgBackRest {
         option.push(&self.configuration);
         let mut program = self.installation.command(command);
         program.arg(option).arg(format!("--stanza={STANZA}")).args(arguments);
+        program.envs(self.environment.iter().cloned());
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = program.spawn().map_err(Error::Run)?;
         let (mut out, err) = (child.stdout.take(), child.stderr.take());
@@ -174,7 +188,7 @@ impl PgBackRest {
             Err(_) => Err(Error::Late { command, bound, said }),
             Ok(Err(error)) => Err(Error::Run(error)),
             Ok(Ok(status)) if status.success() => Ok(answer),
-            Ok(Ok(status)) => Err(Error::Failed { command, code: status.code(), said }),
+            Ok(Ok(status)) => Err(self.failure(command, status.code(), said)),
         }
     }
 }

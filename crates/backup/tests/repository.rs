@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use backup::{BackupKind, Error, Installation, PgBackRest, RepositoryConfig, S3, Secret, Server, Store};
+use backup::{
+    BackupKind, Error, Installation, PgBackRest, RepositoryConfig, S3, S3Login, Secret, Server, Store,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -95,14 +97,14 @@ impl BackupFixture {
             endpoint: self.endpoint.clone(),
             region: "us-east-1".to_owned(),
             path_style: true,
-            key: Secret::new("key"),
-            key_secret: Secret::new(secret),
+            login: S3Login::Keys { key: Secret::new("key"), key_secret: Secret::new(secret) },
         });
         RepositoryConfig {
             store,
             path: "/here/uid".to_owned(),
             passphrase: Secret::new(SECRETS[1]),
             authority: Some(self.authority.clone()),
+            plain_http: false,
         }
     }
 
@@ -387,4 +389,42 @@ async fn each_mistake_names_the_field_to_correct() {
     fixture.initdb("two");
     let message = fixture.configure("two", &right).create_stanza().await.unwrap_err().to_string();
     assert!(message.contains("another database"), "{message}");
+}
+
+/// The bucket and the endpoint are chosen so that the host name made of them needs no name server.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_style_or_protocol_names_the_field_to_correct() {
+    let Some(fixture) = BackupFixture::start() else { return };
+    fixture.initdb("one");
+    let right = fixture.repository(SECRETS[0]);
+    let Store::S3(s3) = &right.store else { panic!("the tests use S3") };
+    let port = fixture.endpoint.rsplit(':').next().unwrap();
+    let in_host = |bucket: &str, host: &str| {
+        let s3 = S3 {
+            bucket: bucket.to_owned(),
+            endpoint: format!("{host}:{port}"),
+            path_style: false,
+            ..s3.clone()
+        };
+        RepositoryConfig { store: Store::S3(s3), ..right.clone() }
+    };
+    for (wrong, advice) in [
+        // A label of 64 characters is too long for DNS, so the host is unknown.
+        (in_host(&"b".repeat(64), "localhost"), "add pathStyle: true"),
+        // The host reaches the store, but is not in its certificate.
+        (in_host("127", "1"), "add pathStyle: true"),
+        // The host is in the certificate, but the store expects the bucket in the path.
+        (in_host("127", "0.0.1"), "add pathStyle: true"),
+        (RepositoryConfig { plain_http: true, ..right.clone() }, "remove plainHttp"),
+    ] {
+        let repository = fixture.configure("one", &wrong);
+        // pgBackRest retries until this timeout.
+        let file = fixture.path("one.pgbackrest/pgbackrest.conf");
+        let text = std::fs::read_to_string(&file).unwrap().replace("io-timeout=20", "io-timeout=2");
+        std::fs::write(file, text).unwrap();
+        let (created, info) = tokio::join!(repository.create_stanza(), repository.info());
+        for error in [created.unwrap_err(), info.unwrap_err()] {
+            assert!(error.to_string().contains(advice), "{advice}: {error}");
+        }
+    }
 }

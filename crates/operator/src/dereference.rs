@@ -141,9 +141,16 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         Some(restore) if !has_data => Box::pin(restore_source::read(calls, namespace, restore)).await?,
         _ => None,
     };
+    let restore_backup = match &spec.bootstrap.restore {
+        Some(restore) if !has_data => {
+            Box::pin(restore_source::read_backup(calls, namespace, restore)).await?
+        }
+        _ => None,
+    };
     Ok(ObservedObjects {
         named_secrets: read_named_secrets(calls, namespace, cluster, spec).await?,
         restore_source,
+        restore_backup,
         nodes,
         hosts,
         warnings,

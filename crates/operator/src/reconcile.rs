@@ -42,6 +42,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The requeue interval while the cluster depends on something that the operator does not watch:
 /// - an admission policy that refused a write,
 /// - an object of another owner that has the name of a pool,
+/// - the PostgresCluster or PostgresBackup that a refused restore names,
 /// - the user's certificate in `spec.tls`, or
 /// - the ConfigMaps and Secrets named by a pod template that was rolled back.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
@@ -94,8 +95,12 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
         results.refusal.as_ref().is_some_and(|(reason, _)| *reason != reasons::REFUSED)
             || !results.observed.objects.pools.taken.is_empty();
     let names_certificate = results.observed.cluster.spec.tls.is_some();
-    let pause = match (is_changing, is_refused_by_kubernetes || results.halted.is_some() || names_certificate)
-    {
+    let is_restore_refused = results.refusal.is_some()
+        && results.observed.cluster.spec.bootstrap.restore.is_some()
+        && !results.observed.has_data();
+    let is_unwatched =
+        is_refused_by_kubernetes || results.halted.is_some() || names_certificate || is_restore_refused;
+    let pause = match (is_changing, is_unwatched) {
         (true, _) => PROGRESS_INTERVAL,
         (false, true) => UNWATCHED_INTERVAL,
         (false, false) => IDLE_INTERVAL,

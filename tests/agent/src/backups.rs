@@ -4,6 +4,7 @@
 
 mod failover;
 mod fixture;
+mod identity;
 mod lag;
 mod lifecycle;
 mod parallel;
@@ -23,11 +24,14 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 10] = [
+const TESTS: [(&str, Test); 13] = [
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
     ("archive-in-parallel", |it| Box::pin(parallel::overtaken_segment_is_archived(it))),
     ("archive-with-a-hole", |it| Box::pin(failover::window_begins_after_a_hole(it))),
+    ("identity-instead-of-keys", |it| Box::pin(identity::replaces_keys(it))),
+    ("identity-for-a-restore", |it| Box::pin(identity::serves_a_restore(it))),
+    ("store-without-tls", |it| Box::pin(identity::plain_http_is_explicit(it))),
     ("history-is-renewed", |it| Box::pin(lifecycle::history_is_renewed(it))),
     ("info-files-are-lost", |it| Box::pin(lifecycle::info_files_are_lost(it))),
     ("rolled-back-on-one-timeline", |it| Box::pin(roll_back::on_one_timeline(it))),

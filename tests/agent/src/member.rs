@@ -75,6 +75,11 @@ impl LocalMember {
     }
 
     pub fn start(&self) {
+        self.start_with(&[]);
+    }
+
+    /// Starts the container with more environment variables, as a platform's webhook adds them.
+    pub fn start_with(&self, variables: &[(&str, String)]) {
         let at = |port: u16| format!("{}:{port}", self.address);
         let log = File::options().create(true).append(true).open(self.directory.join("log")).unwrap();
         let steps = self.watched.then(|| (under_test::SOCKET, steps::socket(&self.root)));
@@ -108,6 +113,7 @@ impl LocalMember {
             .env("MATRIARCH_DECISION_LOG", self.decisions())
             .envs(steps)
             .envs(pool)
+            .envs(variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use api::Repository;
 use api::backup_keys as keys;
 use api::names::{self, paths, ports};
+use api::{AzureIdentity, GcsIdentity, Repository, S3Identity};
 use backup::{
-    Azure, AzureKey, Gcs, Installation, PgBackRest, Remote, RemoteIdentity, S3, Secret, Server, Store,
+    Azure, AzureLogin, Gcs, GcsLogin, Installation, PgBackRest, Remote, RemoteIdentity, S3, S3Login, Secret,
+    Server, Store, aws_variables,
 };
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret as KubernetesSecret;
@@ -78,8 +79,11 @@ async fn read(
     let store =
         repository.store().context("this agent does not know this kind of store: update its image")?;
     let access = store.access();
-    let credentials = store.credentials_secret(&context.config.cluster);
-    let credentials = SecretData::read(context, &credentials).await?;
+    let secret_name = store.credentials_secret(&context.config.cluster);
+    let credentials = match &secret_name {
+        Some(name) => Some(SecretData::read(context, name).await?),
+        None => None,
+    };
     let authority = match access.and_then(|access| access.ca_secret.as_ref()) {
         Some(name) => Some(SecretData::read(context, name).await?.text(keys::AUTHORITY)?.to_owned()),
         None => None,
@@ -89,28 +93,31 @@ async fn read(
     let root = if access.is_some() { "/" } else { paths::REPOSITORY_CLUSTERS };
     let path = path(root, store.prefix(), cluster);
     Ok(backup::RepositoryConfig {
-        store: with_credentials(store, &credentials, &context.config.namespace)?,
+        store: with_login(store, credentials.as_ref(), &context.config.namespace)?,
         path,
         passphrase,
         authority,
+        plain_http: access.is_some_and(|access| access.plain_http),
     })
 }
 
-fn with_credentials(
+/// An identity is used only if the spec names it, never because `credentials` or a key in them is missing.
+fn with_login(
     store: api::Store<'_>,
-    credentials: &SecretData<'_>,
+    credentials: Option<&SecretData<'_>>,
     namespace: &str,
 ) -> anyhow::Result<Store> {
-    let secret = |key| credentials.text(key).map(Secret::new);
+    let credentials = || credentials.context("the repository names neither credentialsSecret nor identity");
+    let secret = |key| credentials()?.text(key).map(Secret::new);
     Ok(match store {
         // A separate pod serves the backup volume. Its Service has the same name as the credentials' Secret.
         api::Store::Volume(_) => Store::Host(Remote {
-            host: names::service_host(credentials.name, namespace),
+            host: names::service_host(credentials()?.name, namespace),
             port: ports::BACKUP,
             identity: RemoteIdentity {
-                certificate: credentials.text("tls.crt")?.to_owned(),
+                certificate: credentials()?.text("tls.crt")?.to_owned(),
                 key: secret("tls.key")?,
-                authority: credentials.text(keys::AUTHORITY)?.to_owned(),
+                authority: credentials()?.text(keys::AUTHORITY)?.to_owned(),
             },
         }),
         api::Store::S3(s3) => Store::S3(S3 {
@@ -118,25 +125,62 @@ fn with_credentials(
             endpoint: s3.endpoint.clone(),
             region: s3.region.clone(),
             path_style: s3.path_style,
-            key: secret(keys::ACCESS_KEY)?,
-            key_secret: secret(keys::SECRET_KEY)?,
+            login: match s3.identity {
+                Some(identity) => s3_identity(identity, s3.sts_endpoint.as_deref())?,
+                None => {
+                    S3Login::Keys { key: secret(keys::ACCESS_KEY)?, key_secret: secret(keys::SECRET_KEY)? }
+                }
+            },
         }),
         api::Store::Azure(azure) => Store::Azure(Azure {
             account: azure.account.clone(),
             container: azure.container.clone(),
             endpoint: azure.endpoint.clone(),
             path_style: azure.path_style,
-            key: if credentials.data.contains_key(keys::AZURE_SAS) {
-                AzureKey::Signature(secret(keys::AZURE_SAS)?)
-            } else {
-                AzureKey::Shared(secret(keys::AZURE_KEY)?)
+            login: match azure.identity {
+                Some(AzureIdentity::NodeIdentity) => AzureLogin::NodeIdentity,
+                None if credentials()?.data.contains_key(keys::AZURE_SAS) => {
+                    AzureLogin::Signature(secret(keys::AZURE_SAS)?)
+                }
+                None => AzureLogin::Shared(secret(keys::AZURE_KEY)?),
             },
         }),
         api::Store::Gcs(gcs) => Store::Gcs(Gcs {
             bucket: gcs.bucket.clone(),
             endpoint: gcs.endpoint.clone(),
-            key: secret(keys::GCS_KEY)?,
+            login: match gcs.identity {
+                Some(GcsIdentity::WorkloadIdentity) => GcsLogin::WorkloadIdentity,
+                None => GcsLogin::Key(secret(keys::GCS_KEY)?),
+            },
         }),
+    })
+}
+
+/// Reads the variables that the platform has added to this container.
+fn s3_identity(identity: S3Identity, sts_endpoint: Option<&str>) -> anyhow::Result<S3Login> {
+    let remedy = match identity {
+        S3Identity::WebIdentity => {
+            "put eks.amazonaws.com/role-arn into spec.serviceAccount.annotations, or outside of EKS set the variable in podTemplate"
+        }
+        S3Identity::PodIdentity => "associate the pod's ServiceAccount with a role in EKS Pod Identity",
+    };
+    let variable = |name: &str| {
+        std::env::var(name).ok().filter(|value| !value.is_empty()).with_context(|| {
+            format!(
+                "s3.identity needs the variable {name}, which this pod lacks: {remedy}; if that is done, replace the pod, because only a new one gets the variable"
+            )
+        })
+    };
+    Ok(match identity {
+        S3Identity::WebIdentity => S3Login::WebIdentity {
+            role: variable(aws_variables::ROLE)?,
+            token_file: variable(aws_variables::WEB_TOKEN_FILE)?,
+            sts_endpoint: sts_endpoint.context("identity: webIdentity needs stsEndpoint")?.to_owned(),
+        },
+        S3Identity::PodIdentity => S3Login::PodIdentity {
+            url: variable(aws_variables::POD_URL)?,
+            token_file: variable(aws_variables::POD_TOKEN_FILE)?,
+        },
     })
 }
 
@@ -175,6 +219,28 @@ impl<'a> SecretData<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_identity_is_used_only_if_the_spec_names_it() {
+        let store = |kind: &str, fields: serde_json::Value| {
+            let repository: Repository =
+                serde_json::from_value(serde_json::json!({"name": "main", kind: fields})).unwrap();
+            with_login(repository.store().unwrap(), None, "shop")
+        };
+        let mut fields =
+            serde_json::json!({"bucket": "b", "account": "a", "container": "c", "endpoint": "e"});
+        for kind in ["s3", "azure", "gcs"] {
+            assert!(store(kind, fields.clone()).unwrap_err().to_string().contains("neither"), "{kind}");
+        }
+        fields["identity"] = "nodeIdentity".into();
+        let azure = store("azure", fields.clone()).unwrap();
+        assert!(matches!(azure, Store::Azure(Azure { login: AzureLogin::NodeIdentity, .. })));
+        fields["identity"] = "workloadIdentity".into();
+        assert!(matches!(
+            store("gcs", fields).unwrap(),
+            Store::Gcs(Gcs { login: GcsLogin::WorkloadIdentity, .. })
+        ));
+    }
 
     #[test]
     fn b1_each_cluster_has_a_directory_of_its_own() {

@@ -7,6 +7,14 @@ use crate::{Size, names, size::cel_at_least};
 
 /// A CEL rule that accepts a host name with an optional port.
 const IS_HOST: &str = r"self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')";
+/// A CEL rule that accepts directory names with slashes between them.
+const IS_PREFIX: &str = r"self.matches('^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$')";
+/// A CEL rule that accepts the name of an S3 bucket.
+const IS_BUCKET: &str = r"self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')";
+/// A CEL rule that demands one way to log in, so that a forgotten Secret never selects the pod's identity.
+const HAS_ONE_LOGIN: &str = "(self.credentialsSecret != '') != has(self.identity)";
+/// A CEL rule for Azure and GCS, where whoever reads an identity's token can use it beyond the store.
+const HIDES_TOKEN: &str = "!has(self.identity) || !has(self.plainHttp) || !self.plainHttp";
 
 /// The store that a repository is in.
 #[derive(Clone, Copy, Debug)]
@@ -40,13 +48,16 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// The name of the Secret that the members of `cluster` use to log in to the store.
-    pub fn credentials_secret(self, cluster: &str) -> String {
+    /// The name of the Secret that the members of `cluster` use to log in to the store. `None` if they log
+    /// in with an identity.
+    pub fn credentials_secret(self, cluster: &str) -> Option<String> {
         match self {
             Self::S3(S3 { access, .. })
             | Self::Azure(Azure { access, .. })
-            | Self::Gcs(Gcs { access, .. }) => access.credentials_secret.clone(),
-            Self::Volume(volume) => volume.server(cluster),
+            | Self::Gcs(Gcs { access, .. }) => {
+                Some(access.credentials_secret.clone()).filter(|name| !name.is_empty())
+            }
+            Self::Volume(volume) => Some(volume.server(cluster)),
         }
     }
 
@@ -74,12 +85,17 @@ impl<'a> Store<'a> {
 pub struct StoreAccess {
     /// Directory within the bucket or container. Defaults to the root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 512), regex(pattern = r"^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$"))]
+    #[schemars(length(min = 1, max = 512))]
+    #[x_kube(validation = Rule::new(IS_PREFIX)
+        .message("backup.repositories: write prefix without a slash at either end, and only with letters, digits and ._-, such as shop/pg"))]
     pub prefix: Option<String>,
 
     /// Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
     /// needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
-    #[schemars(length(min = 1, max = 253))]
+    /// Required unless `identity` is set.
+    // Empty instead of absent, because released agents cannot read a cluster or settings without this field.
+    #[serde(default)]
+    #[schemars(length(max = 253))]
     pub credentials_secret: String,
 
     /// Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
@@ -87,20 +103,34 @@ pub struct StoreAccess {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub ca_secret: Option<String>,
+
+    /// Connects to `endpoint` without TLS. The backups are still encrypted, but others on the network can
+    /// read and change the requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub plain_http: bool,
 }
 
 /// A bucket of S3.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new(HAS_ONE_LOGIN)
+        .message("backup.repositories.s3: write either credentialsSecret, or identity: webIdentity or podIdentity"),
+    validation = Rule::new("has(self.stsEndpoint) == (has(self.identity) && self.identity == 'webIdentity')")
+        .message("backup.repositories.s3: identity: webIdentity and stsEndpoint need each other; write for example stsEndpoint: sts.eu-central-1.amazonaws.com")
+)]
 pub struct S3 {
     /// Name of the bucket, which must exist.
-    #[schemars(length(min = 1, max = 255), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]*$"))]
+    #[schemars(length(min = 1, max = 255))]
+    #[x_kube(validation = Rule::new(IS_BUCKET)
+        .message("backup.repositories.s3.bucket: write only the name, such as backups, without s3://; a directory goes into prefix"))]
     pub bucket: String,
 
-    /// Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. Uses HTTPS.
+    /// Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. Uses HTTPS,
+    /// unless `plainHttp` is set.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
-        .message("backup.repositories.s3.endpoint: write the host without https://, such as s3.eu-central-1.amazonaws.com"))]
+        .message("backup.repositories.s3.endpoint: write the host without https:// and slashes, such as s3.eu-central-1.amazonaws.com; for http://, add plainHttp: true"))]
     pub endpoint: String,
 
     /// Region of the bucket.
@@ -113,14 +143,45 @@ pub struct S3 {
     pub access: StoreAccess,
 
     /// Puts the bucket name into the path of each request, not into the host name. Most stores other than AWS
-    /// need this option.
+    /// need this option, and so does a bucket with dots in its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub path_style: bool,
+
+    /// Logs in as the members' ServiceAccount instead of with `credentialsSecret`: `webIdentity` or
+    /// `podIdentity`. Adding or changing it replaces all pods once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<S3Identity>,
+
+    /// Host of the service that exchanges the token of `identity: webIdentity` for temporary keys, such as
+    /// `sts.eu-central-1.amazonaws.com`. Always uses HTTPS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    #[x_kube(validation = Rule::new(IS_HOST)
+        .message("backup.repositories.s3.stsEndpoint: write the host without https:// and slashes, such as sts.eu-central-1.amazonaws.com"))]
+    pub sts_endpoint: Option<String>,
+}
+
+/// How members get temporary keys for S3: `webIdentity` or `podIdentity`.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum S3Identity {
+    /// A role that trusts the tokens of the ServiceAccount. EKS calls this IAM roles for service accounts.
+    WebIdentity,
+    /// EKS Pod Identity.
+    PodIdentity,
 }
 
 /// A container of Azure Blob Storage.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new(HAS_ONE_LOGIN)
+        .message("backup.repositories.azure: write either credentialsSecret or identity: nodeIdentity"),
+    validation = Rule::new(HIDES_TOKEN)
+        .message("backup.repositories.azure: plainHttp would show the token of the identity to the network; remove one of them")
+)]
 pub struct Azure {
     /// Name of the storage account.
     #[schemars(length(min = 3, max = 24), regex(pattern = r"^[a-z0-9]+$"))]
@@ -134,7 +195,7 @@ pub struct Azure {
     #[serde(default = "default_azure_endpoint")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
-        .message("backup.repositories.azure.endpoint: write the host without https://, such as blob.core.windows.net"))]
+        .message("backup.repositories.azure.endpoint: write the host without https:// and slashes, such as blob.core.windows.net; for http://, add plainHttp: true"))]
     pub endpoint: String,
 
     /// Directory and Secrets.
@@ -144,11 +205,29 @@ pub struct Azure {
     /// Puts the account name into the path of each request, not into the host name. Needed for emulators.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub path_style: bool,
+
+    /// `nodeIdentity` logs in with the managed identity of the node instead of with `credentialsSecret`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<AzureIdentity>,
+}
+
+/// How members get a token for Azure: `nodeIdentity`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum AzureIdentity {
+    /// The managed identity of the node, which the other pods there can use too.
+    NodeIdentity,
 }
 
 /// A bucket of Google Cloud Storage.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new(HAS_ONE_LOGIN)
+        .message("backup.repositories.gcs: write either credentialsSecret or identity: workloadIdentity"),
+    validation = Rule::new(HIDES_TOKEN)
+        .message("backup.repositories.gcs: plainHttp would show the token of the identity to the network; remove one of them")
+)]
 pub struct Gcs {
     /// Name of the bucket, which must exist.
     #[schemars(length(min = 3, max = 222), regex(pattern = r"^[a-z0-9][a-z0-9._-]*$"))]
@@ -158,12 +237,24 @@ pub struct Gcs {
     #[serde(default = "default_gcs_endpoint")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
-        .message("backup.repositories.gcs.endpoint: write the host without https://, such as storage.googleapis.com"))]
+        .message("backup.repositories.gcs.endpoint: write the host without https:// and slashes, such as storage.googleapis.com; for http://, add plainHttp: true"))]
     pub endpoint: String,
 
     /// Directory and Secrets.
     #[serde(flatten)]
     pub access: StoreAccess,
+
+    /// `workloadIdentity` logs in as the members' ServiceAccount instead of with `credentialsSecret`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<GcsIdentity>,
+}
+
+/// How members get a token for Google Cloud Storage: `workloadIdentity`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum GcsIdentity {
+    /// The identity that the metadata server of GKE gives to the pod.
+    WorkloadIdentity,
 }
 
 /// A volume in this Kubernetes cluster. Its backups are lost if its disk fails or the namespace is deleted.

@@ -26,9 +26,12 @@ pub struct Restore {
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[A-Za-z0-9-]+$"))]
     pub cluster_uid: Option<String>,
 
-    /// The backup to start from, such as `20261224-150150F`. Defaults to the last backup before the target.
+    /// The backup to start from: the name of a PostgresBackup in this namespace, or a name in the repository
+    /// such as `20261224-150150F`. Defaults to the last backup before the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[0-9]{8}-[0-9]{6}F(_[0-9]{8}-[0-9]{6}[DI])?$"))]
+    #[schemars(length(min = 1, max = 63))]
+    #[x_kube(validation = Rule::new("self.matches('^([0-9]{8}-[0-9]{6}F(_[0-9]{8}-[0-9]{6}[DI])?|[a-z0-9]([-.a-z0-9]*[a-z0-9])?)$')")
+        .message("bootstrap.restore.backup: write the name of a PostgresBackup, or its status.backup.name, such as 20261224-150150F"))]
     pub backup: Option<String>,
 
     /// Where recovery stops. Defaults to the end of the WAL archive.
@@ -52,6 +55,14 @@ pub struct Restore {
     pub allow_missing_database: bool,
 }
 
+impl Restore {
+    /// The PostgresBackup that `backup` names. A name in the repository has the capital `F`, which the name
+    /// of a Kubernetes object cannot have.
+    pub fn backup_object(&self) -> Option<&str> {
+        self.backup.as_deref().filter(|name| !name.contains('F'))
+    }
+}
+
 /// A point in the history of a cluster.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -60,8 +71,10 @@ pub struct Restore {
         .message("bootstrap.restore.target: time, lsn, xid, name and immediate exclude each other; keep one")
 )]
 pub struct RestoreTarget {
-    /// Keeps the commits up to this time. Must include a time zone, as in `2026-12-24T15:30:00Z`.
+    /// Keeps the commits up to this time. Must include a time zone, as in `2026-12-24T15:30:00Z` or, as psql
+    /// prints it, `2026-12-24 16:30:00.123456+01`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "crate::schema::target_time")]
     pub time: Option<MicroTime>,
 
     /// The last position of the write-ahead log that is kept, such as `0/5000060`.

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Duration;
+use crate::{Duration, MemberAccount};
 
 /// Restores the newest backed-up data into a temporary cluster and checks it. Your cluster is not affected.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +24,11 @@ pub struct RestoreDrill {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub sql: Vec<String>,
+
+    /// The ServiceAccount of the temporary cluster, `<cluster>-drill-member`. Defaults to
+    /// `spec.serviceAccount`. A drill only reads the repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_account: Option<MemberAccount>,
 }
 
 /// The state of restore drills.

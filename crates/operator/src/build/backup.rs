@@ -46,13 +46,26 @@ pub fn allow_secrets(role: &mut Role, cluster: &ValidatedCluster) {
         .repositories
         .iter()
         .flat_map(|repository| {
-            let credentials = repository.store().map(|store| store.credentials_secret(&cluster.name));
+            let credentials = repository.store().and_then(|store| store.credentials_secret(&cluster.name));
             let authority = repository.store().and_then(|store| store.access()?.ca_secret.clone());
             [repository.encryption_secret.clone(), credentials, authority]
         })
         .flatten()
         .collect();
     rbac::allow_get(role, "secrets", names);
+}
+
+/// What makes EKS add a token and environment variables to a pod, which it does only when the pod is created.
+/// `None` if there is nothing of that kind.
+pub(super) fn identity_inputs(cluster: &ValidatedCluster) -> Option<serde_json::Value> {
+    let annotations = cluster.spec.service_account.iter().flat_map(|account| &account.annotations);
+    let annotations: Vec<_> = annotations.filter(|(key, _)| key.starts_with("eks.amazonaws.com/")).collect();
+    // The repository of `bootstrap.restore.cluster` has a slash in its name. It leaves the spec when the
+    // restore has ended, which must not replace the pods.
+    let repositories = cluster.spec.backup.iter().flat_map(|backup| &backup.repositories);
+    let own = repositories.filter(|repository| !repository.name.contains('/'));
+    let identities: BTreeSet<_> = own.filter_map(|repository| repository.s3.as_ref()?.identity).collect();
+    (!annotations.is_empty() || !identities.is_empty()).then(|| serde_json::json!([annotations, identities]))
 }
 
 /// The options that make `matriarch-agent install` add pgBackRest to the pod. Empty without `spec.backup`.

@@ -95,6 +95,7 @@ pub fn inputs_hash(cluster: &ValidatedCluster, pool: &ValidatedPool) -> String {
         inputs.push("backup".into());
     }
     inputs.extend(pool.role.map(|role| serde_json::json!([pool.id.name(), role])));
+    inputs.extend(super::backup::identity_inputs(cluster));
     let inputs: String = inputs.iter().map(ToString::to_string).collect();
     digest::short_digest(&inputs)
 }

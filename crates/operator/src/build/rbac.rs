@@ -21,7 +21,10 @@ use crate::validate::cluster::ValidatedCluster;
 /// Image pull secrets are set here instead of in the pod template, so that changing them replaces no pod.
 /// Kubernetes copies them to every new pod that lists no pull secrets itself.
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
-    named_account(cluster, names::member_role(&cluster.name))
+    let mut account = named_account(cluster, names::member_role(&cluster.name));
+    let annotations = cluster.spec.service_account.as_ref().map(|wanted| wanted.annotations.clone());
+    account.metadata.annotations = annotations.filter(|annotations| !annotations.is_empty());
+    account
 }
 
 pub(super) fn named_account(cluster: &ValidatedCluster, name: String) -> ServiceAccount {

@@ -45,6 +45,8 @@ pub struct ObservedObjects {
     pub named_secrets: BTreeMap<String, Secret>,
     /// The cluster whose backups are restored. Fetched only while the new cluster has no data.
     pub restore_source: Option<Box<api::PostgresCluster>>,
+    /// The PostgresBackup that `bootstrap.restore.backup` names. Fetched only while there is no data.
+    pub restore_backup: Option<Box<api::PostgresBackup>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
     /// The volume claims of unscheduled pods, by name, if their volume is tied to one node. Each entry holds

@@ -1,6 +1,6 @@
-//! Finds the PostgresCluster whose backups a new cluster restores.
+//! Finds the PostgresCluster whose backups a new cluster restores, and the PostgresBackup that it starts from.
 
-use api::{PostgresCluster, Restore};
+use api::{PostgresBackup, PostgresCluster, Restore};
 use kubernetes::{CallError, Calls};
 
 /// Returns the cluster that `restore` names. A restore to a time may also name it by its directory in the
@@ -20,4 +20,13 @@ pub(super) async fn read(
         backup.is_some_and(|backup| backup.cluster_uid == *directory)
     };
     Ok(calls.list::<PostgresCluster>(namespace, "").await?.into_iter().find(writes_there).map(Box::new))
+}
+
+pub(super) async fn read_backup(
+    calls: &Calls,
+    namespace: &str,
+    restore: &Restore,
+) -> Result<Option<Box<PostgresBackup>>, CallError> {
+    let Some(name) = restore.backup_object() else { return Ok(None) };
+    Ok(calls.get(namespace, name).await?.map(Box::new))
 }

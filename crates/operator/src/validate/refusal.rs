@@ -70,6 +70,8 @@ pub enum SpecRefusal {
     RepositoryLocation(String, String),
     #[error("bootstrap.restore.cluster: the PostgresCluster {name} {why}")]
     RestoreSource { name: String, why: &'static str },
+    #[error("bootstrap.restore.backup: the PostgresBackup {name} {why}")]
+    RestoreBackup { name: String, why: String },
     #[error(
         "spec.storage.storageClass: the volume of {claim} was made in the class {class} already; write {class}, or delete this cluster with its claims and create it anew"
     )]

@@ -1,6 +1,7 @@
-//! Translates `bootstrap.restore.cluster` into the repository and the directory that members restore from.
+//! Translates `bootstrap.restore.cluster` into the repository and the directory that members restore from,
+//! and the name of a PostgresBackup into the backup's name in the repository.
 
-use api::{PostgresCluster, Repository};
+use api::{PostgresBackup, PostgresCluster, Repository, Restore, backups::BackupPhase};
 
 use super::refusal::SpecRefusal;
 use crate::dereference::ObservedCluster;
@@ -10,6 +11,9 @@ use crate::dereference::ObservedCluster;
 pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, SpecRefusal> {
     let mut cluster = observed.cluster.clone();
     let spec = &mut cluster.spec;
+    if let Some(restore) = spec.bootstrap.restore.as_mut().filter(|_| !observed.has_data()) {
+        resolve_backup(restore, observed.objects.restore_backup.as_deref())?;
+    }
     let Some((name, restore)) =
         spec.bootstrap.restore.as_mut().and_then(|it| Some((it.cluster.clone()?, it)))
     else {
@@ -46,6 +50,37 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     Ok(cluster)
 }
 
+fn resolve_backup(restore: &mut Restore, object: Option<&PostgresBackup>) -> Result<(), SpecRefusal> {
+    let Some(name) = restore.backup_object().map(str::to_owned) else { return Ok(()) };
+    let refuse = |why: &str| SpecRefusal::RestoreBackup { name: name.clone(), why: why.to_owned() };
+    let object = object.ok_or_else(|| refuse(NO_OBJECT))?;
+    let status = object.status.clone().unwrap_or_default();
+    let stored = match (status.phase, status.backup) {
+        (Some(BackupPhase::Completed), Some(stored)) => stored,
+        (Some(BackupPhase::Failed), _) => return Err(refuse("has failed; name another one")),
+        (Some(BackupPhase::Expired), _) => return Err(refuse("has expired; name another one")),
+        _ => return Err(refuse("is not complete yet; wait for it, or name another one")),
+    };
+    // A backup is named after the second in which it began, so another cluster or repository may have one of
+    // the same name. Without `cluster`, the repository is this cluster's own entry, under any name.
+    if let Some(cluster) = &restore.cluster {
+        let its = &object.spec.cluster.name;
+        if its != cluster {
+            return Err(refuse(&format!("is a backup of {its}; write cluster: {its}, or name another one")));
+        }
+        if let Some(its) = status.repository
+            && *restore.repository.get_or_insert_with(|| its.clone()) != its
+        {
+            return Err(refuse(&format!(
+                "is in the repository {its}; write repository: {its}, or name another one"
+            )));
+        }
+    }
+    restore.backup = Some(stored.name);
+    Ok(())
+}
+
+const NO_OBJECT: &str = "does not exist in this namespace; correct the name, or write the backup's name in the repository, such as 20261224-150150F";
 const MISSING: &str = "does not exist in this namespace; correct the name, or restore from its repository";
 const NO_REPOSITORY: &str = "backs up to no such repository; see its spec.backup";
 const NO_BACKUP: &str = "has not reported a backup; see its condition BackupHealthy";

@@ -44,6 +44,10 @@ fn members_read_the_secrets_of_their_repositories_and_no_others() {
     };
     assert_eq!(secrets(""), Vec::<String>::new());
     assert_eq!(secrets(BACKUP), ["keys", "pg-backup-key"]);
+    assert_eq!(
+        secrets(&BACKUP.replace("credentialsSecret: keys", "identity: podIdentity")),
+        ["pg-backup-key"]
+    );
     let own = BACKUP.replace("name: main,", "name: main, encryptionSecret: mine,");
     assert_eq!(secrets(&own.replace("b, ", "b, caSecret: ca, ")), ["ca", "keys", "mine"]);
 }
@@ -77,4 +81,24 @@ fn the_first_backup_brings_a_newer_agent_and_later_upgrades_do_not() {
     assert_eq!(begun.agent_image, newer.agent_image);
     let newest = Defaults { agent_image: "registry.test/matriarch:3".to_owned(), ..defaults() };
     assert_eq!(make(BACKUP, &begun, &newest).agent_image, newer.agent_image);
+}
+
+#[test]
+fn only_what_eks_reads_when_a_pod_is_created_replaces_pods() {
+    let hash = |spec: &str| crate::common::default_hash(&accepted(spec));
+    let annotated =
+        |annotations: &str| hash(&format!("{BACKUP}\n  serviceAccount: {{annotations: {annotations}}}"));
+    assert_eq!(annotated("{iam.gke.io/gcp-service-account: a}"), hash(BACKUP));
+    assert_ne!(annotated("{eks.amazonaws.com/role-arn: a}"), hash(BACKUP));
+    assert_ne!(annotated("{eks.amazonaws.com/role-arn: a}"), annotated("{eks.amazonaws.com/role-arn: b}"));
+    let identity = BACKUP.replace("credentialsSecret: keys", "identity: podIdentity");
+    assert_ne!(hash(&identity), hash(BACKUP));
+    assert_eq!(hash(&identity.replace("name: main", "name: original/main")), hash(BACKUP));
+}
+
+#[test]
+fn settings_with_an_identity_have_the_field_that_released_agents_require() {
+    let cluster = accepted(&BACKUP.replace("credentialsSecret: keys", "identity: podIdentity"));
+    let settings = serde_json::to_value(plain_settings(&cluster)).unwrap();
+    assert_eq!(settings["backup"]["repositories"][0]["s3"]["credentialsSecret"], "");
 }

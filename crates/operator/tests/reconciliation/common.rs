@@ -120,6 +120,7 @@ pub(crate) fn nothing() -> ObservedObjects {
         settings: None,
         named_secrets: BTreeMap::new(),
         restore_source: None,
+        restore_backup: None,
         nodes: BTreeMap::new(),
         hosts: BTreeMap::new(),
         warnings: BTreeMap::new(),

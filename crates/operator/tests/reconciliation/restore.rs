@@ -42,6 +42,50 @@ fn a_position_of_the_original_counts_only_if_it_covers_the_target() {
     assert_eq!(describe("{cluster: pg, repository: other}", 3).unwrap().problem, None);
 }
 
+#[test]
+fn a_postgres_backup_is_restored_by_its_name() {
+    let repository = |name| format!("{{name: {name}, gcs: {{bucket: {name}, credentialsSecret: key}}}}");
+    let source = PostgresCluster {
+        status: parse(json!({"backup": {"clusterUid": "first"}})),
+        ..with_spec(&format!("  backup: {{repositories: [{}, {}]}}", repository("main"), repository("far")))
+    };
+    let resolve = |restore: &str, phase: Option<&str>| {
+        let stored = json!({"name": "20261224-150150F", "type": "full", "startedAt": NOW, "duration": "9s",
+            "restorableFrom": NOW, "size": 1, "storedSize": 1});
+        let object = phase.map(|phase| {
+            parse(json!({"metadata": {"name": "before"}, "spec": {"cluster": {"name": "old"}},
+                "status": {"phase": phase, "repository": "far", "backup": stored}}))
+        });
+        let objects = ObservedObjects {
+            restore_source: Some(Box::new(source.clone())),
+            restore_backup: object,
+            ..nothing()
+        };
+        let copy = with_spec(&format!("  bootstrap: {{restore: {restore}}}"));
+        let observed = observed_at(NOW.parse().unwrap(), &copy, &objects);
+        let validated = operator::validate::validate(&observed, &crate::common::defaults()).cluster;
+        validated.map(|it| it.spec.bootstrap.restore.unwrap()).map_err(|refusal| refusal.to_string())
+    };
+    let restore = resolve("{cluster: old, backup: before}", Some("Completed")).unwrap();
+    assert_eq!(
+        (restore.backup.as_deref(), restore.repository.as_deref()),
+        (Some("20261224-150150F"), Some("old/far"))
+    );
+    let by_label = resolve("{cluster: old, backup: 20260101-000000F}", None).unwrap();
+    assert_eq!(by_label.backup.as_deref(), Some("20260101-000000F"));
+    for (restore, phase, words) in [
+        ("{cluster: old, backup: before}", None, "the PostgresBackup before does not exist"),
+        ("{cluster: old, backup: before}", Some("Running"), "is not complete yet"),
+        ("{cluster: old, backup: before}", Some("Failed"), "has failed"),
+        ("{cluster: old, backup: before}", Some("Expired"), "has expired"),
+        ("{cluster: other, backup: before}", Some("Completed"), "write cluster: old"),
+        ("{cluster: old, repository: main, backup: before}", Some("Completed"), "write repository: far"),
+    ] {
+        let refusal = resolve(restore, phase).unwrap_err();
+        assert!(refusal.contains(words), "{words}: {refusal}");
+    }
+}
+
 fn condition(status: Value, type_: &str) -> Option<Condition> {
     let cluster = PostgresCluster { status: parse(status), ..cluster(MINIMAL) };
     let observed = observed_at(NOW.parse().unwrap(), &cluster, &nothing());

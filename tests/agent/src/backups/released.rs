@@ -12,13 +12,21 @@ use crate::objects::CLUSTER_UID;
 /// The sample's major version of PostgreSQL.
 const MAJOR: i32 = 17;
 
-pub(super) async fn repositories_are_restored(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+/// Puts the sample below the prefix `released`. Returns false if the cluster's major version cannot read it.
+pub(super) fn copy_sample(cluster: &BackedUpCluster) -> anyhow::Result<bool> {
     if cluster.settings().version != MAJOR {
         println!("SKIPPED: the sample needs PostgreSQL {MAJOR}");
-        return Ok(());
+        return Ok(false);
     }
     let sample = PathBuf::from(std::env::var("MATRIARCH_RELEASED")?).join("v2/repository");
     copy_directory(&sample, &cluster.store.path("released"))?;
+    Ok(true)
+}
+
+pub(super) async fn repositories_are_restored(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    if !copy_sample(cluster)? {
+        return Ok(());
+    }
     cluster.store.start().await?;
     let mut released = cluster.store.repository("released");
     (released["name"], released["readOnly"]) = (json!("released"), json!(true));

@@ -16,9 +16,9 @@ use crate::objects::{CLUSTER_UID, put_secret};
 use crate::test_cluster::until;
 
 const SECRET: &str = "store";
-const ACCESS_KEY: &str = "matriarch";
+pub(super) const ACCESS_KEY: &str = "matriarch";
 /// The secret key of the store, and the passphrase of every repository.
-const KEY: &str = "only-for-tests";
+pub(super) const KEY: &str = "only-for-tests";
 
 pub(super) struct Store {
     directory: PathBuf,
@@ -45,14 +45,26 @@ impl Store {
         Self { directory, port, server: Mutex::default() }
     }
 
+    /// The files with the server's certificate and key.
+    pub(super) fn tls_files(&self) -> [PathBuf; 2] {
+        ["tls.crt", "tls.key"].map(|name| self.directory.join(name))
+    }
+
     pub(super) async fn start(&self) -> anyhow::Result<()> {
+        let [certificate, key] = self.tls_files();
+        self.start_with(&["--cert".into(), certificate, "--key".into(), key]).await
+    }
+
+    pub(super) async fn start_without_tls(&self) -> anyhow::Result<()> {
+        self.start_with(&[]).await
+    }
+
+    async fn start_with(&self, options: &[PathBuf]) -> anyhow::Result<()> {
         let address = format!("127.0.0.1:{}", self.port);
         let server = Command::new(std::env::var("MATRIARCH_S3_SERVER")?)
             .current_dir(&self.directory)
-            .args(["--quiet", "--port", &address, "--cert"])
-            .arg(self.directory.join("tls.crt"))
-            .arg("--key")
-            .arg(self.directory.join("tls.key"))
+            .args(["--quiet", "--port", &address])
+            .args(options)
             .arg("posix")
             .arg(self.directory.join("data"))
             .env_clear()

@@ -39,5 +39,6 @@ mod slices;
 mod specs;
 mod stale;
 mod storage;
+mod stores;
 
 use operator_tests::{fake_agents, wait, world};

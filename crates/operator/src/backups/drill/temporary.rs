@@ -28,10 +28,11 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
     let (name, spec) = (cluster.name_any(), &cluster.spec);
     let backup = spec.backup.as_ref()?;
     let repository = backup.drilled()?;
+    let drill = backup.restore_drill.as_ref()?;
     let restore = Restore {
         repository: Some(repository.name.clone()),
         cluster_uid: Some(cluster.status.as_ref()?.backup.as_ref()?.cluster_uid.clone()),
-        checks: backup.restore_drill.as_ref()?.sql.clone(),
+        checks: drill.sql.clone(),
         // The names are those of the original, which may have dropped its first database.
         allow_missing_database: true,
         ..Restore::default()
@@ -46,6 +47,7 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
         resources: spec.resources.clone(),
         scheduling: Some(scheduling(&name, spec.scheduling.clone().unwrap_or_default())),
         security_context: spec.security_context.clone(),
+        service_account: drill.service_account.clone().or_else(|| spec.service_account.clone()),
         network_policy: spec.network_policy,
         bootstrap: Bootstrap {
             init: Init { sql: Vec::new(), ..spec.bootstrap.init.clone() },
@@ -187,6 +189,18 @@ mod tests {
         let backup = temporary.spec.backup.unwrap();
         assert!(!backup.is_written() && backup.restore_drill.is_none());
         assert_eq!(backup.repositories[0].encryption_secret.as_deref(), Some("pg-backup-key"));
+    }
+
+    #[test]
+    fn the_temporary_cluster_has_the_members_annotations_unless_the_drill_has_its_own() {
+        let account =
+            |role: &str| Some(api::MemberAccount { annotations: [("role".into(), role.into())].into() });
+        let mut original = original();
+        original.spec.service_account = account("writer");
+        assert_eq!(build(&original, &choices()).unwrap().spec.service_account, account("writer"));
+        let drill = original.spec.backup.as_mut().unwrap().restore_drill.as_mut().unwrap();
+        drill.service_account = account("reader");
+        assert_eq!(build(&original, &choices()).unwrap().spec.service_account, account("reader"));
     }
 
     #[test]
