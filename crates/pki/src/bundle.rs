@@ -123,7 +123,10 @@ impl Bundle {
 /// Splits `pem` into its certificates, each with a newline at its end.
 fn split(pem: &str) -> Vec<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    pem.split(BEGIN).skip(1).map(|block| format!("{BEGIN}{}\n", block.trim_end())).collect()
+    const END: &str = "-----END CERTIFICATE-----";
+    // Bundles are published, and what follows a certificate in a user's file may be a private key.
+    let blocks = pem.split(BEGIN).skip(1).filter_map(|block| block.split_inclusive(END).next());
+    blocks.map(|block| format!("{BEGIN}{}\n", block.trim_end())).collect()
 }
 
 #[cfg(test)]

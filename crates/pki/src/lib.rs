@@ -19,7 +19,9 @@ mod validity;
 pub use acknowledgement::acknowledgement_digest;
 pub use authority::{AUTHORITY_LIFETIME, Authority, AuthorityError};
 pub use bundle::{Bundle, BundleError, Fingerprint};
-pub use foreign::{ForeignCertificateError, verify_foreign_certificate};
+pub use foreign::{
+    ForeignCertificateError, LibpqFault, covers_host, find_libpq_fault, verify_foreign_certificate,
+};
 pub use leaf::{IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE, PROXY_USAGE, shorten_common_name};
 pub use rotation::{RotationState, RotationStep, next_rotation_step};
 pub use tls::{

@@ -40,6 +40,10 @@ pub enum TlsError {
     /// For example, the certificate was replaced in the Secret, but its key was not.
     #[error("certificate and private key do not belong together")]
     Mismatch(#[source] RustlsError),
+    #[error(
+        "this kind of private key is not supported: use ECDSA with P-256 or P-384, or RSA with 2048, 3072 or 4096 bits"
+    )]
+    UnsupportedKey,
     #[error("cannot trust an authority of the bundle")]
     Trust(#[source] RustlsError),
     #[error("cannot build the verifier")]
@@ -150,7 +154,9 @@ pub(crate) fn identity(
         return Err(TlsError::NoCertificate);
     }
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(TlsError::Key)?;
-    CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()).map_err(TlsError::Mismatch)?;
+    let signer =
+        provider().key_provider.load_private_key(key.clone_key()).or(Err(TlsError::UnsupportedKey))?;
+    CertifiedKey::new(chain.clone(), signer).keys_match().map_err(TlsError::Mismatch)?;
     Ok((chain, key))
 }
 
