@@ -55,6 +55,9 @@ impl HbaSecretContents {
             Ok(text) if text.contains(['\n', '\r', '\0']) => {
                 wrong("it has a line break, which echo adds at the end and printf does not")
             }
+            Ok(text) if text.starts_with('\u{feff}') => {
+                wrong("it begins with a byte order mark; store it as UTF-8 without BOM")
+            }
             Ok(text) if text.len() > MAX_VALUE_BYTES => wrong("it has more than 4096 bytes"),
             Ok(text) => Ok(text),
         }
@@ -158,7 +161,12 @@ mod tests {
             "spec.postgres.hba[1]: the Secret pg-ldap has no key pw, which ldapbindpasswd=$(pw) needs; it has: a, b"
         );
         let long = "x".repeat(MAX_VALUE_BYTES + 1);
-        for (value, what) in [("secret\n", "a line break"), ("", "is empty"), (long.as_str(), "4096 bytes")] {
+        for (value, what) in [
+            ("secret\n", "a line break"),
+            ("", "is empty"),
+            ("\u{feff}a", "byte order mark"),
+            (long.as_str(), "4096 bytes"),
+        ] {
             let problem = problem(&secret(&[("pw", value)]));
             assert!(
                 problem.contains("correct the Secret pg-ldap, key pw: ") && problem.contains(what),
