@@ -168,6 +168,7 @@ spec:
                   Conditions: `Ready`, `PasswordsDiffer` and `RoleOfOtherNamespace`. `PasswordsDiffer` means that the
                   role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
                   that a role has rights in the database although the spec does not name that role's namespace.
+                  `PasswordSuspicious` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

@@ -120,6 +120,24 @@ spec:
                 required:
                 - name
                 type: object
+              secretTemplate:
+                description: Annotations and labels of the role's Secret, for example for a tool that restarts pods when it changes.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                    description: Annotations of the Secret.
+                    maxProperties: 64
+                    type: object
+                  labels:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                    description: Labels of the Secret.
+                    maxProperties: 64
+                    type: object
+                type: object
             required:
             - cluster
             type: object
@@ -136,6 +154,7 @@ spec:
                   Conditions: `Ready`, `PasswordsDiffer` and `RoleOfOtherNamespace`. `PasswordsDiffer` means that the
                   role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
                   that a role has rights in the database although the spec does not name that role's namespace.
+                  `PasswordSuspicious` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

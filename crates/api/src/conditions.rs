@@ -30,6 +30,10 @@ pub mod types {
     pub const DIVERGED_MEMBER: &str = "DivergedMember";
     /// True while the password in one of the cluster's Secrets fails, because the role was changed with SQL.
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
+    /// True while a password in a Secret has characters that its user has probably not meant.
+    pub const PASSWORD_SUSPICIOUS: &str = "PasswordSuspicious";
+    /// On a PostgresRole: false while nothing declares the database that the role's Secret names.
+    pub const DATABASE_DECLARED: &str = "DatabaseDeclared";
     /// On a PostgresDatabase: true while a role keeps its rights although the spec does not name its namespace.
     pub const ROLE_OF_OTHER_NAMESPACE: &str = "RoleOfOtherNamespace";
     /// True while the superuser can log in over the network although the spec does not ask for that.
@@ -112,6 +116,10 @@ pub mod reasons {
     pub const CLUSTER_NOT_FOUND: &str = "ClusterNotFound";
     /// The Secret that should hold a role's password does not exist, or lacks the password's key.
     pub const PASSWORD_MISSING: &str = "PasswordMissing";
+    /// A password has characters that nobody types, or that drivers treat differently.
+    pub const STRAY_CHARACTERS: &str = "StrayCharacters";
+    /// Neither a PostgresDatabase nor `bootstrap.init` has the database that a role's Secret names.
+    pub const NO_SUCH_RESOURCE: &str = "NoSuchResource";
     /// `update.strategy` is `manual`, so the user must start the roll-out of a new default image.
     pub const MANUAL: &str = "Manual";
     /// No maintenance window is open.

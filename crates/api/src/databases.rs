@@ -8,11 +8,13 @@ use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 mod agent_interface;
+mod secret_template;
 
 pub use agent_interface::{
     Applied, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedPassword,
     WantedRole,
 };
+pub use secret_template::SecretTemplate;
 
 /// A role in PostgreSQL. A role that may log in gets a Secret `<name>-login`, with the same keys as the
 /// Secret `<cluster>-app`.
@@ -69,6 +71,10 @@ pub struct PostgresRoleSpec {
     /// The Secret with the role's password. When left out, a password is generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_secret: Option<SecretKey>,
+
+    /// Annotations and labels of the role's Secret, for example for a tool that restarts pods when it changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_template: Option<SecretTemplate>,
 
     /// Roles whose privileges this role inherits, such as `pg_read_all_data`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -264,6 +270,7 @@ pub struct ObjectStatus {
     /// Conditions: `Ready`, `PasswordsDiffer` and `RoleOfOtherNamespace`. `PasswordsDiffer` means that the
     /// role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
     /// that a role has rights in the database although the spec does not name that role's namespace.
+    /// `PasswordSuspicious` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

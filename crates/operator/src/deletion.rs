@@ -25,10 +25,21 @@ use crate::{
     ownership::{cluster_selector, has_cluster_label, is_owned_by, member_selector},
 };
 
-/// Takes the next step of a deletion. Returns true once all steps are done and the finalizer is removed.
-pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Result<bool, CallError> {
+#[derive(Debug)]
+pub enum DeletionProgress {
+    /// All steps are done and the finalizer is removed.
+    Done,
+    /// What the deletion waits for, and what a user can do about it.
+    Waiting(String),
+}
+
+/// Takes the next step of a deletion.
+pub async fn continue_deletion(
+    calls: &Calls,
+    cluster: &PostgresCluster,
+) -> Result<DeletionProgress, CallError> {
     if !cluster.finalizers().iter().any(|there| there == FINALIZER) {
-        return Ok(true);
+        return Ok(DeletionProgress::Done);
     }
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     if let Some(deployment) = proxy::read_deployment(calls, cluster).await? {
@@ -43,11 +54,18 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
         calls.delete(set, Deletion::SAME).await?;
     }
     if !sets.is_empty() {
-        return Ok(false);
+        return Ok(DeletionProgress::Waiting(format!(
+            "the deletion waits for the end of the StatefulSets {}; if that lasts, see their pods and finalizers",
+            names_of(&sets)
+        )));
     }
     let pods: Vec<Pod> = calls.list(&namespace, &member_selector(&name)).await?;
     if !pods.is_empty() {
-        return Ok(false);
+        return Ok(DeletionProgress::Waiting(format!(
+            "the deletion waits for the end of the pods {}; if that lasts, see their finalizers, and whether their node is \
+             lost: delete such a Node once its machine is off",
+            names_of(&pods)
+        )));
     }
     // Without members, the proxies have no session left that is worth their five minutes.
     for pod in calls.list::<Pod>(&namespace, &proxy::pod_selector(&name)).await? {
@@ -58,7 +76,11 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
     }
     calls.set_finalizer::<PostgresCluster>(&cluster.metadata, FINALIZER, false).await?;
     tracing::info!(namespace, cluster = name, policy = ?cluster.spec.deletion_policy, "cluster deleted");
-    Ok(true)
+    Ok(DeletionProgress::Done)
+}
+
+fn names_of(objects: &[impl kube::Resource]) -> String {
+    objects.iter().map(kube::ResourceExt::name_any).collect::<Vec<_>>().join(", ")
 }
 
 /// Deletes the objects that `deletionPolicy: Retain` would keep.

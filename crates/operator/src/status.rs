@@ -76,6 +76,25 @@ pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(
     calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await.map(drop)
 }
 
+/// Says what the deletion of a cluster waits for. Removes the conditions that describe its running members.
+pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str) -> Result<(), CallError> {
+    let mut status = cluster.status.as_ref().map(operators_part).unwrap_or_default();
+    let wanted = vec![
+        WantedCondition::new(types::READY, false, reasons::DELETING, why),
+        WantedCondition::new(types::PROGRESSING, true, reasons::DELETING, why),
+    ];
+    let new = merge(&status.conditions, wanted, cluster.metadata.generation, Timestamp::now());
+    let outdated =
+        [types::READY, types::PROGRESSING, types::DEGRADED, types::QUORUM_AVAILABLE, types::PROXY_READY];
+    status.conditions.retain(|condition| !outdated.contains(&condition.type_.as_str()));
+    status.conditions.extend(new);
+    (status.phase, status.ready_instances) = (Some(Phase::Updating), Some(0));
+    if differs(cluster.status.as_ref(), &status) {
+        calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await?;
+    }
+    Ok(())
+}
+
 pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     let ObservedCluster { cluster, objects, facts, now } = inputs.observed;
     let before = cluster.status.clone().unwrap_or_default();
@@ -112,7 +131,16 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
 /// Whether the operator's part of the status has changed.
 pub fn differs(current: Option<&PostgresClusterStatus>, wanted: &PostgresClusterStatus) -> bool {
     let Some(current) = current else { return true };
-    let ours = PostgresClusterStatus {
+    let sorted = |status: &PostgresClusterStatus| {
+        let mut conditions = status.conditions.clone();
+        conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
+        PostgresClusterStatus { conditions, ..status.clone() }
+    };
+    sorted(&operators_part(current)) != sorted(wanted)
+}
+
+fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
+    PostgresClusterStatus {
         master: None,
         epoch: None,
         timeline: None,
@@ -124,13 +152,7 @@ pub fn differs(current: Option<&PostgresClusterStatus>, wanted: &PostgresCluster
         restore_drill: None,
         last_failover: None,
         ..current.clone()
-    };
-    let sorted = |status: &PostgresClusterStatus| {
-        let mut conditions = status.conditions.clone();
-        conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
-        PostgresClusterStatus { conditions, ..status.clone() }
-    };
-    sorted(&ours) != sorted(wanted)
+    }
 }
 
 fn phase(inputs: &StatusInputs<'_>) -> Phase {

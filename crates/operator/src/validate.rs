@@ -65,11 +65,13 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
         volume_size: observed.new_volume_size_in(&pool.id, pool.volume_size.max(volume_size)),
         ..pool.clone()
     };
+    let ready = observed.facts.members.values().filter(|it| it.pool == PoolId::Default && it.ready);
     let cluster = cluster.map(|cluster| ValidatedCluster {
         volume_size,
         pools: cluster.pools.iter().map(with_volume_size).collect(),
         observed_pools: observed.facts.pools.clone(),
         has_proxy: cluster.has_proxy || proxy::is_draining(observed),
+        has_ready_standby: ready.count() > 1,
         ..cluster
     });
     let choices = cluster.as_ref().map_or(earlier.choices.as_ref(), |cluster| Some(&cluster.choices));
@@ -168,6 +170,7 @@ pub fn validate_spec(
         pools: spec.pools.iter().map(|it| pool::validate(spec, it)).collect(),
         observed_pools: Vec::new(),
         has_proxy: spec.proxy.is_some(),
+        has_ready_standby: false,
         spec: spec.clone(),
         name,
         namespace,

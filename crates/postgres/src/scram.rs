@@ -64,6 +64,11 @@ impl Verifier {
     }
 }
 
+/// Whether PostgreSQL hashes another text than `password`, because it normalizes it first (RFC 4013).
+pub fn is_changed_by_normalization(password: &str) -> bool {
+    stringprep::saslprep(password).is_ok_and(|prepared| prepared != password)
+}
+
 /// `StoredKey` and `ServerKey` (RFC 5802).
 fn keys(password: &str, salt: &[u8], iterations: NonZeroU32) -> (Vec<u8>, Vec<u8>) {
     // Like PostgreSQL, use the raw bytes if SASLprep fails.

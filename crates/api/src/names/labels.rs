@@ -42,6 +42,9 @@ pub const DROP: &str = "matriarch.dev/drop";
 /// Annotation on a PostgresRole: when the value changes, the operator generates a new password. The same
 /// annotation on the role's Secret holds the last value that the operator has handled.
 pub const ROTATE_PASSWORD: &str = "matriarch.dev/rotate-password";
+/// Annotation on the Secret of a PostgresRole: a digest of `spec.secretTemplate`. It shows that an entry was
+/// removed from the template, which the Secret's other annotations and labels cannot show.
+pub const SECRET_TEMPLATE: &str = "matriarch.dev/secret-template";
 
 /// Label on EndpointSlices: the name of their Service.
 pub const SLICE_SERVICE: &str = "kubernetes.io/service-name";
@@ -84,6 +87,11 @@ pub const REPLAY_PREFIX: &str = "matriarch.dev/replay-";
 /// [`REPLAY_PREFIX`] with the name of `pool`.
 pub fn replay_annotation(pool: &str) -> String {
     format!("{REPLAY_PREFIX}{pool}")
+}
+
+/// Whether only the operator may set this label or annotation on the objects that it makes.
+pub fn is_reserved(key: &str) -> bool {
+    key == MANAGED_BY_KEY || key.starts_with("matriarch.dev/")
 }
 
 /// The common labels of a cluster's objects.

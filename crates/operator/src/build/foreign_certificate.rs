@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Secret;
 
 use super::certificates::Certificates;
 use crate::{
-    build::secrets::{bytes, text},
+    build::secrets::{bytes, hosts, text},
     dereference::objects::ObservedObjects,
     validate::cluster::ValidatedCluster,
 };
@@ -36,8 +36,7 @@ pub fn substitute(
     now: Timestamp,
 ) {
     let Some(tls) = &cluster.spec.tls else { return };
-    let current = observed.certificates.server.as_ref();
-    let current = current.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
+    let current = in_use(observed, now);
     // Do not switch to the user's certificate while an older agent could still run. Such an agent expects the
     // certificate to name the leader's host, and would refuse the user's.
     if current.is_none() && !cluster.members_support(Capability::OwnCertificate) {
@@ -65,11 +64,40 @@ pub fn find_refusal(cluster: &str, tls: &Tls, observed: &ObservedObjects, now: T
     let is_in_use = observed.certificates.server.as_ref().is_some_and(|secret| text(secret, ROOTS).is_some());
     let waits =
         || (!is_in_use).then(|| "the certificate is used once all members have the present agent".to_owned());
-    let why = read(tls, observed, now).err().or_else(waits)?;
+    let why = match read(tls, observed, now) {
+        Ok(taken) => find_libpq_fault(tls, &taken).or_else(waits)?,
+        Err(why) => why,
+    };
     Some(format!(
         "spec.tls: {why}; until then members use the certificate in {}",
         names::server_secret(cluster)
     ))
+}
+
+/// Names the hosts in the application's Secret that the user's certificate is not valid for.
+pub fn find_uncovered_hosts(observed: &ObservedObjects) -> Option<String> {
+    let server = observed.certificates.server.as_ref().filter(|secret| text(secret, ROOTS).is_some())?;
+    let (certificate, app) = (text(server, "tls.crt")?, observed.app.as_ref()?);
+    let uncovered = hosts(app).filter(|(_, host)| !pki::covers_host(&certificate, host));
+    let uncovered: Vec<String> = uncovered.map(|(key, host)| format!("{host} (key {key})")).collect();
+    (!uncovered.is_empty()).then(|| {
+        format!(
+            "that of spec.tls does not name {}, so clients that take such a host from a Secret and verify the server cannot \
+             connect: add the DNS names that they use",
+            uncovered.join(", ")
+        )
+    })
+}
+
+/// The user's certificate that the members have now, if it is still valid.
+fn in_use(observed: &ObservedObjects, now: Timestamp) -> Option<ForeignCertificate> {
+    let secret = observed.certificates.server.as_ref()?;
+    verify(secret, text(secret, ROOTS)?, now).ok()
+}
+
+fn find_libpq_fault(tls: &Tls, foreign: &ForeignCertificate) -> Option<String> {
+    let fault = pki::find_libpq_fault(&foreign.certificate)?;
+    Some(format!("{fault}; correct the Secret {}", tls.secret.name))
 }
 
 fn read(tls: &Tls, observed: &ObservedObjects, now: Timestamp) -> Result<ForeignCertificate, String> {
@@ -80,12 +108,26 @@ fn read(tls: &Tls, observed: &ObservedObjects, now: Timestamp) -> Result<Foreign
     let roots = text(find(with_roots)?, "ca.crt").filter(|roots| !roots.is_empty()).ok_or_else(|| {
         format!("the Secret {with_roots} has no ca.crt; name one with the root certificate in tls.caSecret")
     })?;
-    verify(find(name)?, roots, now).map_err(|why| format!("{why}; correct the Secret {name}"))
+    // Clients get the roots, so leave out everything else that the file has.
+    let roots = pki::Bundle::from_pem(&roots).map_err(|error| {
+        format!("ca.crt is not PEM: {}; correct the Secret {with_roots}", telemetry::report(&error))
+    })?;
+    let offered = verify(find(name)?, roots.to_pem(), now)
+        .map_err(|why| format!("{why}; correct the Secret {name}"))?;
+    // An earlier operator may have accepted a certificate with this fault. The clients that work with it depend
+    // on its renewals.
+    let is_no_worse = || in_use(observed, now).is_some_and(|it| find_libpq_fault(tls, &it).is_some());
+    match find_libpq_fault(tls, &offered) {
+        Some(why) if !is_no_worse() => Err(why),
+        _ => Ok(offered),
+    }
 }
 
 fn verify(secret: &Secret, roots: String, now: Timestamp) -> Result<ForeignCertificate, String> {
+    // rustls skips a PEM block that begins with a byte order mark.
+    let pem = |key| text(secret, key).map(|pem| pem.replace('\u{feff}', ""));
     let (certificate, key) =
-        text(secret, "tls.crt").zip(text(secret, "tls.key")).ok_or("tls.crt or tls.key is missing")?;
+        pem("tls.crt").zip(pem("tls.key")).ok_or("tls.crt or tls.key is missing, or is not PEM in UTF-8")?;
     let at = |time| {
         pki::verify_foreign_certificate(&certificate, &key, &roots, time)
             .map_err(|error| telemetry::report(&error))

@@ -14,6 +14,8 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use super::metadata;
 use crate::{dereference::proxy::ObservedProxy, validate::cluster::ValidatedCluster};
 
+pub mod stray_characters;
+
 /// 32 letters and digits give more than 190 bits, and need no escaping in a URI.
 const PASSWORD_LENGTH: usize = 32;
 
@@ -68,6 +70,8 @@ const ENVIRONMENT_CONNECT_TIMEOUT: u64 = 5;
 const KEY_ENDINGS: [&str; 4] = ["-host", "-uri", "-libpq-uri", "-jdbc-uri"];
 const PROXY_PREFIX: &str = "proxy";
 const PROXY_HOST: &str = "proxy-host";
+const READ_PREFIX: &str = "read";
+const READ_HOST: &str = "read-host";
 
 fn pool_prefix(pool: &str) -> String {
     format!("pool-{pool}")
@@ -111,10 +115,28 @@ pub fn app(
             .filter(is_default)
             .unwrap_or_else(|| Destination::direct(host_of(cluster.write_service()))),
         proxy: at_proxy,
+        read: Some(Destination::direct(read_host(cluster, there))),
         authority: authority.to_owned(),
     };
     let login = Login { user: &init.owner, password: &password, database: &init.database };
     opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&address))
+}
+
+/// The read Service, or the write Service in a cluster whose only member the read Service does not lead to.
+/// When such a cluster grows, applications are sent to the read Service only once a standby is ready.
+fn read_host(cluster: &ValidatedCluster, there: Option<&Secret>) -> String {
+    let [read, write] = [cluster.read_service(), cluster.write_service()]
+        .map(|it| names::service_host(&it, &cluster.namespace));
+    let was_alone = there.and_then(|there| text(there, READ_HOST)).is_some_and(|before| before == write);
+    let is_alone = cluster.spec.instances == 1 || (was_alone && !cluster.has_ready_standby);
+    if is_alone && !cluster.spec.services.read.include_master { write } else { read }
+}
+
+/// The keys of a login's Secret that name a host, with their values.
+pub fn hosts(secret: &Secret) -> impl Iterator<Item = (&str, String)> {
+    let keys = secret.data.iter().flatten().map(|(key, _)| key.as_str());
+    keys.filter(|key| *key == "host" || key.ends_with("-host"))
+        .filter_map(|key| Some((key, text(secret, key)?)))
 }
 
 /// Whether the ordinary keys of a login's Secret name the session proxy.
@@ -127,6 +149,8 @@ pub fn names_proxy(secret: &Secret) -> bool {
 pub struct ClusterAddress {
     ordinary: Destination,
     proxy: Option<Destination>,
+    /// `None` while the Secret `<cluster>-app` is as an earlier operator has written it.
+    read: Option<Destination>,
     /// The Services of the reporting pools, by the prefix of their keys.
     reporting: BTreeMap<String, Destination>,
     authority: String,
@@ -144,7 +168,8 @@ impl ClusterAddress {
         let proxy = text(app, PROXY_HOST).map(|host| Destination::proxy(host, &spec));
         let direct = Destination::direct(text(app, "host")?);
         let ordinary = proxy.clone().filter(|_| names_proxy(app)).unwrap_or(direct);
-        Some(Self { ordinary, proxy, reporting, authority: text(app, "ca.crt")? })
+        let read = text(app, READ_HOST).map(Destination::direct);
+        Some(Self { ordinary, proxy, read, reporting, authority: text(app, "ca.crt")? })
     }
 }
 
@@ -180,7 +205,7 @@ impl Login<'_> {
     /// server, and the server then refuses the connection.
     pub fn entries(self, address: &ClusterAddress) -> BTreeMap<String, ByteString> {
         let Login { user, password, database } = self;
-        let ClusterAddress { ordinary, proxy, reporting, authority } = address;
+        let ClusterAddress { ordinary, proxy, read, reporting, authority } = address;
         let port = ports::POSTGRES.to_string();
         let [host, uri, libpq_uri, jdbc_uri] = self.host_and_uris(ordinary);
         let connect_timeout = (ENVIRONMENT_CONNECT_TIMEOUT + ordinary.hold_seconds).to_string();
@@ -211,7 +236,9 @@ impl Login<'_> {
         ];
         let mut entries = bytes(data.map(|(key, value)| (key, value.to_owned())));
         let at_pools = reporting.iter().map(|(prefix, at)| (prefix.as_str(), at));
-        for (prefix, destination) in proxy.iter().map(|at| (PROXY_PREFIX, at)).chain(at_pools) {
+        let at_read = read.iter().map(|at| (READ_PREFIX, at));
+        for (prefix, destination) in proxy.iter().map(|at| (PROXY_PREFIX, at)).chain(at_read).chain(at_pools)
+        {
             let keys = KEY_ENDINGS.map(|ending| format!("{prefix}{ending}"));
             entries.extend(bytes(keys.iter().map(String::as_str).zip(self.host_and_uris(destination))));
         }
@@ -220,8 +247,8 @@ impl Login<'_> {
 
     /// The host, and the URIs for most drivers, for libpq and for pgjdbc.
     fn host_and_uris(self, Destination { host, hold_seconds }: &Destination) -> [String; 4] {
-        let Login { user, password, database } = self;
-        let (port, secret) = (ports::POSTGRES, percent_encode(password));
+        let [user, secret, database] = [self.user, self.password, self.database].map(percent_encode);
+        let port = ports::POSTGRES;
         let uri = format!("postgresql://{user}:{secret}@{host}:{port}/{database}?sslmode={SSL_MODE}");
         let libpq_uri =
             format!("{uri}&connect_timeout={}&{LIBPQ_TIMEOUTS}", LIBPQ_CONNECT_TIMEOUT + hold_seconds);
@@ -253,7 +280,7 @@ pub fn bytes<'a>(data: impl IntoIterator<Item = (&'a str, String)>) -> BTreeMap<
     data.into_iter().map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes()))).collect()
 }
 
-/// Encodes every byte except a URI's unreserved characters, because users may choose any password.
+/// Encodes every byte except a URI's unreserved characters, because users choose names and passwords.
 fn percent_encode(text: &str) -> String {
     use std::fmt::Write as _;
     let mut encoded = String::with_capacity(text.len());

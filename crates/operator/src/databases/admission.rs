@@ -111,9 +111,7 @@ fn slots(resource: &Resource) -> usize {
 fn no_room(cluster: &PostgresCluster, resource: &Resource) -> ResourceRefusal {
     let (name, kind) = (cluster.name_any(), resource.kind.name());
     if resource.is_deleted() {
-        let message = format!(
-            "the cluster {name} drops this {kind} after those of other deleted resources; set deletionPolicy to Retain to keep it"
-        );
+        let message = format!("the cluster {name} drops this {kind} after those of other deleted resources");
         return ResourceRefusal::new(reasons::WAITING, message);
     }
     let message = format!(

@@ -22,6 +22,8 @@ pub(super) enum ResourceOutcome<'a> {
         old_agents: bool,
         /// The operator's own finding in place of [`Applied::unexpected_role`], which older agents lack.
         warning: Option<String>,
+        /// Further conditions for a resource that is ready.
+        hints: Vec<WantedCondition>,
     },
 }
 
@@ -34,25 +36,26 @@ pub(super) fn status(
     now: Timestamp,
 ) -> ObjectStatus {
     let before = &resource.status;
-    let (kind, name) = (resource.kind.name(), &resource.name);
-    let (reported, wanted) = match outcome {
+    let name = &resource.name;
+    let (reported, mut wanted) = match outcome {
         ResourceOutcome::Refused(refusal) => {
             (None, vec![ready(false, refusal.reason, refusal.message.clone())])
         }
-        ResourceOutcome::Requested { digest, report, old_agents, warning } => {
+        ResourceOutcome::Requested { digest, report, old_agents, warning, hints } => {
             match report.filter(|report| report.digest == *digest) {
                 // The status holds an earlier leader's report on this request. Keep it until the current
                 // leader reports.
                 None if before.reported.as_ref() == Some(digest) => {
                     return ObjectStatus { secret, ..before.clone() };
                 }
-                None => (None, vec![waiting(kind, cluster, *old_agents)]),
+                None => (None, vec![waiting(resource, cluster, *old_agents)]),
                 Some(Applied { error: Some(error), .. }) => {
                     (Some(digest.clone()), vec![ready(false, reasons::REFUSED_BY_POSTGRESQL, error.clone())])
                 }
                 Some(applied) => {
                     let mut wanted =
                         vec![ready(true, reasons::APPLIED, created_message(resource, secret.as_deref()))];
+                    wanted.extend_from_slice(hints);
                     if applied.other_password {
                         wanted.push(other_password(name, secret.as_deref().unwrap_or_default()));
                     }
@@ -65,6 +68,11 @@ pub(super) fn status(
             }
         }
     };
+    if resource.is_deleted() && resource.drops {
+        for condition in wanted.iter_mut().filter(|condition| condition.type_ == types::READY) {
+            condition.message = deletion_waits(resource, &condition.message);
+        }
+    }
     let conditions = merge(&before.conditions, wanted, resource.metadata.generation, now);
     ObjectStatus { secret, reported, conditions }
 }
@@ -83,8 +91,17 @@ fn created_message(resource: &Resource, secret: Option<&str>) -> String {
     }
 }
 
-fn waiting(kind: &str, cluster: &str, old_agents: bool) -> WantedCondition {
-    let mut message = format!("the leader of {cluster} has not made this {kind} yet");
+fn deletion_waits(resource: &Resource, why: &str) -> String {
+    let (kind, name) = (resource.kind.name(), &resource.name);
+    format!(
+        "the deletion waits until the {kind} {name:?} is dropped: {why}; to keep the {kind} and end the deletion now, set \
+         spec.deletionPolicy to Retain"
+    )
+}
+
+fn waiting(resource: &Resource, cluster: &str, old_agents: bool) -> WantedCondition {
+    let done = if resource.is_deleted() { "dropped" } else { "made" };
+    let mut message = format!("the leader of {cluster} has not {done} this {} yet", resource.kind.name());
     if old_agents {
         message.push_str(
             ", because its agent is too old for that: restart the members with the \

@@ -3,7 +3,11 @@
 
 use std::sync::Arc;
 
-use api::{PostgresDatabase, PostgresRole, databases::ClusterReference, names::labels};
+use api::{
+    PostgresDatabase, PostgresRole,
+    databases::ClusterReference,
+    names::{self, labels},
+};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{
@@ -42,6 +46,12 @@ impl Reconciler for DatabasesContext {
             };
             note_reference(&secrets_context, secret.namespace(), cluster)
         };
+        // The Secrets of roles copy their hosts and `ca.crt` from the Secret `<cluster>-app`.
+        let app_secrets = |secret: PartialObjectMeta<Secret>| {
+            let cluster = secret.labels().get(labels::CLUSTER)?;
+            let of = ObjectRef::<ClusterMetadata>::new(cluster).within(&secret.namespace()?);
+            (secret.name_any() == names::app_secret(cluster)).then_some(of)
+        };
         Controller::new(scoped::<ClusterMetadata>(client, namespace), config.clone())
             .watches(scoped::<DeserializeGuard<PostgresRole>>(client, namespace), config.clone(), roles)
             .watches(
@@ -51,8 +61,13 @@ impl Reconciler for DatabasesContext {
             )
             .watches(
                 scoped::<PartialObjectMeta<Secret>>(client, namespace),
-                config.labels(labels::DATABASES),
+                config.clone().labels(labels::DATABASES),
                 secrets,
+            )
+            .watches(
+                scoped::<PartialObjectMeta<Secret>>(client, namespace),
+                config.labels(labels::CLUSTER),
+                app_secrets,
             )
     }
 

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use api::{PostgresRole, conditions::reasons, names, names::labels};
+use api::{PostgresRole, conditions::reasons, databases::SecretTemplate, names, names::labels};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt as _;
 use postgres::scram::Verifier;
 
-use super::resource::ResourceRefusal;
+use super::{databases_secret::digest_of, resource::ResourceRefusal};
 use crate::build::secrets::{ClusterAddress, Login, is_optional_key, password_of, random_password, text};
 
 /// The Secret's key for the SCRAM verifier. PostgreSQL stores this verifier instead of the password.
@@ -42,10 +42,38 @@ impl Password {
 pub(super) fn check_owner(role: &PostgresRole, there: Option<&Secret>) -> Result<(), ResourceRefusal> {
     let Some(other) = there.filter(|there| !belongs_to(there, &role.name_any())) else { return Ok(()) };
     let message = format!(
-        "the Secret {} belongs to another owner; rename it, or give this PostgresRole another name",
+        "the Secret {} belongs to another owner; rename it, or give this PostgresRole another name; if it holds this \
+         role's password, name the renamed Secret in spec.passwordSecret",
         other.name_any()
     );
     Err(ResourceRefusal::new(reasons::NAME_TAKEN, message))
+}
+
+/// Refuses the role if `spec.secretTemplate` has a key by which the operator recognizes or manages its objects.
+pub(super) fn check_template(role: &PostgresRole) -> Result<(), ResourceRefusal> {
+    let template = role.spec.secret_template.iter();
+    let mut keys = template.flat_map(|template| template.labels.keys().chain(template.annotations.keys()));
+    let Some(key) = keys.find(|key| labels::is_reserved(key)) else { return Ok(()) };
+    let message = format!("spec.secretTemplate: the key {key:?} is the operator's own; remove it");
+    Err(ResourceRefusal::new(reasons::REFUSED, message))
+}
+
+/// Refuses the role if a user has written a password into its Secret that a generated one would silently replace.
+pub(super) fn check_password(there: &Secret) -> Result<(), ResourceRefusal> {
+    let password = there.data.as_ref().and_then(|data| data.get("password"));
+    if password.is_none_or(|password| str::from_utf8(&password.0).is_ok()) {
+        return Ok(());
+    }
+    let message = format!(
+        "the key password of the Secret {} is not UTF-8; store it again as UTF-8, or remove the key to get a generated password",
+        there.name_any()
+    );
+    Err(ResourceRefusal::new(reasons::PASSWORD_MISSING, message))
+}
+
+/// The database that the role's Secret names.
+pub(super) fn database<'a>(role: &'a PostgresRole, sql_name: &'a str) -> &'a str {
+    role.spec.database.as_deref().unwrap_or(sql_name)
 }
 
 pub(super) fn verifier_of(secret: &Secret) -> Option<String> {
@@ -61,15 +89,18 @@ pub(super) fn build_secret(
     address: &ClusterAddress,
 ) -> (Secret, String) {
     let name = names::login_secret(&role.name_any());
-    let database = role.spec.database.as_deref().unwrap_or(sql_name);
-    let login = Login { user: sql_name, password, database };
+    let login = Login { user: sql_name, password, database: database(role, sql_name) };
     let of = [
         (labels::MANAGED_BY_KEY, api::MANAGED_BY),
         (labels::DATABASES, &role.spec.cluster.name),
         (labels::ROLE_RESOURCE, &role.name_any()),
     ];
-    let mut labels: BTreeMap<String, String> =
-        of.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let SecretTemplate { mut annotations, mut labels } =
+        role.spec.secret_template.clone().unwrap_or_default();
+    labels.extend(of.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let template = role.spec.secret_template.as_ref().map(digest_of);
+    annotations.extend(template.map(|digest| (labels::SECRET_TEMPLATE.to_owned(), digest)));
+    annotations.extend(rotation.clone().map(|value| (labels::ROTATE_PASSWORD.to_owned(), value)));
     if let Some(namespace) = &role.spec.cluster.namespace {
         labels.insert(labels::DATABASES_NAMESPACE.to_owned(), namespace.clone());
     }
@@ -77,7 +108,7 @@ pub(super) fn build_secret(
         name: Some(name),
         namespace: role.namespace(),
         labels: Some(labels),
-        annotations: rotation.clone().map(|value| [(labels::ROTATE_PASSWORD.to_owned(), value)].into()),
+        annotations: (!annotations.is_empty()).then_some(annotations),
         // Makes the write fail if the Secret has changed, so that a user's new password is not overwritten.
         resource_version: there.and_then(|there| there.metadata.resource_version.clone()),
         ..ObjectMeta::default()
@@ -109,7 +140,9 @@ pub(super) fn user_password(
     let value = secret.data.as_ref().and_then(|data| data.get(key));
     match value.map(|ByteString(value)| String::from_utf8(value.clone())) {
         Some(Ok(password)) if !password.is_empty() && !password.contains('\0') => Ok(password),
-        Some(_) => missing(format!("spec.passwordSecret: {key} in the Secret {name} is empty or not a text")),
+        Some(_) => missing(format!(
+            "spec.passwordSecret: {key} in the Secret {name} is empty or not a text in UTF-8; store the password again"
+        )),
         None => missing(format!(
             "spec.passwordSecret: the Secret {name} has no key {key}; add it, or correct key"
         )),
@@ -117,7 +150,8 @@ pub(super) fn user_password(
 }
 
 /// Whether the existing Secret has every wanted entry, label and annotation. It may have others too,
-/// except for the entries of a session proxy or a reporting pool that was removed.
+/// except for the entries of a session proxy or a reporting pool that was removed, and those of an earlier
+/// `spec.secretTemplate`.
 pub(super) fn is_current(there: Option<&Secret>, wanted: &Secret) -> bool {
     let Some(there) = there else { return false };
     let all = |there: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>| {
@@ -128,4 +162,6 @@ pub(super) fn is_current(there: Option<&Secret>, wanted: &Secret) -> bool {
         && there.data.iter().flatten().all(|(key, _)| !is_optional_key(key) || text(wanted, key).is_some())
         && all(there.labels(), wanted.labels())
         && all(there.annotations(), wanted.annotations())
+        && there.annotations().get(labels::SECRET_TEMPLATE)
+            == wanted.annotations().get(labels::SECRET_TEMPLATE)
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use api::{
     Capability, PostgresCluster, PostgresDatabase, PostgresRole,
-    conditions::reasons,
+    conditions::{reasons, types},
     databases::{ClusterReference, Kind},
     names::{self, labels},
 };
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The requeue interval while the cluster's status, the Secret `<cluster>-app` or the ConfigMap with the
-/// members' settings is missing. This controller gets no watch event when the last two are created.
+/// members' settings is missing. This controller gets no watch event when the last is created.
 const SHORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The requeue interval if a password comes from a user's Secret, which the operator does not watch.
 const USER_PASSWORD_INTERVAL: Duration = Duration::from_secs(60);
@@ -107,7 +107,10 @@ impl Round<'_> {
         let (mut roles, mut databases, mut unreadable) = Box::pin(self.read_resources(&from)).await?;
         if cluster.metadata.deletion_timestamp.is_some() {
             // The cluster's own deletion policy decides about its data, so no role or database is dropped.
-            self.remove_finalizers(&resources(&roles, &databases)).await;
+            let (deleted, kept): (Vec<_>, Vec<_>) =
+                resources(&roles, &databases).into_iter().partition(Resource::is_deleted);
+            self.remove_finalizers(&deleted).await;
+            self.refuse_all(&kept, reasons::DELETING, format!("the cluster {name} is being deleted")).await;
             return Ok(Some(Action::await_change()));
         }
         let is_retained = |resource: &Resource| resource.is_deleted() && !resource.drops;
@@ -123,6 +126,9 @@ impl Round<'_> {
                 .await;
         }
         if cluster.spec.paused {
+            let why =
+                format!("the cluster {name} is paused, so nothing is changed in it; unset its spec.paused");
+            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::PAUSED, why)).await;
             return Ok(Some(Action::await_change()));
         }
         unreadable.retain(|it| cluster.spec.database_namespaces.contains(it));
@@ -149,6 +155,8 @@ impl Round<'_> {
         let knows_agents = cluster.status.as_ref().is_some_and(|status| status.pinned.is_some());
         let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, &cluster.spec));
         let Some(address) = address.filter(|_| knows_agents) else {
+            let why = format!("the cluster {name} is not set up yet; its conditions say what it waits for");
+            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::WAITING, why)).await;
             return Ok(Some(Action::requeue(SHORT_INTERVAL)));
         };
 
@@ -177,7 +185,7 @@ impl Round<'_> {
 
     /// Reports the result of a request, or ends the deletion of its resource.
     async fn conclude(&mut self, cluster: &PostgresCluster, request: ResourceRequest) {
-        let ResourceRequest { resource, secret, digest, warning } = request;
+        let ResourceRequest { resource, secret, digest, warning, hints } = request;
         let outcome = match digest {
             Ok(digest) => {
                 let report = report_on(cluster, &resource);
@@ -190,11 +198,23 @@ impl Round<'_> {
                     }
                 }
                 let old_agents = !members_support(cluster, Capability::Databases);
-                ResourceOutcome::Requested { digest, report, old_agents, warning }
+                ResourceOutcome::Requested { digest, report, old_agents, warning, hints }
             }
             Err(refusal) => ResourceOutcome::Refused(refusal),
         };
         self.report(&resource, secret, outcome).await;
+    }
+
+    /// Says why nothing happens to the resources that are new, changed or deleted. The others keep their status.
+    async fn report_postponed(&mut self, cluster: &PostgresCluster, all: &[Resource], why: ResourceRefusal) {
+        for resource in all {
+            let ready = resource.status.conditions.iter().find(|it| it.type_ == types::READY);
+            let is_reported = ready.is_some_and(|it| it.observed_generation == resource.metadata.generation);
+            if resource.is_deleted() || (!is_reported && is_allowed(cluster, resource)) {
+                self.report(resource, resource.status.secret.clone(), ResourceOutcome::Refused(why.clone()))
+                    .await;
+            }
+        }
     }
 
     /// Says that the resources of these namespaces are unknown. Returns whether the others can be forwarded.

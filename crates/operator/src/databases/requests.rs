@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 
 use api::{
     Capability, PostgresCluster, PostgresDatabase, PostgresRole,
-    conditions::reasons,
+    conditions::{reasons, types},
     databases::{FIRST_FORMAT, FORMAT, Mark, WantedDatabase, WantedObjects},
 };
-use kubernetes::Calls;
+use kubernetes::{Calls, conditions::WantedCondition};
 
 use super::{
     admission::{self, members_support},
     databases_secret::digest_of,
     failures::Failures,
+    login_secret,
     older_agents::{self, Restricted},
     resource::{Resource, ResourceRefusal, resources},
     role_request::RoleRequest,
@@ -29,6 +30,8 @@ pub(super) struct ResourceRequest {
     pub(super) digest: Result<String, ResourceRefusal>,
     /// Which role keeps its rights although the manifest does not name its namespace.
     pub(super) warning: Option<String>,
+    /// Conditions that say why a login with the role's Secret may fail although the role exists.
+    pub(super) hints: Vec<WantedCondition>,
 }
 
 /// Builds the list for the leader, and writes the Secret of each role that can log in. `published` is the list
@@ -57,9 +60,10 @@ pub(super) async fn gather_requests(
             mark.own_roles = own_roles(role_resources, resource, &role.spec.member_of);
         }
         let request = RoleRequest { cluster, role, resource, mark };
+        let mut hints = Vec::from_iter(undeclared_database(cluster, role, resource, database_resources));
         let prepared = match refusals.get(resource.uid()) {
             Some(refusal) => Err(refusal.clone()),
-            None => request.prepare(calls, failures, address).await,
+            None => request.prepare(calls, failures, address, &mut hints).await,
         };
         let secret = prepared.as_ref().ok().and_then(|(_, secret)| secret.clone());
         let digest = prepared.map(|(role, _)| {
@@ -67,7 +71,7 @@ pub(super) async fn gather_requests(
             wanted.roles.push(role);
             digest
         });
-        requests.push(ResourceRequest { resource: resource.clone(), secret, digest, warning: None });
+        requests.push(ResourceRequest { resource: resource.clone(), secret, digest, warning: None, hints });
     }
     for (database, resource) in databases.iter().zip(database_resources) {
         let request = match refusals.get(resource.uid()) {
@@ -90,9 +94,35 @@ pub(super) async fn gather_requests(
             wanted.databases.push(request);
         }
         let digest = refusal.map_or(Ok(digest), Err);
-        requests.push(ResourceRequest { resource: resource.clone(), secret: None, digest, warning });
+        requests.push(ResourceRequest {
+            resource: resource.clone(),
+            secret: None,
+            digest,
+            warning,
+            hints: Vec::new(),
+        });
     }
     (wanted, requests)
+}
+
+/// The role stays ready, because the operator does not know the databases that were made by SQL.
+fn undeclared_database(
+    cluster: &PostgresCluster,
+    role: &PostgresRole,
+    resource: &Resource,
+    databases: &[Resource],
+) -> Option<WantedCondition> {
+    let name = login_secret::database(role, &resource.name);
+    let is_declared = ["postgres", &cluster.spec.bootstrap.init.database].contains(&name)
+        || databases
+            .iter()
+            .any(|it| it.name == name && !it.is_deleted() && admission::is_allowed(cluster, it));
+    let message = format!(
+        "the role's Secret names the database {name:?}, for which there is no PostgresDatabase; unless it exists otherwise, \
+         logins with the Secret fail: make that PostgresDatabase, or name another database in spec.database"
+    );
+    (role.spec.login && !is_declared)
+        .then(|| WantedCondition::new(types::DATABASE_DECLARED, false, reasons::NO_SUCH_RESOURCE, message))
 }
 
 /// The request for a database, without its digest.

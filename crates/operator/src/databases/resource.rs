@@ -2,7 +2,7 @@
 
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
-    databases::{Applied, ClusterReference, DeletionPolicy, Kind, ObjectStatus},
+    databases::{Applied, ClusterReference, DeletionPolicy, Kind, ObjectStatus, PostgresRoleSpec},
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
@@ -17,20 +17,21 @@ pub(super) struct Resource {
     pub(super) foreign: bool,
     /// Whether deleting the resource drops the role or database.
     pub(super) drops: bool,
-    /// The length of the spec as JSON.
+    /// The length of the spec as JSON, without `secretTemplate`, which the leader does not get.
     pub(super) spec_bytes: usize,
     pub(super) status: ObjectStatus,
 }
 
 impl Resource {
     pub(super) fn of_role(role: &PostgresRole) -> Self {
+        let forwarded = PostgresRoleSpec { secret_template: None, ..role.spec.clone() };
         Self {
             kind: Kind::Role,
             metadata: role.metadata.clone(),
             name: role.spec.name.clone().unwrap_or_else(|| role.name_any()),
             foreign: is_foreign(&role.metadata, &role.spec.cluster),
             drops: role.spec.deletion_policy == DeletionPolicy::Delete,
-            spec_bytes: serde_json::to_vec(&role.spec).unwrap_or_default().len(),
+            spec_bytes: serde_json::to_vec(&forwarded).unwrap_or_default().len(),
             status: role.status.clone().unwrap_or_default(),
         }
     }

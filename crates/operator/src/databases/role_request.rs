@@ -11,7 +11,7 @@ use api::{
     names,
 };
 use k8s_openapi::api::core::v1::Secret;
-use kubernetes::{Calls, FieldManager};
+use kubernetes::{Calls, FieldManager, conditions::WantedCondition};
 
 use super::{
     admission::members_support,
@@ -20,7 +20,7 @@ use super::{
     login_secret::{self, Password},
     resource::{Resource, ResourceRefusal, report_on},
 };
-use crate::build::secrets::ClusterAddress;
+use crate::build::secrets::{ClusterAddress, stray_characters};
 
 pub(super) struct RoleRequest<'a> {
     pub(super) cluster: &'a PostgresCluster,
@@ -32,11 +32,13 @@ pub(super) struct RoleRequest<'a> {
 
 impl RoleRequest<'_> {
     /// Writes the role's Secret if that is due. Returns the request, and the Secret's name if it exists.
+    /// Adds a warning about the password to `hints`.
     pub(super) async fn prepare(
         &self,
         calls: &Calls,
         failures: &mut Failures,
         address: &ClusterAddress,
+        hints: &mut Vec<WantedCondition>,
     ) -> Result<(WantedRole, Option<String>), ResourceRefusal> {
         let Self { role, resource, .. } = *self;
         if !resource.is_deleted() {
@@ -45,15 +47,21 @@ impl RoleRequest<'_> {
         if resource.is_deleted() || !role.spec.login {
             return Ok((self.with_verifier(None), None));
         }
+        login_secret::check_template(role)?;
         let mut user_password = None;
         if let Some(key) = &role.spec.password_secret {
             let secret = self.read_secret(calls, failures, &key.name).await?;
             user_password = Some(login_secret::user_password(&key.name, &key.key, secret.as_ref())?);
+            hints.extend(stray_characters::condition(secret.iter().map(|it| (it, key.key.as_str()))));
         }
         let name = names::login_secret(resource.object_name());
         let existing = self.read_secret(calls, failures, &name).await?;
         let existing = existing.as_ref();
         login_secret::check_owner(role, existing)?;
+        if let Some(existing) = existing.filter(|_| user_password.is_none()) {
+            login_secret::check_password(existing)?;
+            hints.extend(stray_characters::condition([(existing, "password")]));
+        }
         let current = existing.and_then(Password::in_secret);
         let wanted = Password::wanted(role, current.as_ref(), user_password);
         let is_new = current.as_ref().is_none_or(|current| current.text != wanted.text);

@@ -5,14 +5,17 @@ use std::{ops::ControlFlow, time::Duration};
 use api::{PostgresCluster, conditions::reasons, names};
 use kube::{ResourceExt as _, runtime::controller::Action};
 use kubernetes::{
+    ErrorClass,
     events::Severity,
     record::{RecordRead, RecordStore},
 };
 
 use super::{context::ReconcileContext, election_pause, error::Error};
 use crate::{
-    deletion, dereference,
+    deletion::{self, DeletionProgress},
+    dereference,
     lost_record::{self, Restoration},
+    status::report_deletion,
 };
 
 const UNTIL_NEXT_DELETION_STEP: Duration = Duration::from_secs(5);
@@ -25,11 +28,22 @@ pub(super) async fn check_deletion(
 ) -> Result<Option<Action>, Error> {
     if cluster.metadata.deletion_timestamp.is_some() {
         context.election_pauses.forget(&cluster.uid().unwrap_or_default());
-        let is_deleted = deletion::continue_deletion(context.calls(), cluster).await;
-        let is_deleted = is_deleted.map_err(Error::Delete)?;
-        let action =
-            if is_deleted { Action::await_change() } else { Action::requeue(UNTIL_NEXT_DELETION_STEP) };
-        return Ok(Some(action));
+        let progress = deletion::continue_deletion(context.calls(), cluster).await;
+        let why = match &progress {
+            Ok(DeletionProgress::Done) => return Ok(Some(Action::await_change())),
+            Ok(DeletionProgress::Waiting(why)) => Some(why.clone()),
+            Err(error) if error.class() == ErrorClass::Conflict => None,
+            Err(error) => {
+                Some(format!("a step of the deletion fails, and is tried again: {}", error.message()))
+            }
+        };
+        let reported = match why {
+            Some(why) => Box::pin(report_deletion(context.calls(), cluster, &why)).await,
+            None => Ok(()),
+        };
+        progress.map_err(Error::Delete)?;
+        reported.map_err(Error::Status)?;
+        return Ok(Some(Action::requeue(UNTIL_NEXT_DELETION_STEP)));
     }
     if cluster.finalizers().iter().any(|there| there == names::FINALIZER) {
         return Ok(None);

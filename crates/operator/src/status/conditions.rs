@@ -13,7 +13,11 @@ use super::{
     restore_skipped,
 };
 use crate::{
-    build::{foreign_certificate, plan::actions::Progress, secrets::text},
+    build::{
+        foreign_certificate,
+        plan::actions::Progress,
+        secrets::{stray_characters, text},
+    },
     dereference::{ObservedCluster, claims, obstacle::PodObstacle, older_messages, pool_id::PoolId},
     validate::memory,
 };
@@ -35,6 +39,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     let choices = inputs.choices.as_ref();
     all.extend(choices.and_then(|it| agent_revision::agent_outdated(&inputs.observed.cluster, it)));
     all.extend(passwords(inputs));
+    all.extend(suspicious_passwords(inputs));
     all.extend(proxy::proxy_ready(inputs));
     all.extend(restore_skipped::restore_skipped(inputs.observed));
     all.extend(backup::conditions(&inputs.observed.cluster));
@@ -171,9 +176,6 @@ fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
     let (status, reason, message) = match &inputs.progress {
         _ if cluster.spec.paused => {
             (false, reasons::PAUSED, "spec.paused is set: the operator changes nothing in this cluster")
-        }
-        _ if cluster.metadata.deletion_timestamp.is_some() => {
-            (true, reasons::DELETING, "members are stopping")
         }
         Progress::Settled => match (&ignored, &inputs.postponed) {
             (Some(why), _) => (false, reasons::AGENT_TOO_OLD, why.as_str()),
@@ -399,6 +401,13 @@ fn passwords(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     Some(WantedCondition::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message))
 }
 
+fn suspicious_passwords(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
+    let objects = &inputs.observed.objects;
+    stray_characters::condition(
+        [&objects.app, &objects.superuser].into_iter().flatten().map(|it| (it, "password")),
+    )
+}
+
 fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
     let members = inputs.observed.facts.all_members();
     let waiting = members.filter(|(_, member)| member.pending_restart == Some(true));
@@ -461,7 +470,9 @@ fn certificates(inputs: &StatusInputs<'_>) -> WantedCondition {
         return WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::ROTATING, rotation.clone());
     }
     if expired.is_empty() {
-        WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::VALID, "all certificates are valid")
+        let but = foreign_certificate::find_uncovered_hosts(objects).map(|why| format!(", but {why}"));
+        let message = format!("all certificates are valid{}", but.unwrap_or_default());
+        WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::VALID, message)
     } else {
         let message = format!("missing or expired: {}", expired.join(", "));
         WantedCondition::new(types::CERTIFICATES_VALID, false, reasons::OBJECT_REFUSED, message)

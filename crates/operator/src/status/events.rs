@@ -53,6 +53,8 @@ pub(super) async fn send_events(
         (types::READY, "False"),
         (types::RESTORED, "Unknown"),
         (types::RESTORE_SKIPPED, "True"),
+        (types::PASSWORD_SUSPICIOUS, "True"),
+        (types::CERTIFICATES_VALID, "False"),
     ] {
         let of = |status: &PostgresClusterStatus| {
             status.conditions.iter().find(|condition| condition.type_ == type_).cloned()
@@ -66,7 +68,9 @@ pub(super) async fn send_events(
         });
         // Do not warn twice, and do not warn about a new cluster that is not ready yet.
         let is_repeated = type_ == types::READY && now.reason == reasons::RESTORE_SKIPPED;
-        if known || is_repeated || now.reason == reasons::INITIALISING {
+        let is_being_issued =
+            type_ == types::CERTIFICATES_VALID && now.reason != reasons::CERTIFICATE_REFUSED;
+        if known || is_repeated || is_being_issued || now.reason == reasons::INITIALISING {
             continue;
         }
         tracing::warn!(cluster = %cluster.name_any(), condition = type_, reason = now.reason, message = now.message, "condition");

@@ -46,6 +46,8 @@ pub struct ValidatedCluster {
     pub rotate_ca_without: BTreeSet<String>,
     /// Whether members must serve session proxies: `spec.proxy` is set, or its proxies have not ended yet.
     pub has_proxy: bool,
+    /// Whether at least two members of the default pool are ready.
+    pub has_ready_standby: bool,
     pub platform: Platform,
     pub owner: OwnerReference,
 }

@@ -3,6 +3,7 @@
 //! list in PostgreSQL.
 
 mod tenants;
+mod usable;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -294,7 +295,7 @@ async fn the_finalizer_stays_until_the_leader_has_dropped_the_role() {
     server.report(&json!({"error": "some objects depend on it"}));
     server.reconcile().await;
     assert_eq!(server.finalizers(key), json!(["matriarch.dev/drop"]));
-    assert_eq!(server.ready(key).1, "some objects depend on it");
+    assert!(server.ready(key).1.contains("some objects depend on it"));
     server.report(&json!({}));
     server.reconcile().await;
     assert_eq!(server.finalizers(key), json!([]));

@@ -79,6 +79,7 @@ async fn k15_pods_stop_before_anything_that_they_need_goes() {
         })
         .await;
         assert_needed_objects_exist(&world).await;
+        world.wait_for_condition("pg", "Ready", "False", &["Deleting", "the pods pg-1;"]).await;
         hold_pod(&world, "pg-1", false).await;
         world.wait_until_gone(&world::CLUSTER, "pg").await;
         let kept = policy == "Retain";

@@ -34,6 +34,7 @@ mod quiet;
 mod rebuild;
 mod record;
 mod requests;
+mod role_secret;
 mod roll_out;
 mod slices;
 mod specs;

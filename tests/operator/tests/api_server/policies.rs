@@ -307,8 +307,7 @@ async fn a_cluster_in_kube_system_is_refused() {
     drop(operator);
 }
 
-/// Checks that the policies allow the writes of the controller for PostgresRoles and PostgresDatabases. No
-/// other API server test runs that controller.
+/// Checks that the policies allow the writes of the controller for PostgresRoles and PostgresDatabases.
 #[tokio::test]
 async fn roles_and_databases_are_passed_on() {
     let (world, _operator) = cluster_without_agents("databases").await;

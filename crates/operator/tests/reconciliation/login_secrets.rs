@@ -1,0 +1,90 @@
+//! Tests what applications get from the Secrets of logins, and what the status says about their passwords.
+
+use jiff::Timestamp;
+use k8s_openapi::{ByteString, api::core::v1::Secret};
+use operator::{
+    build::{
+        certificates,
+        secrets::{self, ClusterAddress, Login, text},
+    },
+    dereference::objects::{CertificateSecrets, ObservedObjects},
+    status::{StatusInputs, compute_status},
+    validate::validate,
+};
+
+use crate::common::{accepted, defaults, member_pod, nothing, observed_at, with_spec};
+
+#[test]
+fn names_are_percent_encoded_in_every_uri() {
+    let cluster = accepted("  proxy: {}");
+    let app = secrets::app(&cluster, None, "CA", None);
+    let address = ClusterAddress::from_app_secret(&app, &cluster.spec).unwrap();
+    let entries = Login { user: "A.b@example.com", password: "p", database: "1@Db" }.entries(&address);
+    let secret = Secret { data: Some(entries), ..Secret::default() };
+    let key = |key: &str| text(&secret, key).unwrap();
+    assert_eq!((key("user"), key("PGDATABASE")), ("A.b@example.com".to_owned(), "1@Db".to_owned()));
+    for prefix in ["", "read-", "proxy-"] {
+        let place = format!("{}:5432/1%40Db?", key(&format!("{prefix}host")));
+        let uri = format!("postgresql://A.b%40example.com:p@{place}");
+        let jdbc = format!("jdbc:postgresql://{place}user=A.b%40example.com&");
+        for (name, start) in [("uri", &uri), ("libpq-uri", &uri), ("jdbc-uri", &jdbc)] {
+            let value = key(&format!("{prefix}{name}"));
+            assert!(value.starts_with(start), "{value}");
+        }
+    }
+}
+
+#[test]
+fn the_read_host_leads_to_a_server_whose_certificate_names_it() {
+    let mut app = None;
+    for (spec, ready, service) in [
+        ("  instances: 3", 0, "pg-pgread"),
+        ("  instances: 1", 1, "pg-pgwrite"),
+        ("  instances: 0", 0, "pg-pgwrite"),
+        ("  instances: 2", 1, "pg-pgwrite"),
+        ("  instances: 2", 2, "pg-pgread"),
+        ("  instances: 2", 1, "pg-pgread"),
+        ("  instances: 1\n  services: {read: {name: ro, includeMaster: true}}", 1, "ro"),
+    ] {
+        let (now, pods) = (Timestamp::now(), (0..ready).map(|ordinal| member_pod(ordinal, true)).collect());
+        let observed = observed_at(now, &with_spec(spec), &ObservedObjects { pods, ..nothing() });
+        let cluster = validate(&observed, &defaults()).cluster.unwrap();
+        let made = secrets::app(&cluster, app.as_ref(), "CA", None);
+        let host = text(&made, "read-host").unwrap();
+        assert_eq!(host, format!("{service}.shop.svc"), "{spec} with {ready} ready");
+        let server =
+            certificates::build(&cluster, &CertificateSecrets::default(), &[].into(), now).unwrap().server;
+        assert!(pki::covers_host(&text(&server, "tls.crt").unwrap(), &host));
+        app = Some(made);
+    }
+}
+
+#[test]
+fn stray_characters_in_the_clusters_passwords_are_named() {
+    let cases: [(&[u8], Option<&str>); 11] = [
+        (b"hunter2", None),
+        (b"a@b:c/d?e#f%41+g h&i", None),
+        ("P\u{e4}ssword\u{20ac}\u{5bc6}".as_bytes(), None),
+        (b"hunter2\n", Some("ends with a line break")),
+        (b"hunter2\r\n", Some("ends with a line break")),
+        (b"\xef\xbb\xbfhunter2", Some("byte order mark")),
+        (b"hunter2 ", Some("with a space")),
+        (b"hunter\t2", Some("control character")),
+        ("no\u{a0}break".as_bytes(), Some("no-break space")),
+        ("Pa\u{308}ssword".as_bytes(), Some("separate accent")),
+        (b"\xff\xfeh\0", Some("not UTF-8")),
+    ];
+    for (password, words) in cases {
+        let data = Some([("password".to_owned(), ByteString(password.to_vec()))].into());
+        let secret = Some(Secret { data, ..Secret::default() });
+        for (app, superuser) in [(secret.clone(), None), (None, secret)] {
+            let objects = ObservedObjects { app, superuser, ..nothing() };
+            let observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(""), &objects);
+            let conditions = compute_status(&StatusInputs::of_observed(&observed)).conditions;
+            let found = conditions.iter().find(|condition| condition.type_ == "PasswordSuspicious");
+            assert_eq!(found.is_some(), words.is_some(), "{password:?}");
+            let Some((found, words)) = found.zip(words) else { continue };
+            assert!(found.message.contains(words) && !found.message.contains("hunter"), "{}", found.message);
+        }
+    }
+}
