@@ -17,6 +17,8 @@ pub(crate) struct PostgresImage {
     suite: &'static str,
     /// A second suite, which supplies this major version until `suite` has it.
     early: Option<&'static str>,
+    /// Packages with extensions that tests need.
+    extensions: &'static [&'static str],
 }
 
 /// The major versions that the product is tested with, oldest first.
@@ -25,10 +27,10 @@ pub(crate) struct PostgresImage {
 /// A new major version enters `experimental` first. Later it moves to `sid` and replaces the version there.
 /// So PostgreSQL 18 will disappear from `sid`. Then take it from the Debian release after `trixie`.
 pub(crate) const MAJORS: [PostgresImage; 4] = [
-    PostgresImage { major: 15, suite: "bookworm", early: None },
-    PostgresImage { major: 17, suite: "trixie", early: None },
-    PostgresImage { major: 18, suite: "sid", early: None },
-    PostgresImage { major: 19, suite: "sid", early: Some("experimental") },
+    PostgresImage { major: 15, suite: "bookworm", early: None, extensions: &[] },
+    PostgresImage { major: 17, suite: "trixie", early: None, extensions: &["postgresql-17-pgvector"] },
+    PostgresImage { major: 18, suite: "sid", early: None, extensions: &[] },
+    PostgresImage { major: 19, suite: "sid", early: Some("experimental"), extensions: &[] },
 ];
 
 /// The major version that a cluster gets by default.
@@ -71,7 +73,7 @@ impl PostgresImage {
 
     /// Returns the image archive. Builds it if it is not cached, which takes about a minute.
     pub(crate) fn ensure(&self, cache: &Cache) -> Result<PathBuf> {
-        let arguments = self.arguments(&[]);
+        let arguments = self.arguments(self.extensions);
         let config = self.config();
         let key =
             Key::new("debian 1").with(arguments.join("\n")).with(self.reference()).with(config.fingerprint());
