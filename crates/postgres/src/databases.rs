@@ -5,12 +5,15 @@
 //! registered role or database no longer exists, a user has dropped it, and it is not created again.
 //! [`tenant`] has the rules between namespaces.
 //!
-//! Only [`contents`] and [`grants`] run statements inside users' databases. They guard against malicious objects
-//! that a database's owner may have put there. Tested by `tests/servers/databases.rs`.
+//! Only [`contents`] and the modules that it calls run statements inside users' databases. They guard against
+//! malicious objects that a database's owner may have put there. Tested by `tests/servers/databases.rs`.
 
 mod contents;
+mod extension_catalog;
+mod extensions;
 mod grants;
 mod registry;
+mod search_path;
 mod tenant;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +23,7 @@ use crate::scram::Verifier;
 use crate::session::{Session, SqlError, column};
 use crate::settings::SUPERUSER;
 
-use contents::MAX_CRASHES;
+use extensions::{EXTENSIONS, MAX_CRASHES};
 use registry::{Registry, RegistryEntry};
 
 pub use contents::{DatabaseContents, Extension, ensure_contents};
@@ -151,7 +154,7 @@ pub enum DatabasesError {
     )]
     ForeignOwner(String),
     #[error(
-        "the extension {0:?} can only be made by a superuser, so only a PostgresDatabase in the cluster's own namespace may ask \
+        "the extension {0:?} can only be made or updated by a superuser, so only a PostgresDatabase in the cluster's own namespace may ask \
          for it"
     )]
     UntrustedExtension(String),
@@ -168,6 +171,42 @@ pub enum DatabasesError {
     Privileged(String),
     #[error("the image of the members has no extension {0:?}; correct its name, or use an image that has it")]
     NoExtension(String),
+    #[error(
+        "the image of the members has no version {wanted:?} of the extension {name:?}; remove `version`, or write one \
+         that it has: {available}"
+    )]
+    NoExtensionVersion { name: String, wanted: String, available: String },
+    #[error(
+        "the extension {name:?} has the version {actual:?}, from which no update leads to {wanted:?}; write \
+         `version: {actual:?}`, or remove `version`"
+    )]
+    NoExtensionUpdate { name: String, actual: String, wanted: String },
+    #[error(
+        "the extension {name:?} is not updated, because its script runs as superuser, and the role {role:?} can create \
+         or owns objects in the schema {schema:?}; if you trust that role, run ALTER EXTENSION {name:?} UPDATE TO the new \
+         version as superuser"
+    )]
+    UnsafeExtensionUpdate { name: String, schema: String, role: String },
+    #[error(
+        "the extension {name:?} is in the schema {actual:?}, and is not moved; write `schema: {actual}`, or run \
+         ALTER EXTENSION {name:?} SET SCHEMA {wanted:?} as its owner"
+    )]
+    OtherExtensionSchema { name: String, actual: String, wanted: String },
+    #[error(
+        "the extension {0:?} needs a library that PostgreSQL has not loaded at its start; add {0} to \
+         spec.postgres.sharedPreloadLibraries of the PostgresCluster, which restarts the members"
+    )]
+    NotPreloaded(String),
+    #[error(
+        "the extension {extension:?} is in the schema {EXTENSIONS}, which the search_path for the {kind} {name:?} lacks; \
+         append it in spec.parameters.search_path of that {kind}'s resource, or where the path was set: {path}, {EXTENSIONS}"
+    )]
+    NotInSearchPath { extension: String, kind: ObjectKind, name: String, path: String },
+    #[error(
+        "the extension {extension:?} is in the schema {EXTENSIONS}, which the owner may not use; run \
+         GRANT USAGE ON SCHEMA {EXTENSIONS} TO {owner:?} as superuser"
+    )]
+    ClosedExtensionSchema { extension: String, owner: String },
     #[error(
         "PostgreSQL ended {MAX_CRASHES} times while it made the extension {0:?}, which is not tried again; take it out of \
          spec.extensions, and add it again once its cause is gone, such as too little memory"
@@ -394,6 +433,7 @@ pub async fn ensure_database(
         grants: granted.map(|granted| granted.grants.clone()).unwrap_or_default(),
         inherited: granted.is_some_and(|granted| granted.inherited || !is_ours),
         begun: earlier.filter(|_| is_ours).map(|ours| ours.begun.clone()).unwrap_or_default(),
+        has_set_search_path: is_ours && earlier.is_some_and(|ours| ours.has_set_search_path),
         ..RegistryEntry::new(kind, &database.name, existing.as_ref().map(|existing| existing.oid))
     };
     if existing.is_none() {

@@ -39,6 +39,26 @@ pub fn quote_literal(text: &str) -> Result<String, IdentifierError> {
     Ok(format!("'{}'", text.replace('\'', "''")))
 }
 
+/// Splits a list such as `search_path` into its names, as PostgreSQL does. `None` if it is malformed.
+pub(crate) fn split_names(list: &str) -> Option<Vec<String>> {
+    if list.trim().is_empty() {
+        return Some(Vec::new());
+    }
+    let mut is_quoted = false;
+    let items = list.split(|character| {
+        is_quoted ^= character == '"';
+        character == ',' && !is_quoted
+    });
+    let name = |item: &str| {
+        if let Some(quoted) = item.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            return (!quoted.replace("\"\"", "").contains('"')).then(|| quoted.replace("\"\"", "\""));
+        }
+        let is_word = !item.is_empty() && !item.contains(|it: char| it == '"' || it.is_whitespace());
+        is_word.then(|| item.to_ascii_lowercase())
+    };
+    items.map(str::trim).map(name).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -241,10 +241,11 @@ fn database_of(database: &WantedDatabase, claim: Claim) -> DatabaseSpec {
 }
 
 fn contents_of(database: &WantedDatabase, tenant: Option<Tenant>) -> DatabaseContents {
-    let extensions = database
-        .extensions
-        .iter()
-        .map(|extension| Extension { name: extension.name.clone(), schema: extension.schema.clone() });
+    let extensions = database.extensions.iter().map(|extension| Extension {
+        name: extension.name.clone(),
+        schema: extension.schema.clone(),
+        version: None,
+    });
     let grants = database.grants.iter().map(|grant| {
         let access = match grant.access {
             api::databases::Access::Read => Access::Read,

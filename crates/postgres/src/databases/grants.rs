@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::contents::{DatabaseContents, PUBLIC};
+use super::contents::{DatabaseContents, PUBLIC, database_owner};
 use super::registry::{Registry, RegistryEntry};
 use super::{
     DatabasesError, ObjectKind, RoleField, RoleReference, UnexpectedRole, Verdict, home_of, in_transaction,
@@ -69,8 +69,6 @@ pub(super) async fn update_grants(
     database: &str,
     contents: &DatabaseContents,
 ) -> Result<Vec<UnexpectedRole>, DatabasesError> {
-    const OWNER: &str =
-        "SELECT pg_get_userbyid(datdba)::text FROM pg_database WHERE datname = current_database()";
     let mut registry = Registry::read(session).await?;
     let Some(mut entry) = registry.of(uid, ObjectKind::Database, database).cloned() else {
         return Ok(Vec::new());
@@ -83,7 +81,7 @@ pub(super) async fn update_grants(
         Some(Verdict::Mistaken) => None,
     };
     let wanted: BTreeMap<String, Access> = contents.grants.iter().filter_map(allowed).collect();
-    let owner: String = session.value("find the owner of a database", OWNER, &[]).await?;
+    let owner = database_owner(session).await?;
     let same_owner = entry.owner.as_ref() == Some(&owner);
     let stays = |role: &str| same_owner && wanted.get(role) == entry.grants.get(role);
     let before = existing_owner(session, &entry).await?;

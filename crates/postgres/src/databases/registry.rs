@@ -68,6 +68,9 @@ pub(super) struct RegistryEntry {
     /// unfinished attempt probably means that PostgreSQL crashed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) begun: BTreeMap<String, u8>,
+    /// Whether the schema `extensions` was appended to the database's `search_path`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_set_search_path: bool,
 }
 
 impl RegistryEntry {
@@ -84,6 +87,7 @@ impl RegistryEntry {
             grants: BTreeMap::new(),
             inherited: false,
             begun: BTreeMap::new(),
+            has_set_search_path: false,
         }
     }
 }

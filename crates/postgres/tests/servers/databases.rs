@@ -2,6 +2,7 @@
 //! created only once. An existing object is adopted only if its resource allows adoption. Changes that users
 //! make by SQL are kept.
 
+mod extensions;
 mod tenants;
 
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ use postgres::scram::Verifier;
 use rustix::process::Signal;
 
 use crate::common::{
-    PgLab, PgMember, ShutdownMode, TIMEOUT, TestQueries, any_of, each_major, promote, send_signal,
+    PgLab, PgMember, ShutdownMode, TIMEOUT, TestQueries, any_of, connect, each_major, promote, send_signal,
     user_parameters,
 };
 
@@ -56,13 +57,18 @@ async fn logs_in(member: &PgMember, password: &str) -> bool {
     member.login("shop", "shop", Some(password)).await.is_ok()
 }
 
+/// A new session of the role `shop` in its database.
+async fn application(member: &PgMember) -> tokio_postgres::Client {
+    connect(member.tcp_config("shop").dbname("shop").password("first")).await.unwrap()
+}
+
 async fn create_shop(session: &Session) {
     ensure_role(session, &role("r", false, "first")).await.unwrap();
     ensure_database(session, &database("d", false)).await.unwrap();
 }
 
 fn with_extension(name: &str) -> DatabaseContents {
-    let extensions = vec![Extension { name: name.to_owned(), schema: None }];
+    let extensions = vec![Extension { name: name.to_owned(), schema: None, version: None }];
     DatabaseContents { extensions, ..DatabaseContents::default() }
 }
 
@@ -252,9 +258,9 @@ each_major!(extensions_and_rights_are_given_and_rights_taken_again, async |lab| 
     let session = one.session().await;
     let shop = with_reader(&one).await;
 
-    let extension = |name: &str| Extension { name: name.to_owned(), schema: None };
+    let extension = |name: &str| Extension { name: name.to_owned(), schema: None, version: None };
     let mut wanted = DatabaseContents {
-        extensions: vec![extension("pg_trgm"), extension("pg_stat_statements")],
+        extensions: vec![extension("pg_trgm"), extension("moddatetime")],
         trusted_only: false,
         grants: [grant("reader", Access::Read)].into(),
         tenant: None,
@@ -265,7 +271,7 @@ each_major!(extensions_and_rights_are_given_and_rights_taken_again, async |lab| 
     let owners = "SELECT string_agg(concat_ws(' ', extname, extowner::regrole, extnamespace::regnamespace), ', ' ORDER BY extname)
                     FROM pg_extension WHERE extname <> 'plpgsql'";
     let owners: String = shop.get(owners).await;
-    assert_eq!(owners, "pg_stat_statements postgres extensions, pg_trgm shop public");
+    assert_eq!(owners, "moddatetime postgres extensions, pg_trgm shop public");
     let rights = async || shop.get::<String>(RIGHTS).await;
     assert_eq!(rights().await, "before t f, later t f");
 
@@ -285,7 +291,7 @@ each_major!(a_foreign_schema_and_an_unknown_extension_are_refused, async |lab| {
     create_shop(&one.session().await).await;
     let shop = one.session_in("shop").await;
     shop.sql("SET ROLE shop; CREATE SCHEMA extensions; RESET ROLE").await;
-    let refused = apply_contents(&one, &with_extension("pg_stat_statements")).await;
+    let refused = apply_contents(&one, &with_extension("moddatetime")).await;
     assert!(matches!(refused, Err(DatabasesError::ForeignSchema { .. })), "{refused:?}");
     let refused = apply_contents(&one, &with_extension("no_such")).await;
     assert!(matches!(refused, Err(DatabasesError::NoExtension(_))), "{refused:?}");
