@@ -129,21 +129,13 @@ mod tests {
     #[test]
     fn refused_objects_are_tried_last_and_skipped_ones_keep_their_report() {
         let mark = |uid: &str, drop| Mark { uid: uid.to_owned(), drop, ..Mark::default() };
-        let role = |uid, drop| WantedRole {
-            mark: mark(uid, drop),
-            name: uid.to_owned(),
-            login: false,
-            password: None,
-            member_of: Vec::new(),
-        };
+        let role =
+            |uid, drop| WantedRole { mark: mark(uid, drop), name: uid.to_owned(), ..WantedRole::default() };
         let database = |uid, drop| WantedDatabase {
             mark: mark(uid, drop),
             name: uid.to_owned(),
             owner: "r1".to_owned(),
-            owner_uid: None,
-            owner_namespace: None,
-            extensions: Vec::new(),
-            grants: Vec::new(),
+            ..WantedDatabase::default()
         };
         let wanted = WantedObjects {
             format: FORMAT,

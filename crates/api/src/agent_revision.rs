@@ -128,6 +128,8 @@ capabilities! {
     WalSwitch: 2, Awaited, "tell a restore how far the cluster has written", [];
     ObjectNamespaces: 2, Awaited, "store which namespace a role or database belongs to", [];
     Assignments: 2, Reported, "assign a role or database to a namespace", ["databaseAssignments"];
+    ObjectOptions: 2, Awaited,
+        "apply the attributes, locales and parameters of roles and databases, update extensions, and check that extensions and grants are usable", [];
     Switchover: 2, Awaited, "switch over on request", [];
     Proxy: 2, Replaced, "serve session proxies", ["proxy"];
     Pools: 2, Replaced, "work with reporting members, spares and shadows", ["pools"];

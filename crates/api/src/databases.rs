@@ -3,9 +3,13 @@
 //! The operator lists all roles and databases of a cluster in [`WantedObjects`]. The leader's agent creates
 //! them in PostgreSQL and reports each result as an [`Applied`].
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
+
+use crate::{LocaleProvider, Scalar};
 
 mod agent_interface;
 mod secret_template;
@@ -15,6 +19,11 @@ pub use agent_interface::{
     WantedRole,
 };
 pub use secret_template::SecretTemplate;
+
+/// The names of roles and databases. All its characters are ASCII, so a limit of 63 characters is one of bytes.
+pub(crate) const NAME_PATTERN: &str = "^[A-Za-z0-9_][A-Za-z0-9_.@-]*$";
+/// The most parameters of one role or database.
+const MAX_PARAMETERS: u32 = 32;
 
 /// A role in PostgreSQL. A role that may log in gets a Secret `<name>-login`, with the same keys as the
 /// Secret `<cluster>-app`.
@@ -56,7 +65,7 @@ pub struct PostgresRoleSpec {
 
     /// Name of the role in PostgreSQL. Defaults to the name of this object. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub name: Option<String>,
 
     /// Whether the role may log in. If false, the role gets no Secret.
@@ -65,7 +74,7 @@ pub struct PostgresRoleSpec {
 
     /// The database that the URIs in the role's Secret connect to. Defaults to the name of the role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub database: Option<String>,
 
     /// The Secret with the role's password. When left out, a password is generated.
@@ -78,8 +87,23 @@ pub struct PostgresRoleSpec {
 
     /// Roles whose privileges this role inherits, such as `pg_read_all_data`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 32), inner(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$")))]
+    #[schemars(length(max = 32), inner(length(min = 1, max = 63), regex(pattern = NAME_PATTERN)))]
     pub member_of: Vec<String>,
+
+    /// Whether the role may create databases. Only for a PostgresRole in the cluster's namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub createdb: bool,
+
+    /// The most sessions that the role may have on each member. When left out, there is no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 262_143))]
+    pub connection_limit: Option<u32>,
+
+    /// Parameters for the role's new sessions, such as `search_path` or `statement_timeout`. Only those that
+    /// an ordinary role may set.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = MAX_PARAMETERS))]
+    pub parameters: BTreeMap<String, Scalar>,
 
     /// Decides whether the role is kept or dropped when this object is deleted.
     #[serde(default)]
@@ -118,6 +142,8 @@ pub struct PostgresRoleSpec {
         .message("spec.cluster: cannot be changed; create another PostgresDatabase"),
     validation = Rule::new("has(self.name) == has(oldSelf.name) && (!has(self.name) || self.name == oldSelf.name)")
         .message("spec.name: cannot be changed; create another PostgresDatabase"),
+    validation = Rule::new("!has(self.localeProvider) || has(self.locale)")
+        .message("spec.localeProvider: needs spec.locale; write for example locale: en-US"),
 )]
 pub struct PostgresDatabaseSpec {
     /// The cluster that the database is in. Cannot be changed.
@@ -125,11 +151,11 @@ pub struct PostgresDatabaseSpec {
 
     /// Name of the database in PostgreSQL. Defaults to the name of this object. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub name: Option<String>,
 
     /// The role that owns the database, by its name in PostgreSQL.
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub owner: String,
 
     /// The namespace that the role `owner` belongs to. Defaults to the namespace of this object. Only a
@@ -138,7 +164,27 @@ pub struct PostgresDatabaseSpec {
     #[schemars(length(min = 1, max = 63))]
     pub owner_namespace: Option<String>,
 
-    /// Extensions in the database. List each one after its dependencies. Extensions are never dropped.
+    /// Encoding of the database. Defaults to the cluster's. PostgreSQL cannot change it later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[A-Za-z0-9_-]+$"))]
+    pub encoding: Option<String>,
+
+    /// Locale of the database, such as `C`, or `de-DE` with the provider `icu`. Defaults to the cluster's.
+    /// PostgreSQL cannot change it later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64), regex(pattern = r"^[A-Za-z0-9_.@-]+$"))]
+    pub locale: Option<String>,
+
+    /// The provider of `locale`: `libc` (the default), `icu`, or `builtin` (from version 17).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale_provider: Option<LocaleProvider>,
+
+    /// Parameters for new sessions in the database. Only those that an ordinary role may set.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = MAX_PARAMETERS))]
+    pub parameters: BTreeMap<String, Scalar>,
+
+    /// Extensions in the database. Those that they require are created too. Extensions are never dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub extensions: Vec<Extension>,
@@ -153,6 +199,33 @@ pub struct PostgresDatabaseSpec {
     /// Decides whether the database is kept or dropped when this object is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
+}
+
+impl PostgresRoleSpec {
+    /// The fields that are set and need [`crate::Capability::ObjectOptions`].
+    pub fn option_fields(&self) -> Vec<&'static str> {
+        names_of_set([
+            ("spec.createdb", self.createdb),
+            ("spec.connectionLimit", self.connection_limit.is_some()),
+            ("spec.parameters", !self.parameters.is_empty()),
+        ])
+    }
+}
+
+impl PostgresDatabaseSpec {
+    /// The fields that are set and need [`crate::Capability::ObjectOptions`].
+    pub fn option_fields(&self) -> Vec<&'static str> {
+        names_of_set([
+            ("spec.encoding", self.encoding.is_some()),
+            ("spec.locale", self.locale.is_some()),
+            ("spec.parameters", !self.parameters.is_empty()),
+            ("spec.extensions.version", self.extensions.iter().any(|extension| extension.version.is_some())),
+        ])
+    }
+}
+
+fn names_of_set<const N: usize>(fields: [(&'static str, bool); N]) -> Vec<&'static str> {
+    fields.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
 
 /// Decides whether a role or database is kept or dropped when its object is deleted.
@@ -177,6 +250,11 @@ pub struct Extension {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub schema: Option<String>,
+    /// The version to create, or to update to. When left out, the image's default version is created and never
+    /// updated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64))]
+    pub version: Option<String>,
 }
 
 /// The rights of one role on the tables of a database.
@@ -184,7 +262,7 @@ pub struct Extension {
 #[serde(rename_all = "camelCase")]
 pub struct Grant {
     /// Name of the role in PostgreSQL.
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub role: String,
     /// The role's level of access to the tables.
     pub access: Access,
@@ -311,7 +389,9 @@ impl Kind {
             Self::Database => ["postgres", "template0", "template1"].as_slice(),
         };
         let prefixes = ["pg_", "matriarch", "m_"];
-        if reserved.contains(&name) || prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+        // `Postgres` is another name to PostgreSQL, but not to people, nor to SQL that does not quote it.
+        let folded = name.to_ascii_lowercase();
+        if reserved.contains(&folded.as_str()) || prefixes.iter().any(|prefix| folded.starts_with(prefix)) {
             let kind = self.name();
             return Some(format!(
                 "the {kind} name {name:?} is reserved, as are {} and names that begin with {}; write another one in spec.name",
@@ -319,13 +399,13 @@ impl Kind {
                 prefixes.join(", ")
             ));
         }
-        let first = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
-        let later = |byte: u8| first(byte) || byte.is_ascii_digit() || byte == b'-';
+        let first = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        let later = |byte: u8| first(byte) || b".@-".contains(&byte);
         let good = name.len() <= 63 && name.bytes().next().is_some_and(first) && name.bytes().all(later);
         (!good).then(|| {
             format!(
-                "{name:?} cannot be the name of a {}: write one in spec.name of at most 63 lower-case letters, digits, _ and -, \
-                 which begins with a letter or _",
+                "{name:?} cannot be the name of a {}: write one in spec.name of at most 63 ASCII letters, digits and _ . @ -, \
+                 which begins with a letter, a digit or _",
                 self.name()
             )
         })
@@ -377,17 +457,23 @@ mod tests {
 
     #[test]
     fn names_of_postgresql_and_of_the_operator_are_refused() {
-        for name in ["postgres", "pg_monitor", "pg_x", "matriarch", "matriarch_app", "m_0a1b", ""] {
+        for name in
+            ["postgres", "pg_monitor", "pg_x", "matriarch", "matriarch_app", "m_0a1b", "", "Postgres", "PG_x"]
+        {
             for kind in [Kind::Role, Kind::Database] {
                 assert!(kind.refusal(name).is_some(), "{kind:?} {name:?}");
             }
         }
-        for (kind, name) in
-            [(Kind::Role, "public"), (Kind::Database, "template1"), (Kind::Role, "a.b"), (Kind::Role, "1a")]
-        {
+        for (kind, name) in [
+            (Kind::Role, "public"),
+            (Kind::Database, "template1"),
+            (Kind::Role, "@a"),
+            (Kind::Role, "a/b"),
+            (Kind::Role, &"a".repeat(64)),
+        ] {
             assert!(kind.refusal(name).is_some(), "{kind:?} {name:?}");
         }
-        for name in ["shop", "shop-2", "_x", "pgbench", "mmm", "template1"] {
+        for name in ["shop", "shop-2", "_x", "pgbench", "mmm", "template1", "2fa", "Some.One@example.com"] {
             assert_eq!(Kind::Role.refusal(name), None);
         }
     }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// CEL rules that were added or changed since a release, but still accept everything that the release
 /// accepted. A test cannot tell this from a rule's text, so these rules are listed as exceptions.
-const SHOWN_TO_BE_WIDER: [&str; 11] = [
+const SHOWN_TO_BE_WIDER: [&str; 12] = [
     // Three released rules that now apply only once there is data, and not to `status.correctable`.
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version) || (has(self.status.correctable) && 'version' in self.status.correctable)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass)) || (has(self.status.correctable) && 'storage.storageClass' in self.status.correctable)",
@@ -20,6 +20,7 @@ const SHOWN_TO_BE_WIDER: [&str; 11] = [
     // A released rule, relaxed to accept 0 instances. It also counts spares, which no release had.
     "self.durability.mode != 'quorum' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0)",
     // These rules concern only fields that no released version had.
+    "!has(self.localeProvider) || has(self.locale)",
     "!has(self.icuLocale) || (has(self.localeProvider) && self.localeProvider == 'icu')",
     "!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == 'builtin')",
     "!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
@@ -41,6 +42,9 @@ const WIDER_FOR_STORES: [&str; 7] = [
     "has(self.stsEndpoint) == (has(self.identity) && self.identity == 'webIdentity')",
     "!has(self.identity) || !has(self.plainHttp) || !self.plainHttp",
 ];
+
+/// Released patterns, each with today's pattern that accepts all that it accepted.
+const WIDER_PATTERNS: [[&str; 2]; 1] = [["^[a-z_][a-z0-9_-]*$", "^[A-Za-z0-9_][A-Za-z0-9_.@-]*$"]];
 
 /// Upper limits, which may be raised.
 const MOST: [&str; 4] = ["maximum", "maxLength", "maxItems", "maxProperties"];
@@ -98,7 +102,9 @@ fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
         differs(what);
     }
     for what in EXACT.into_iter().filter(|what| !today[what].is_null() && released[what] != today[what]) {
-        differs(what);
+        if !WIDER_PATTERNS.iter().any(|[old, new]| released[what] == *old && today[what] == *new) {
+            differs(what);
+        }
     }
     let limit = |schema: &Value, what: &str, none: f64| schema[what].as_f64().unwrap_or(none);
     // The longest time that the operator can parse has nanoseconds and an offset.

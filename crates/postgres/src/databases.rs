@@ -9,25 +9,31 @@
 //! malicious objects that a database's owner may have put there. Tested by `tests/servers/databases.rs`.
 
 mod contents;
+mod database_options;
 mod extension_catalog;
 mod extensions;
 mod grants;
+mod lost_grants;
+mod parameters;
 mod registry;
+mod role;
 mod search_path;
 mod tenant;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::quoting::{IdentifierError, quote_identifier, quote_literal};
-use crate::scram::Verifier;
+use crate::quoting::{IdentifierError, quote_identifier};
 use crate::session::{Session, SqlError, column};
 use crate::settings::SUPERUSER;
 
 use extensions::{EXTENSIONS, MAX_CRASHES};
 use registry::{Registry, RegistryEntry};
 
+pub use self::parameters::Parameters;
 pub use contents::{DatabaseContents, Extension, ensure_contents};
+pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
 pub use grants::{ALL_ROLES, Access, Grant, revoke_mistaken_grants};
+pub use role::{PasswordSpec, RoleOptions, RoleSpec, ensure_role};
 pub use tenant::{RoleField, RoleReference, Tenant, UnexpectedRole, Verdict};
 
 pub(crate) use registry::REGISTRY_ROLE;
@@ -95,24 +101,6 @@ impl Claim {
 }
 
 #[derive(Debug, Clone)]
-pub struct RoleSpec {
-    pub claim: Claim,
-    pub name: String,
-    pub login: bool,
-    /// `None` leaves the password as it is.
-    pub password: Option<PasswordSpec>,
-    pub member_of: BTreeSet<String>,
-}
-
-#[derive(Debug, Clone)]
-pub struct PasswordSpec {
-    pub verifier: Verifier,
-    /// Whether the operator generated the password. When an existing role is adopted, a generated password
-    /// does not replace a password that a user has set.
-    pub generated: bool,
-}
-
-#[derive(Debug, Clone)]
 pub struct DatabaseSpec {
     pub claim: Claim,
     pub name: String,
@@ -121,6 +109,7 @@ pub struct DatabaseSpec {
     pub owner_uid: Option<String>,
     /// The namespace that the manifest names for `owner`.
     pub owner_namespace: Option<String>,
+    pub options: DatabaseOptions,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -207,6 +196,24 @@ pub enum DatabasesError {
          GRANT USAGE ON SCHEMA {EXTENSIONS} TO {owner:?} as superuser"
     )]
     ClosedExtensionSchema { extension: String, owner: String },
+    #[error("spec.parameters: {parameter:?} {why}")]
+    RefusedParameter { parameter: String, why: &'static str },
+    #[error(
+        "the database has the {field} {actual}, which PostgreSQL cannot change; write that in spec.{field} or remove the \
+         field, or copy the data into a new database with pg_dump"
+    )]
+    FixedAtCreation { field: &'static str, actual: String },
+    #[error(
+        "spec.grants: the role {role:?} lacks its rights on {lost}, as after a restore from a dump or a REVOKE; to grant \
+         them again, remove the role's entry, wait for Ready, and add it again. To give it fewer rights, remove the \
+         entry and grant those by SQL"
+    )]
+    LostGrant { role: String, lost: String },
+    #[error(
+        "spec.grants: the role {role:?} may not connect to the database; remove its entry, or run \
+         GRANT CONNECT ON DATABASE {database:?} TO {role:?}"
+    )]
+    CannotConnect { role: String, database: String },
     #[error(
         "PostgreSQL ended {MAX_CRASHES} times while it made the extension {0:?}, which is not tried again; take it out of \
          spec.extensions, and add it again once its cause is gone, such as too little memory"
@@ -243,110 +250,6 @@ pub async fn record_namespaces(
     namespaces: &BTreeMap<String, String>,
 ) -> Result<(), DatabasesError> {
     Registry::read(session).await?.add_namespaces(session, namespaces).await
-}
-
-/// Creates a role, or applies what has changed in its resource. Returns true if the role may log in, but a
-/// user has set its password by SQL. That password may differ from the one in the role's Secret.
-pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
-    in_transaction(session, ensure_role_in_transaction(session, role)).await
-}
-
-async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
-    let mut registry = Registry::read(session).await?;
-    let name = quote_identifier(&role.name)?;
-    let recorded = registry.of(&role.claim.uid, ObjectKind::Role, &role.name).cloned();
-    let salt = role.password.as_ref().map(|password| password.verifier.salt_text());
-    let mut statements = Vec::new();
-    let existing = ExistingRole::read(session, &role.name).await?;
-    let login = if role.login { "LOGIN" } else { "NOLOGIN" };
-    // Apply only what has changed in the resource since the last call. This preserves users' SQL changes.
-    let before = match (&existing, &recorded) {
-        (None, Some(_)) => {
-            return Err(DatabasesError::Dropped { kind: ObjectKind::Role, name: role.name.clone() });
-        }
-        (None, None) => {
-            role.claim.check_name(&registry, ObjectKind::Role, &role.name)?;
-            statements.push(format!(
-                "CREATE ROLE {name} {login} NOSUPERUSER NOREPLICATION NOBYPASSRLS NOCREATEDB NOCREATEROLE"
-            ));
-            RegistryEntry {
-                login: Some(role.login),
-                ..RegistryEntry::new(ObjectKind::Role, &role.name, None)
-            }
-        }
-        (Some(existing), Some(recorded)) if recorded.oid == Some(existing.oid) => recorded.clone(),
-        (Some(existing), _) => take_over_role(&registry, role, existing)?,
-    };
-    let groups = &before.member_of;
-    if before.login != Some(role.login) {
-        statements.push(format!("ALTER ROLE {name} {login}"));
-    }
-    for group in groups.difference(&role.member_of) {
-        if ExistingRole::read(session, group).await?.is_some() {
-            statements.push(format!("REVOKE {} FROM {name}", quote_identifier(group)?));
-        }
-    }
-    for group in role.member_of.difference(groups) {
-        if ExistingRole::read(session, group).await?.is_some_and(|group| group.privileged) {
-            return Err(DatabasesError::Privileged(group.clone()));
-        }
-        if let Some(tenant) = role.claim.tenant.as_ref().filter(|tenant| tenant.own_roles.contains(group))
-            && let Home::Namespace(home) = home_of(session, &registry, tenant, group).await?
-            && home != tenant.namespace
-        {
-            return Err(DatabasesError::MistakenGroup { group: group.clone(), home });
-        }
-        statements.push(format!("GRANT {} TO {name}", quote_identifier(group)?));
-    }
-    let mut stored = existing.and_then(|existing| existing.password);
-    let is_new = |password: &&PasswordSpec| match before.password {
-        Some(_) => before.password != salt,
-        // Clients may rely on a password that no resource has set, so a generated one does not replace it.
-        None => !password.generated || stored.is_none(),
-    };
-    if let Some(password) = role.password.as_ref().filter(is_new) {
-        let verifier = password.verifier.as_str();
-        statements.push(format!("ALTER ROLE {name} PASSWORD {}", quote_literal(verifier)?));
-        stored = Some(verifier.to_owned());
-    }
-    if !statements.is_empty() {
-        session.secret_batch("create a role", &statements.join("; ")).await?;
-    }
-    let oid = ExistingRole::read(session, &role.name).await?.map(|existing| existing.oid);
-    let entry = RegistryEntry {
-        login: Some(role.login),
-        namespace: role.claim.namespace(recorded.as_ref()),
-        password: salt.or(before.password),
-        member_of: role.member_of.clone(),
-        ..RegistryEntry::new(ObjectKind::Role, &role.name, oid)
-    };
-    registry.claim(session, &role.claim.uid, entry).await?;
-    let wanted = role.password.as_ref().map(|password| password.verifier.as_str());
-    Ok(role.login && wanted.is_some() && stored.as_deref() != wanted)
-}
-
-/// Checks that the resource may take over an existing role. Returns what counts as applied to that role, which
-/// includes the password and the memberships of an earlier resource.
-fn take_over_role(
-    registry: &Registry,
-    role: &RoleSpec,
-    existing: &ExistingRole,
-) -> Result<RegistryEntry, DatabasesError> {
-    let earlier = registry.of_object(ObjectKind::Role, &role.name, existing.oid);
-    role.claim.check_takeover(ObjectKind::Role, &role.name, earlier)?;
-    let stored = existing.password.as_deref().and_then(Verifier::parse);
-    // A resource that has the role's password already gains no rights by getting the role back.
-    let has_password = role.password.as_ref().is_some_and(|ours| stored.as_ref() == Some(&ours.verifier));
-    if existing.privileged && !(earlier.is_some() && has_password) {
-        return Err(DatabasesError::Privileged(role.name.clone()));
-    }
-    let salt = stored.map(|stored| stored.salt_text());
-    Ok(RegistryEntry {
-        login: Some(existing.login),
-        password: salt.filter(|salt| earlier.is_some_and(|earlier| earlier.password.as_ref() == Some(salt))),
-        member_of: earlier.map(|earlier| earlier.member_of.clone()).unwrap_or_default(),
-        ..RegistryEntry::new(ObjectKind::Role, &role.name, Some(existing.oid))
-    })
 }
 
 /// The namespace that a role belongs to.
@@ -433,12 +336,14 @@ pub async fn ensure_database(
         grants: granted.map(|granted| granted.grants.clone()).unwrap_or_default(),
         inherited: granted.is_some_and(|granted| granted.inherited || !is_ours),
         begun: earlier.filter(|_| is_ours).map(|ours| ours.begun.clone()).unwrap_or_default(),
+        parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
         has_set_search_path: is_ours && earlier.is_some_and(|ours| ours.has_set_search_path),
         ..RegistryEntry::new(kind, &database.name, existing.as_ref().map(|existing| existing.oid))
     };
     if existing.is_none() {
         registry.claim(session, uid, entry.clone()).await?;
-        session.batch("create a database", &format!("CREATE DATABASE {name} OWNER {owner}")).await?;
+        let make = format!("CREATE DATABASE {name} OWNER {owner}{}", database.options.creation_clauses()?);
+        session.batch("create a database", &make).await?;
         entry.oid = ExistingDatabase::read(session, &database.name).await?.map(|made| made.oid);
     } else if !has_owner {
         let give = format!("ALTER DATABASE {name} OWNER TO {owner}");

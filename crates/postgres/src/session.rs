@@ -17,6 +17,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, ToSql};
 use tokio_postgres::{Client, Config, NoTls, Row, Statement};
 
+use crate::binaries::{Major, version_of};
 use crate::layout::Layout;
 use crate::settings::SUPERUSER;
 use crate::steps::{self, StepKind};
@@ -89,6 +90,7 @@ pub(crate) struct SessionOptions<'a> {
     pub(crate) statement_timeout: Duration,
     /// `lock_timeout`; zero means none.
     pub(crate) lock_timeout: Duration,
+    pub(crate) disables_transaction_timeout: bool,
 }
 
 impl Default for SessionOptions<'_> {
@@ -98,6 +100,7 @@ impl Default for SessionOptions<'_> {
             synchronous_commit: "local",
             statement_timeout: Duration::from_secs(60),
             lock_timeout: Duration::ZERO,
+            disables_transaction_timeout: false,
         }
     }
 }
@@ -110,23 +113,26 @@ impl Session {
     }
 
     /// Like [`Session::open`], for a database in which users also work. The session waits only briefly for
-    /// users' locks, and ignores timeouts that users have configured.
+    /// users' locks, and ignores timeouts and the database's parameters that users have configured.
     pub async fn open_database(
         layout: &Layout,
         database: &str,
         timeout: Duration,
     ) -> Result<Self, ConnectError> {
-        // This is a query because PostgreSQL 15 and 16 would reject the setting as an unknown startup option.
-        const DISABLE_TRANSACTION_TIMEOUT: &str =
-            "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
+        // `RESET` would return to the database's value, so these parameters get their built-in defaults.
+        const IGNORE_PARAMETERS: &str = "SELECT set_config(name, boot_val, false) FROM pg_settings
+                                          WHERE source = 'database' AND context = 'user'";
+        // PostgreSQL 15 and 16 would reject `transaction_timeout` as an unknown startup option.
+        let major = version_of(&layout.data()).ok().flatten();
         let options = SessionOptions {
             database,
             statement_timeout: timeout,
             lock_timeout: LOCK_TIMEOUT,
+            disables_transaction_timeout: major.is_some_and(|major| major >= Major(17)),
             ..SessionOptions::default()
         };
         let session = Self::open_with(layout, timeout, options).await?;
-        match session.rows("switch transaction_timeout off", DISABLE_TRANSACTION_TIMEOUT, &[]).await {
+        match session.rows("ignore the database's parameters", IGNORE_PARAMETERS, &[]).await {
             Ok(_) => Ok(session),
             Err(SqlError::Failed { source, .. }) => Err(classify_connect_error(source, timeout)),
             Err(_) => Err(ConnectError::Timeout(timeout)),
@@ -153,10 +159,12 @@ impl Session {
                  -c row_security=off -c client_min_messages=error -c log_statement=none \
                  -c log_min_duration_statement=-1 -c log_min_error_statement=panic \
                  -c pg_stat_statements.track=none -c role=none -c local_preload_libraries= \
-                 -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0",
+                 -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0 \
+                 -c default_transaction_isolation=read\\ committed{}",
                 options.statement_timeout.as_millis(),
                 options.synchronous_commit,
                 options.lock_timeout.as_millis(),
+                if options.disables_transaction_timeout { " -c transaction_timeout=0" } else { "" },
             ));
         let connected = tokio::time::timeout(timeout, config.connect(NoTls))
             .await

@@ -5,7 +5,8 @@
 //! if a leader does not report the objects, or if the next leader creates a role again.
 
 use api::databases::{
-    FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedPassword, WantedRole,
+    Extension, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedPassword,
+    WantedRole,
 };
 use api::names;
 use postgres::Session;
@@ -14,6 +15,10 @@ use serde_json::{Value, json};
 
 use crate::objects::{self, CLUSTER};
 use crate::test_cluster::{TestCluster, until};
+
+const OPTIONS: &str = "SELECT concat_ws(' ', getdatabaseencoding(), rolcreatedb, rolconnlimit, rolconfig, setconfig, extversion)
+                         FROM pg_roles, pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase, pg_extension
+                        WHERE rolname = 'shop' AND datname = 'shop' AND extname = 'hstore'";
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
@@ -24,9 +29,15 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         name: "shop".to_owned(),
         owner: "shop".to_owned(),
         owner_uid: Some("r".to_owned()),
-        owner_namespace: None,
-        extensions: Vec::new(),
-        grants: Vec::new(),
+        encoding: Some("LATIN1".to_owned()),
+        locale: Some("C".to_owned()),
+        parameters: [("TimeZone".to_owned(), "Asia/Tokyo".into())].into(),
+        extensions: vec![Extension {
+            name: "hstore".to_owned(),
+            schema: None,
+            version: Some("1.7".to_owned()),
+        }],
+        ..WantedDatabase::default()
     };
     let mut wanted = WantedObjects {
         format: FIRST_FORMAT,
@@ -39,6 +50,11 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     until("the report", || reports(cluster, "pg-0", &made)).await?;
     let session =
         Session::open_database(&cluster.member("pg-0").layout, "shop", objects::LONG_TIMEOUT).await?;
+    let options: String = session.value("read the options", OPTIONS, &[]).await?;
+    anyhow::ensure!(
+        options == "LATIN1 t 5 {work_mem=1MB} {TimeZone=Asia/Tokyo} 1.7",
+        "the options are {options}"
+    );
     // Once this synchronous commit returns, the standby also has all earlier commits of the leader.
     session.batch("as a user", "SET synchronous_commit = on; ALTER ROLE shop PASSWORD NULL").await?;
     drop(session);
@@ -100,7 +116,10 @@ fn role(uid: &str, name: &str) -> WantedRole {
         name: name.to_owned(),
         login: true,
         password: Some(WantedPassword { verifier, generated: true }),
-        member_of: Vec::new(),
+        createdb: true,
+        connection_limit: Some(5),
+        parameters: [("work_mem".to_owned(), "1MB".into())].into(),
+        ..WantedRole::default()
     }
 }
 

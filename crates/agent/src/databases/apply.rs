@@ -7,16 +7,18 @@
 //! This maintenance task has the lowest priority and waits until the gate is open, so it delays no client.
 //! The task is safe to cancel at any await: the next attempt completes the work (see `postgres::databases`).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::databases::{Applied, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedRole};
-use api::names;
+use api::{LocaleProvider, Scalar, names};
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::databases::{
-    Access, Claim, DatabaseContents, DatabaseSpec, DatabasesError, Extension, Grant, PasswordSpec, RoleSpec,
-    Tenant, drop_database, drop_role, ensure_contents, ensure_database, ensure_role, record_namespaces,
+    Access, Claim, CollationProvider, DatabaseContents, DatabaseOptions, DatabaseSpec, DatabasesError,
+    Extension, Grant, Locale, Parameters, PasswordSpec, RoleOptions, RoleSpec, Tenant, drop_database,
+    drop_role, ensure_contents, ensure_database, ensure_database_options, ensure_role, record_namespaces,
     revoke_mistaken_grants,
 };
 use postgres::scram::Verifier;
@@ -103,7 +105,8 @@ async fn ensure_wanted_database(
         return session.report_outcome(mark, outcome);
     }
     let contents = contents_of(database, claim.tenant.clone());
-    let outcome = ensure_database(session.get().await?, &database_of(database, claim)).await;
+    let spec = database_of(database, claim);
+    let outcome = ensure_database(session.get().await?, &spec).await;
     // The contents use a separate, single-use session, because the database's owner is not trusted.
     let layout = session.layout;
     let enter = || Session::open_database(layout, &database.name, SQL_TIMEOUT);
@@ -124,6 +127,9 @@ async fn ensure_wanted_database(
             return session.report_outcome::<()>(mark, Err(error));
         }
     };
+    // The parameters come first, because the extensions depend on `search_path`.
+    let options = ensure_database_options(session.get().await?, &spec).await;
+    let report = session.report_outcome(mark, options)?;
     let kept_grant = async {
         if !ensured.has_contents && contents.is_empty() {
             return anyhow::Ok(None);
@@ -133,9 +139,9 @@ async fn ensure_wanted_database(
     Ok(match kept_grant.await {
         Ok(kept_grant) => {
             let unexpected_role = ensured.kept_owner.or(kept_grant).map(|role| truncated(&role));
-            Applied { unexpected_role, ..applied(mark) }
+            Applied { unexpected_role, ..report }
         }
-        Err(error) => Applied { error: Some(truncated(&error)), ..applied(mark) },
+        Err(error) => Applied { error: report.error.or_else(|| Some(truncated(&error))), ..applied(mark) },
     })
 }
 
@@ -227,16 +233,35 @@ fn role_of(role: &WantedRole, claim: Claim) -> Result<RoleSpec, String> {
         login: role.login,
         password: password.transpose()?,
         member_of: role.member_of.iter().cloned().collect(),
+        options: RoleOptions {
+            createdb: role.createdb,
+            connection_limit: role.connection_limit,
+            parameters: parameters_of(&role.parameters),
+        },
     })
 }
 
+fn parameters_of(parameters: &BTreeMap<String, Scalar>) -> Parameters {
+    parameters.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.to_string())).collect()
+}
+
 fn database_of(database: &WantedDatabase, claim: Claim) -> DatabaseSpec {
+    let provider = match database.locale_provider {
+        None | Some(LocaleProvider::Libc) => CollationProvider::Libc,
+        Some(LocaleProvider::Icu) => CollationProvider::Icu,
+        Some(LocaleProvider::Builtin) => CollationProvider::Builtin,
+    };
     DatabaseSpec {
         claim,
         name: database.name.clone(),
         owner: database.owner.clone(),
         owner_uid: database.owner_uid.clone(),
         owner_namespace: database.owner_namespace.clone(),
+        options: DatabaseOptions {
+            encoding: database.encoding.clone(),
+            locale: database.locale.clone().map(|name| Locale { provider, name }),
+            parameters: parameters_of(&database.parameters),
+        },
     }
 }
 
@@ -244,7 +269,7 @@ fn contents_of(database: &WantedDatabase, tenant: Option<Tenant>) -> DatabaseCon
     let extensions = database.extensions.iter().map(|extension| Extension {
         name: extension.name.clone(),
         schema: extension.schema.clone(),
-        version: None,
+        version: extension.version.clone(),
     });
     let grants = database.grants.iter().map(|grant| {
         let access = match grant.access {

@@ -32,14 +32,14 @@ pub struct Bootstrap {
 pub struct Init {
     /// Name of the application's database. May be `postgres`, the database that most tools use by default.
     #[serde(default = "default_name")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = crate::databases::NAME_PATTERN))]
     #[x_kube(validation = Rule::new("!(self in ['template0', 'template1'])")
         .message("bootstrap.init.database: template0 and template1 belong to PostgreSQL; write for example app"))]
     pub database: String,
 
     /// Role that owns the database. The role's password is in the Secret `<cluster>-app`.
     #[serde(default = "default_name")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = crate::databases::NAME_PATTERN))]
     #[x_kube(validation = Rule::new("self != 'postgres' && self != 'public' && self != 'none' && !self.startsWith('pg_') && !self.startsWith('matriarch')")
         .message("bootstrap.init.owner: postgres, public, none and names that begin with pg_ or matriarch are reserved; write for example app"))]
     pub owner: String,

@@ -14,6 +14,7 @@ use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Extension, Grant};
+use crate::{LocaleProvider, Scalar};
 
 /// The newest version of `databases.json`. An agent refuses a file with a higher version than it knows.
 pub const FORMAT: u32 = 2;
@@ -76,7 +77,7 @@ pub struct Mark {
 }
 
 /// The desired state of a role.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WantedRole {
     /// The PostgresRole that requests this role.
@@ -91,6 +92,15 @@ pub struct WantedRole {
     /// Roles whose privileges this role inherits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub member_of: Vec<String>,
+    /// Whether the role may create databases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub createdb: bool,
+    /// The most sessions that the role may have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection_limit: Option<u32>,
+    /// Parameters for the role's sessions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, Scalar>,
 }
 
 /// A password. `Debug` does not show it.
@@ -112,7 +122,7 @@ impl fmt::Debug for WantedPassword {
 }
 
 /// The desired state of a database.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WantedDatabase {
     /// The PostgresDatabase that requests this database.
@@ -134,6 +144,18 @@ pub struct WantedDatabase {
     /// Privileges of roles other than the owner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Grant>,
+    /// The encoding, if it must be a certain one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
+    /// The locale, if it must be a certain one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
+    /// The provider of `locale`. Defaults to the C library.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale_provider: Option<LocaleProvider>,
+    /// Parameters for the sessions in the database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, Scalar>,
 }
 
 /// The leader's report on one role or database.

@@ -49,7 +49,8 @@ pub(super) fn refusals(
 ) -> HashMap<String, ResourceRefusal> {
     let (mut requested, mut refusals) = (RequestedNames::default(), HashMap::new());
     for resource in resources {
-        if let Err(refusal) = requested.check(cluster, resource)
+        if let Err(refusal) =
+            requested.check(cluster, resource).and_then(|()| check_agents(cluster, resource))
             && !resource.is_deleted()
         {
             refusals.insert(resource.uid().to_owned(), refusal);
@@ -65,6 +66,22 @@ pub(super) fn refusals(
         }
     }
     refusals
+}
+
+/// Any member can become the leader, and an older agent would report success for fields that it ignores. It
+/// could also create a database with the wrong locale, which cannot be corrected.
+fn check_agents(cluster: &PostgresCluster, resource: &Resource) -> Result<(), ResourceRefusal> {
+    if resource.option_fields.is_empty() || members_support(cluster, Capability::ObjectOptions) {
+        return Ok(());
+    }
+    let message = format!(
+        "the agent of the members of {} does not know {}, so nothing of this resource is applied; remove that, or restart \
+         the members with the annotation {} on the PostgresCluster",
+        cluster.name_any(),
+        resource.option_fields.join(", "),
+        names::labels::RESTARTED_AT
+    );
+    Err(ResourceRefusal::new(reasons::AGENT_TOO_OLD, message))
 }
 
 /// The namespaces for the list. They include those of all resources that are not in `refusals`.

@@ -141,6 +141,10 @@ fn wanted_database(
         owner_namespace: spec.owner_namespace.clone(),
         extensions: spec.extensions.clone(),
         grants: spec.grants.clone(),
+        encoding: spec.encoding.clone(),
+        locale: spec.locale.clone(),
+        locale_provider: spec.locale_provider,
+        parameters: spec.parameters.clone(),
     };
     if !resource.is_deleted() {
         let named = spec.grants.iter().map(|grant| &grant.role).chain([&spec.owner]);

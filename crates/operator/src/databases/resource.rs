@@ -19,6 +19,8 @@ pub(super) struct Resource {
     pub(super) drops: bool,
     /// The length of the spec as JSON, without `secretTemplate`, which the leader does not get.
     pub(super) spec_bytes: usize,
+    /// The fields of the spec that older agents would ignore.
+    pub(super) option_fields: Vec<&'static str>,
     pub(super) status: ObjectStatus,
 }
 
@@ -32,6 +34,7 @@ impl Resource {
             foreign: is_foreign(&role.metadata, &role.spec.cluster),
             drops: role.spec.deletion_policy == DeletionPolicy::Delete,
             spec_bytes: serde_json::to_vec(&forwarded).unwrap_or_default().len(),
+            option_fields: role.spec.option_fields(),
             status: role.status.clone().unwrap_or_default(),
         }
     }
@@ -44,6 +47,7 @@ impl Resource {
             foreign: is_foreign(&database.metadata, &database.spec.cluster),
             drops: database.spec.deletion_policy == DeletionPolicy::Delete,
             spec_bytes: serde_json::to_vec(&database.spec).unwrap_or_default().len(),
+            option_fields: database.spec.option_fields(),
             status: database.status.clone().unwrap_or_default(),
         }
     }

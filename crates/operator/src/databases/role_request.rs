@@ -43,6 +43,7 @@ impl RoleRequest<'_> {
         let Self { role, resource, .. } = *self;
         if !resource.is_deleted() {
             self.check_groups()?;
+            self.check_createdb()?;
         }
         if resource.is_deleted() || !role.spec.login {
             return Ok((self.with_verifier(None), None));
@@ -113,6 +114,16 @@ impl RoleRequest<'_> {
         Ok(())
     }
 
+    /// A role that creates databases by SQL could take the names of other namespaces, and any number of them.
+    fn check_createdb(&self) -> Result<(), ResourceRefusal> {
+        if self.resource.foreign && self.role.spec.createdb {
+            let why = "spec.createdb: only a PostgresRole in the cluster's own namespace may create databases; remove it, \
+                       and make a PostgresDatabase for each";
+            return Err(ResourceRefusal::new(reasons::REFUSED, why));
+        }
+        Ok(())
+    }
+
     fn is_accepted(&self, request: &WantedRole) -> bool {
         let report = report_on(self.cluster, self.resource);
         report.is_some_and(|report| report.digest == request.mark.digest && report.error.is_none())
@@ -135,6 +146,9 @@ impl RoleRequest<'_> {
             login: spec.login && lives,
             password: verifier.map(|verifier| WantedPassword { verifier, generated }),
             member_of: if lives { spec.member_of.clone() } else { Vec::new() },
+            createdb: spec.createdb && lives,
+            connection_limit: spec.connection_limit,
+            parameters: spec.parameters.clone(),
         };
         wanted.mark.digest = digest_of(&wanted);
         wanted

@@ -2,6 +2,7 @@
 //! The operator writes login Secrets, conditions, and a list of roles and databases. The leader applies that
 //! list in PostgreSQL.
 
+mod options;
 mod tenants;
 mod usable;
 

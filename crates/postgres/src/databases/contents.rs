@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::extensions::ensure_extensions;
 use super::grants::{Grant, revoke_mistaken_grants, update_grants};
+use super::lost_grants::check_grants;
 use super::{DatabasesError, Tenant, UnexpectedRole, Verdict, in_transaction};
 use crate::session::{Session, SqlError};
 
@@ -64,7 +65,7 @@ async fn ensure_grants(
     let unexpected = in_transaction(session, update_grants(session, uid, database, contents)).await?;
     match unexpected.into_iter().min_by_key(|role| role.verdict == Verdict::Kept) {
         Some(role) if role.verdict != Verdict::Kept => Err(DatabasesError::UnexpectedRole(role)),
-        kept => Ok(kept),
+        kept => check_grants(session, database, contents).await.map(|()| kept),
     }
 }
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, DatabasesError, ObjectKind};
+use super::{Access, DatabasesError, ObjectKind, Parameters};
 use crate::quoting::{quote_identifier, quote_literal};
 use crate::session::{Session, column};
 
@@ -48,6 +48,15 @@ pub(super) struct RegistryEntry {
     /// The roles that were granted to this role because the resource asked for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
+    /// Whether the role was given `CREATEDB` for the resource.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) createdb: bool,
+    /// The role's connection limit that was last applied for the resource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) connection_limit: Option<u32>,
+    /// The parameters that were last applied. Every role can also read them in `pg_db_role_setting`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) parameters: Parameters,
     /// The name of the database's owner. It is stored for two reasons.
     ///
     /// The first is to revoke `grants`, which also cover the tables that the owner creates later. Suppose
@@ -83,6 +92,9 @@ impl RegistryEntry {
             login: None,
             password: None,
             member_of: BTreeSet::new(),
+            createdb: false,
+            connection_limit: None,
+            parameters: Parameters::new(),
             owner: None,
             grants: BTreeMap::new(),
             inherited: false,
@@ -179,7 +191,7 @@ impl Registry {
 
     async fn write(&mut self, session: &Session) -> Result<(), DatabasesError> {
         let role = quote_identifier(REGISTRY_ROLE)?;
-        let text = quote_literal(&serde_json::to_string(self).unwrap_or_default())?;
+        let text = quote_literal(&in_ascii(&serde_json::to_string(self).unwrap_or_default()))?;
         let make = if self.role_exists { String::new() } else { format!("CREATE ROLE {role} NOLOGIN; ") };
         session
             .batch(
@@ -190,4 +202,13 @@ impl Registry {
         self.role_exists = true;
         Ok(())
     }
+}
+
+/// Escapes all other characters of `json`, because the comment is read in databases of any encoding.
+fn in_ascii(json: &str) -> String {
+    let escape = |unit: u16| match u8::try_from(unit) {
+        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    json.encode_utf16().map(escape).collect()
 }

@@ -3,6 +3,7 @@
 //! make by SQL are kept.
 
 mod extensions;
+mod options;
 mod tenants;
 
 use std::collections::BTreeSet;
@@ -12,8 +13,9 @@ use std::time::{Duration, Instant};
 use ha::{Names, Timeline};
 use postgres::Session;
 use postgres::databases::{
-    Access, Claim, DatabaseContents, DatabaseSpec, DatabasesError, Extension, Grant, PasswordSpec, RoleSpec,
-    drop_database, drop_role, ensure_contents, ensure_database, ensure_role,
+    Access, Claim, DatabaseContents, DatabaseOptions, DatabaseSpec, DatabasesError, Extension, Grant,
+    PasswordSpec, RoleOptions, RoleSpec, drop_database, drop_role, ensure_contents, ensure_database,
+    ensure_role,
 };
 use postgres::scram::Verifier;
 use rustix::process::Signal;
@@ -40,6 +42,7 @@ pub(crate) fn role(uid: &str, adopt: bool, password: &str) -> RoleSpec {
         login: true,
         password: Some(password),
         member_of: BTreeSet::new(),
+        options: RoleOptions::default(),
     }
 }
 
@@ -50,6 +53,7 @@ fn database(uid: &str, adopt: bool) -> DatabaseSpec {
         owner: "shop".to_owned(),
         owner_uid: None,
         owner_namespace: None,
+        options: DatabaseOptions::default(),
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use postgres::Session;
-use postgres::databases::{Claim, PasswordSpec, RoleSpec, ensure_role};
+use postgres::databases::{Claim, PasswordSpec, RoleOptions, RoleSpec, ensure_role};
 use postgres::passwords::{Account, apply};
 use postgres::scram::Verifier;
 
@@ -40,6 +40,7 @@ each_major!(a_verifier_is_never_seen_in_the_list_of_sessions, async |lab| {
         login: true,
         password: Some(PasswordSpec { verifier: Verifier::new("secret"), generated: true }),
         member_of: BTreeSet::new(),
+        options: RoleOptions::default(),
     };
     user.batch_execute("BEGIN; CREATE ROLE shop").await.unwrap();
     let making = one.session().await;

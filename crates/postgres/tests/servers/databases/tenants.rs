@@ -31,7 +31,7 @@ fn claim_of(uid: &str, tenant: Tenant) -> Claim {
 /// A role without a password, as the operator requests it first.
 fn role_of(namespace: &str, uid: &str, name: &str) -> RoleSpec {
     let claim = claim_of(uid, tenant(namespace, &[]));
-    RoleSpec { claim, name: name.to_owned(), login: true, password: None, member_of: BTreeSet::new() }
+    RoleSpec { claim, name: name.to_owned(), password: None, ..role(uid, false, "") }
 }
 
 fn with_password(role: RoleSpec, password: &str) -> RoleSpec {
@@ -47,7 +47,7 @@ fn assigned(mut claim: Claim) -> Claim {
 fn cards(namespace: &str, uid: &str) -> DatabaseSpec {
     let (name, owner) = ("cards".to_owned(), "cards".to_owned());
     let claim = claim_of(uid, tenant(namespace, &[]));
-    DatabaseSpec { claim, name, owner, owner_uid: None, owner_namespace: None }
+    DatabaseSpec { claim, name, owner, ..database(uid, false) }
 }
 
 fn granting(tenant: Tenant, grants: &[(&str, Access, Option<&str>)]) -> DatabaseContents {
@@ -134,8 +134,11 @@ each_major!(an_owner_or_group_of_another_namespace_is_not_taken_for_the_namespac
     let apply = async |own_roles: &[&str], named: Option<&str>| {
         let (name, owner) = ("sales".to_owned(), "reports".to_owned());
         let (claim, owner_namespace) = (claim_of("s", tenant("shop", own_roles)), named.map(str::to_owned));
-        ensure_database(&session, &DatabaseSpec { claim, name, owner, owner_uid: None, owner_namespace })
-            .await
+        ensure_database(
+            &session,
+            &DatabaseSpec { claim, name, owner, owner_namespace, ..database("", false) },
+        )
+        .await
     };
     let role = refused(apply(&[], None).await);
     assert!(role.to_string().contains("`ownerNamespace: team-b`"), "{role}");
@@ -294,6 +297,7 @@ async fn released_state(member: &PgMember) -> Released {
             password: verifier
                 .map(|it| PasswordSpec { verifier: Verifier::parse(it).unwrap(), generated: true }),
             member_of: role["memberOf"].as_array().into_iter().flatten().map(text).collect(),
+            options: RoleOptions::default(),
         });
     }
     session.sql("CREATE DATABASE cards OWNER cards").await;
