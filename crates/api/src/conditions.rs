@@ -104,7 +104,7 @@ pub mod reasons {
     pub const OLDER_REVISION: &str = "OlderRevision";
     /// The role or database in PostgreSQL matches its PostgresRole or PostgresDatabase.
     pub const APPLIED: &str = "Applied";
-    /// PostgreSQL refuses to create a role or database, or the name is already taken.
+    /// PostgreSQL refuses to create a role or database, the name is already taken, or it is not usable as declared.
     pub const REFUSED_BY_POSTGRESQL: &str = "RefusedByPostgreSQL";
     /// The leader has not yet created the requested role or database.
     pub const WAITING: &str = "Waiting";

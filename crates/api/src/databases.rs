@@ -97,7 +97,7 @@ pub struct PostgresRoleSpec {
     /// The most sessions that the role may have on each member. When left out, there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 262_143))]
-    pub connection_limit: Option<u32>,
+    pub connection_limit: Option<i32>,
 
     /// Parameters for the role's new sessions, such as `search_path` or `statement_timeout`. Only those that
     /// an ordinary role may set.
@@ -469,7 +469,7 @@ mod tests {
             (Kind::Database, "template1"),
             (Kind::Role, "@a"),
             (Kind::Role, "a/b"),
-            (Kind::Role, &"a".repeat(64)),
+            (Kind::Role, "a".repeat(64).as_str()),
         ] {
             assert!(kind.refusal(name).is_some(), "{kind:?} {name:?}");
         }

@@ -97,7 +97,7 @@ pub struct WantedRole {
     pub createdb: bool,
     /// The most sessions that the role may have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub connection_limit: Option<u32>,
+    pub connection_limit: Option<i32>,
     /// Parameters for the role's sessions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, Scalar>,

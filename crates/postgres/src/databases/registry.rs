@@ -53,7 +53,7 @@ pub(super) struct RegistryEntry {
     pub(super) createdb: bool,
     /// The role's connection limit that was last applied for the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) connection_limit: Option<u32>,
+    pub(super) connection_limit: Option<i32>,
     /// The parameters that were last applied. Every role can also read them in `pg_db_role_setting`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) parameters: Parameters,

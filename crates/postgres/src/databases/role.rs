@@ -33,7 +33,7 @@ pub struct PasswordSpec {
 #[derive(Debug, Clone, Default)]
 pub struct RoleOptions {
     pub createdb: bool,
-    pub connection_limit: Option<u32>,
+    pub connection_limit: Option<i32>,
     pub parameters: Parameters,
 }
 
@@ -131,7 +131,7 @@ fn attribute_changes(name: &str, before: &RegistryEntry, wanted: &RoleOptions) -
             .push(format!("ALTER ROLE {name} {}", if wanted.createdb { "CREATEDB" } else { "NOCREATEDB" }));
     }
     if before.connection_limit != wanted.connection_limit {
-        let limit = wanted.connection_limit.map_or(-1, i64::from);
+        let limit = wanted.connection_limit.unwrap_or(-1);
         statements.push(format!("ALTER ROLE {name} CONNECTION LIMIT {limit}"));
     }
     statements

@@ -37,7 +37,7 @@ pub(super) async fn ensure_in_search_path(
     let of_database = database_path(session).await?.unwrap_or_else(|| DEFAULT_PATH.to_owned());
     for (kind, name, path) in [
         (ObjectKind::Database, database, Some(of_database)),
-        (ObjectKind::Role, &owner, role_path(session, &owner).await?),
+        (ObjectKind::Role, owner.as_str(), role_path(session, &owner).await?),
     ] {
         let finds =
             |path: &String| split_names(path).is_some_and(|all| all.iter().any(|it| it == EXTENSIONS));
