@@ -36,15 +36,15 @@ SELECT place, lost FROM (
     UNION ALL
     SELECT 1, 'the schema public' FROM schema WHERE NOT has_schema_privilege($1::text::name, oid, 'USAGE')
     UNION ALL
-    SELECT 2, format('the %s %I', kind, relname) FROM relations
+    SELECT CASE WHEN is_owners THEN 2 ELSE 3 END, format('the %s %I', kind, relname) FROM relations
      WHERE NOT is_usable AND (is_owners OR NOT EXISTS (SELECT FROM relations WHERE is_usable))
     UNION ALL
-    SELECT 3, 'tables that the owner creates later' FROM db, role
+    SELECT 4, 'tables that the owner creates later' FROM db, role
      WHERE role.oid <> datdba AND NOT EXISTS (
            SELECT FROM pg_default_acl, aclexplode(defaclacl)
             WHERE defaclrole = datdba AND defaclnamespace IN (0, (SELECT oid FROM schema)) AND defaclobjtype = 'r'
               AND grantee = role.oid)
-) AS found ORDER BY place, lost DESC LIMIT 1";
+) AS found ORDER BY place, lost LIMIT 1";
 
 /// Call this once all grants of `contents` count as applied.
 pub(super) async fn check_grants(
