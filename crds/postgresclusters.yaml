@@ -508,7 +508,7 @@ spec:
                         description: Name of the application's database. May be `postgres`, the database that most tools use by default.
                         maxLength: 63
                         minLength: 1
-                        pattern: ^[a-z_][a-z0-9_-]*$
+                        pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                         type: string
                         x-kubernetes-validations:
                         - message: 'bootstrap.init.database: template0 and template1 belong to PostgreSQL; write for example app'
@@ -549,7 +549,7 @@ spec:
                         description: Role that owns the database. The role's password is in the Secret `<cluster>-app`.
                         maxLength: 63
                         minLength: 1
-                        pattern: ^[a-z_][a-z0-9_-]*$
+                        pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                         type: string
                         x-kubernetes-validations:
                         - message: 'bootstrap.init.owner: postgres, public, none and names that begin with pg_ or matriarch are reserved; write for example app'

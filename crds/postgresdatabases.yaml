@@ -75,8 +75,14 @@ spec:
                 - Retain
                 - Delete
                 type: string
+              encoding:
+                description: Encoding of the database. Defaults to the cluster's. PostgreSQL cannot change it later.
+                maxLength: 32
+                minLength: 1
+                pattern: ^[A-Za-z0-9_-]+$
+                type: string
               extensions:
-                description: Extensions in the database. List each one after its dependencies. Extensions are never dropped.
+                description: Extensions in the database. Those that they require are created too. Extensions are never dropped.
                 items:
                   description: A PostgreSQL extension.
                   properties:
@@ -90,6 +96,13 @@ spec:
                         An existing schema for the extension's functions and types. Defaults to `extensions` if only a
                         superuser can create the extension, and to `public` otherwise.
                       maxLength: 63
+                      minLength: 1
+                      type: string
+                    version:
+                      description: |-
+                        The version to create, or to update to. When left out, the image's default version is created and never
+                        updated.
+                      maxLength: 64
                       minLength: 1
                       type: string
                   required:
@@ -121,7 +134,7 @@ spec:
                       description: Name of the role in PostgreSQL.
                       maxLength: 63
                       minLength: 1
-                      pattern: ^[a-z_][a-z0-9_-]*$
+                      pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                       type: string
                   required:
                   - access
@@ -132,17 +145,34 @@ spec:
                 x-kubernetes-list-map-keys:
                 - role
                 x-kubernetes-list-type: map
+              locale:
+                description: |-
+                  Locale of the database, such as `C`, or `de-DE` with the provider `icu`. Defaults to the cluster's.
+                  PostgreSQL cannot change it later.
+                maxLength: 64
+                minLength: 1
+                pattern: ^[A-Za-z0-9_.@-]+$
+                type: string
+              localeProvider:
+                description: |-
+                  The provider of collations: the image's C library (`libc`, the default), ICU (`icu`), or PostgreSQL itself
+                  (`builtin`, from version 17).
+                enum:
+                - libc
+                - icu
+                - builtin
+                type: string
               name:
                 description: Name of the database in PostgreSQL. Defaults to the name of this object. Cannot be changed.
                 maxLength: 63
                 minLength: 1
-                pattern: ^[a-z_][a-z0-9_-]*$
+                pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                 type: string
               owner:
                 description: The role that owns the database, by its name in PostgreSQL.
                 maxLength: 63
                 minLength: 1
-                pattern: ^[a-z_][a-z0-9_-]*$
+                pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                 type: string
               ownerNamespace:
                 description: |-
@@ -151,6 +181,18 @@ spec:
                 maxLength: 63
                 minLength: 1
                 type: string
+              parameters:
+                additionalProperties:
+                  maxItems: 0
+                  maxLength: 1024
+                  maxProperties: 0
+                  minItems: 1
+                  minProperties: 1
+                  pattern: ^[^\x00-\x1f]*$
+                  x-kubernetes-preserve-unknown-fields: true
+                description: Parameters for new sessions in the database. Only those that an ordinary role may set.
+                maxProperties: 32
+                type: object
             required:
             - cluster
             - owner
@@ -160,6 +202,8 @@ spec:
               rule: self.cluster == oldSelf.cluster
             - message: 'spec.name: cannot be changed; create another PostgresDatabase'
               rule: has(self.name) == has(oldSelf.name) && (!has(self.name) || self.name == oldSelf.name)
+            - message: 'spec.localeProvider: needs spec.locale; write for example locale: en-US'
+              rule: '!has(self.localeProvider) || has(self.locale)'
           status:
             description: Whether the role or database exists in PostgreSQL as specified. Written by the operator.
             properties:

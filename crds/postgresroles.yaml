@@ -71,11 +71,20 @@ spec:
                 required:
                 - name
                 type: object
+              connectionLimit:
+                description: The most sessions that the role may have on each member. When left out, there is no limit.
+                format: int32
+                maximum: 262143.0
+                minimum: 0.0
+                type: integer
+              createdb:
+                description: Whether the role may create databases. Only for a PostgresRole in the cluster's namespace.
+                type: boolean
               database:
                 description: The database that the URIs in the role's Secret connect to. Defaults to the name of the role.
                 maxLength: 63
                 minLength: 1
-                pattern: ^[a-z_][a-z0-9_-]*$
+                pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                 type: string
               deletionPolicy:
                 default: Retain
@@ -93,7 +102,7 @@ spec:
                 items:
                   maxLength: 63
                   minLength: 1
-                  pattern: ^[a-z_][a-z0-9_-]*$
+                  pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                   type: string
                 maxItems: 32
                 type: array
@@ -101,8 +110,22 @@ spec:
                 description: Name of the role in PostgreSQL. Defaults to the name of this object. Cannot be changed.
                 maxLength: 63
                 minLength: 1
-                pattern: ^[a-z_][a-z0-9_-]*$
+                pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                 type: string
+              parameters:
+                additionalProperties:
+                  maxItems: 0
+                  maxLength: 1024
+                  maxProperties: 0
+                  minItems: 1
+                  minProperties: 1
+                  pattern: ^[^\x00-\x1f]*$
+                  x-kubernetes-preserve-unknown-fields: true
+                description: |-
+                  Parameters for the role's new sessions, such as `search_path` or `statement_timeout`. Only those that
+                  an ordinary role may set.
+                maxProperties: 32
+                type: object
               passwordSecret:
                 description: The Secret with the role's password. When left out, a password is generated.
                 properties:
