@@ -479,7 +479,9 @@ spec:
                     locale: C.UTF-8
                     owner: app
                     walSegmentSize: 4Mi
-                description: How the first primary is created. Can be changed until the cluster has data.
+                description: |-
+                  How the first primary is created. Once there is data, only `restore` and `init.sql` can be changed, which
+                  changes no data.
                 properties:
                   init:
                     default:
@@ -621,7 +623,7 @@ spec:
                       rule: '!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == ''builtin'')'
                   restore:
                     description: |-
-                      Restores the data of another cluster from its backups. If `restore` is set, `init` only provides the
+                      Restores the data of another cluster from its backups. If data is restored, `init` only provides the
                       role name and the database name for the Secret `<cluster>-app`.
                     properties:
                       allowMissingDatabase:
@@ -666,6 +668,12 @@ spec:
                         minLength: 1
                         pattern: ^[A-Za-z0-9-]+$
                         type: string
+                      optional:
+                        description: |-
+                          Restores the newest backups that a cluster of this name and namespace has made in `repository`. If the
+                          store answers that there are none, creates an empty database as `init` says. So one manifest serves both
+                          the first day and a recovery. In case of doubt the cluster waits, and the condition `Ready` says why.
+                        type: boolean
                       repository:
                         description: |-
                           Name of the repository. With `cluster`, it is one of that cluster's repositories, by default the
@@ -722,6 +730,9 @@ spec:
                         - message: 'bootstrap.restore.target: time, lsn, xid, name and immediate exclude each other; keep one'
                           rule: '[has(self.time), has(self.lsn), has(self.xid), has(self.name), has(self.immediate) && self.immediate].filter(it, it).size() <= 1'
                     type: object
+                    x-kubernetes-validations:
+                    - message: 'bootstrap.restore.optional: restores the newest data of this cluster, so it excludes target, backup, clusterUid and cluster; remove them, or remove optional'
+                      rule: '!has(self.optional) || !self.optional || !(has(self.target) || has(self.backup) || has(self.clusterUid) || has(self.cluster))'
                 type: object
               databaseAssignments:
                 description: |-
@@ -3234,6 +3245,8 @@ spec:
               rule: '!has(self.pools) || self.pools.all(pool, !has(pool.storage) || !isQuantity(pool.storage.size) || !isQuantity(self.storage.size) || !quantity(pool.storage.size).isLessThan(quantity(self.storage.size)))'
             - message: 'bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with'
               rule: '!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))'
+            - message: 'bootstrap.restore.optional: needs a repository that this cluster makes backups in, or it would restore old data after the next loss; remove readOnly'
+              rule: '!has(self.bootstrap.restore) || !has(self.bootstrap.restore.optional) || !self.bootstrap.restore.optional || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.readOnly) || !it.readOnly)'
           status:
             description: The observed state of the cluster.
             properties:
@@ -3909,6 +3922,10 @@ spec:
                   Where recovery ended, if the cluster was restored from a backup. Written once, by the member that ran
                   the restore.
                 properties:
+                  clusterUid:
+                    description: The directory in the repository that was restored.
+                    maxLength: 63
+                    type: string
                   end:
                     description: Why a restore ended where it did.
                     enum:
@@ -3919,6 +3936,10 @@ spec:
                   lastCommit:
                     description: When the last restored transaction committed. Absent if no commit after the backup was replayed.
                     format: date-time
+                    type: string
+                  laterClusterUid:
+                    description: A directory in which a cluster of this name went on after `clusterUid`. The data lacks its writes.
+                    maxLength: 63
                     type: string
                   lsn:
                     description: The position in the write-ahead log, such as `16/B374D848`.
@@ -3999,8 +4020,8 @@ spec:
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version) || (has(self.status.correctable) && ''version'' in self.status.correctable)'
         - message: 'spec.storage.storageClass: cannot be changed; create a new cluster in the other class'
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass)) || (has(self.status.correctable) && ''storage.storageClass'' in self.status.correctable)'
-        - message: 'spec.bootstrap: was used when the cluster was made and cannot be changed any more; use SQL instead'
-          rule: '!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) && (!has(self.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap)) || (has(self.status.correctable) && ''bootstrap'' in self.status.correctable)'
+        - message: 'spec.bootstrap.init: was used when the cluster was made and cannot be changed any more, except for sql; use SQL instead'
+          rule: '!has(self.status) || !has(self.status.systemIdentifier) || (self.spec.bootstrap.init.database == oldSelf.spec.bootstrap.init.database && self.spec.bootstrap.init.owner == oldSelf.spec.bootstrap.init.owner && self.spec.bootstrap.init.encoding == oldSelf.spec.bootstrap.init.encoding && self.spec.bootstrap.init.locale == oldSelf.spec.bootstrap.init.locale && self.spec.bootstrap.init.dataChecksums == oldSelf.spec.bootstrap.init.dataChecksums && self.spec.bootstrap.init.walSegmentSize == oldSelf.spec.bootstrap.init.walSegmentSize && (has(self.spec.bootstrap.init.localeProvider) ? has(oldSelf.spec.bootstrap.init.localeProvider) && self.spec.bootstrap.init.localeProvider == oldSelf.spec.bootstrap.init.localeProvider : !has(oldSelf.spec.bootstrap.init.localeProvider)) && (has(self.spec.bootstrap.init.icuLocale) ? has(oldSelf.spec.bootstrap.init.icuLocale) && self.spec.bootstrap.init.icuLocale == oldSelf.spec.bootstrap.init.icuLocale : !has(oldSelf.spec.bootstrap.init.icuLocale)) && (has(self.spec.bootstrap.init.builtinLocale) ? has(oldSelf.spec.bootstrap.init.builtinLocale) && self.spec.bootstrap.init.builtinLocale == oldSelf.spec.bootstrap.init.builtinLocale : !has(oldSelf.spec.bootstrap.init.builtinLocale))) || (has(self.status.correctable) && ''bootstrap'' in self.status.correctable)'
     served: true
     storage: true
     subresources:

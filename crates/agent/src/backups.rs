@@ -11,6 +11,7 @@
 
 pub(crate) mod archive_state;
 mod backup_task;
+pub(crate) mod directory_name;
 #[cfg(test)]
 mod fixtures;
 mod next_backup;

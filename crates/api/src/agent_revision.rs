@@ -125,6 +125,7 @@ capabilities! {
         ["backup.repositories.s3.identity", "backup.repositories.s3.stsEndpoint", "backup.repositories.azure.identity", "backup.repositories.gcs.identity"];
     PlainHttp: 2, Reported, "reach a store without TLS",
         ["backup.repositories.s3.plainHttp", "backup.repositories.azure.plainHttp", "backup.repositories.gcs.plainHttp"];
+    DirectoryNames: 2, Reported, "name its directory in a repository", ["bootstrap.restore.optional"];
     WalSwitch: 2, Awaited, "tell a restore how far the cluster has written", [];
     ObjectNamespaces: 2, Awaited, "store which namespace a role or database belongs to", [];
     Assignments: 2, Reported, "assign a role or database to a namespace", ["databaseAssignments"];

@@ -110,8 +110,8 @@ pub use update::{Update, UpdateStrategy};
     )).message("spec.storage.storageClass: cannot be changed; create a new cluster in the other class"),
     validation = Rule::new(once_in_effect(
         FixedField::Bootstrap,
-        "has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) && (!has(self.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap)"
-    )).message("spec.bootstrap: was used when the cluster was made and cannot be changed any more; use SQL instead")
+        &Init::unchanged_rule()
+    )).message("spec.bootstrap.init: was used when the cluster was made and cannot be changed any more, except for sql; use SQL instead")
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -121,6 +121,8 @@ pub use update::{Update, UpdateStrategy};
         .message("pools.storage.size: each member has a copy of all data; write at least storage.size, or remove the pool's storage"),
     validation = Rule::new("!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))")
         .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
+    validation = Rule::new("!has(self.bootstrap.restore) || !has(self.bootstrap.restore.optional) || !self.bootstrap.restore.optional || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.readOnly) || !it.readOnly)")
+        .message("bootstrap.restore.optional: needs a repository that this cluster makes backups in, or it would restore old data after the next loss; remove readOnly"),
 )]
 pub struct PostgresClusterSpec {
     /// Major version of PostgreSQL, 15 to 19. When left out, the operator picks its current default version,
@@ -204,7 +206,8 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub network_policy: MemberNetworkPolicy,
 
-    /// How the first primary is created. Can be changed until the cluster has data.
+    /// How the first primary is created. Once there is data, only `restore` and `init.sql` can be changed, which
+    /// changes no data.
     #[serde(default)]
     pub bootstrap: Bootstrap,
 

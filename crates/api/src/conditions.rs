@@ -38,7 +38,7 @@ pub mod types {
     pub const ROLE_OF_OTHER_NAMESPACE: &str = "RoleOfOtherNamespace";
     /// True while the superuser can log in over the network although the spec does not ask for that.
     pub const SUPERUSER_OVER_NETWORK: &str = "SuperuserOverNetwork";
-    /// True if `bootstrap.restore` was not carried out, because the cluster found the data of an earlier one.
+    /// True if `bootstrap.restore` was not carried out, because the cluster already had data.
     pub const RESTORE_SKIPPED: &str = "RestoreSkipped";
     /// True when there is a backup and the write-ahead log is archived.
     pub const BACKUP_HEALTHY: &str = "BackupHealthy";
@@ -94,6 +94,8 @@ pub mod reasons {
     pub const SUPERUSER_KEPT_LOCAL: &str = "SuperuserKeptLocal";
     /// The data is not what `bootstrap.restore` asks for, because it existed before.
     pub const RESTORE_SKIPPED: &str = "RestoreSkipped";
+    /// `bootstrap.restore` was added or changed when the cluster already had data, which stays as it is.
+    pub const CHANGED_LATER: &str = "ChangedLater";
     /// The data existed before, and the same `bootstrap.restore` had made it.
     pub const RESTORED_BEFORE: &str = "RestoredBefore";
     /// The data existed before, and nothing says which restore made it.
@@ -185,6 +187,8 @@ pub mod reasons {
     pub const TARGET_REACHED: &str = "TargetReached";
     /// A restore without a target has replayed everything that was archived.
     pub const END_OF_ARCHIVE: &str = "EndOfArchive";
+    /// A cluster of this name went on in a later directory than the one that was restored.
+    pub const LATER_WRITES_MISSING: &str = "LaterWritesMissing";
     /// The archive ends before the target time, and nothing shows whether the original wrote more.
     pub const ENDS_BEFORE_TARGET: &str = "EndsBeforeTarget";
     /// The original was lost while it archived several segments, and the data ends at the first that is missing.

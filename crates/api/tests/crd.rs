@@ -67,6 +67,12 @@ fn k23_nothing_is_immutable_before_there_is_data() {
             "{field} stays once there is data"
         );
     }
+    let spec = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+    let init = &spec["properties"]["bootstrap"]["properties"]["init"]["properties"];
+    for field in init.as_object().unwrap().keys() {
+        let compared = format!("== oldSelf.spec.bootstrap.init.{field} ");
+        assert_eq!(transitions.iter().any(|(_, rule)| rule.contains(&compared)), field != "sql", "{field}");
+    }
 }
 
 #[test]

@@ -8,9 +8,9 @@ use crate::info::Info;
 use crate::repository::{PgBackRest, SHORT_TIMEOUT};
 
 /// The length of a segment's name. In the archive, the checksum and the kind of compression follow it.
-const SEGMENT_NAME: usize = 24;
+pub(crate) const SEGMENT_NAME: usize = 24;
 /// The archive has a directory for all segments whose names have this many characters in common.
-const DIRECTORY_NAME: usize = 16;
+pub(crate) const DIRECTORY_NAME: usize = 16;
 
 impl PgBackRest {
     /// The timelines whose history files are archived.
@@ -31,11 +31,7 @@ impl PgBackRest {
     pub async fn archived_beside(&self, info: &Info, segment: &str) -> Result<BTreeSet<String>, Error> {
         let directory = segment.get(..DIRECTORY_NAME).unwrap_or(segment);
         let names = self.list_directory(&format!("{}/{directory}", archive_directory(info))).await?;
-        let segment = |name: &String| {
-            let (segment, rest) = name.split_at_checked(SEGMENT_NAME)?;
-            (rest.starts_with('-') && !rest.contains(".pgbackrest.tmp")).then(|| segment.to_owned())
-        };
-        Ok(names.iter().filter_map(segment).collect())
+        Ok(names.iter().filter_map(|name| segment_of(name)).collect())
     }
 
     /// The names in a directory below the repository's configured path. A missing directory is empty.
@@ -43,6 +39,12 @@ impl PgBackRest {
         let names = self.run_command("repo-ls", &[directory.into()], SHORT_TIMEOUT).await?;
         Ok(String::from_utf8_lossy(&names).lines().map(str::to_owned).collect())
     }
+}
+
+/// The segment that a file of the archive holds, if it holds a complete one.
+pub(crate) fn segment_of(file: &str) -> Option<String> {
+    let (segment, rest) = file.split_at_checked(SEGMENT_NAME)?;
+    (rest.starts_with('-') && !rest.contains(".pgbackrest.tmp")).then(|| segment.to_owned())
 }
 
 fn archive_directory(info: &Info) -> String {

@@ -8,6 +8,7 @@
 mod advice;
 mod archive;
 mod configuration;
+mod directory;
 mod error;
 mod error_text;
 mod gaps;
@@ -23,6 +24,7 @@ mod stanza;
 pub use configuration::{
     Azure, AzureLogin, Gcs, GcsLogin, RepositoryConfig, S3, S3Login, Server, Store, aws_variables,
 };
+pub use directory::{DirectoryName, RestoredFrom, backup_time, is_plain_name};
 pub use error::Error;
 pub use info::{
     ArchiveInfo, BackupInfo, Info, LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps,

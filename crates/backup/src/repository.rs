@@ -53,6 +53,9 @@ pub struct PgBackRest {
     /// The variables that the store's login needs.
     environment: Vec<(&'static str, String)>,
     adviser: Adviser,
+    /// The repository's path, and whether it is encrypted. Both take precedence over the configuration file.
+    path: String,
+    is_encrypted: bool,
 }
 
 impl PgBackRest {
@@ -81,7 +84,24 @@ impl PgBackRest {
             configuration,
             environment: repository.store.environment(),
             adviser: Adviser::new(repository),
+            path: repository.path.clone(),
+            is_encrypted: true,
         })
+    }
+
+    /// The repository in a directory below this one, with the same store and key.
+    #[must_use]
+    pub fn below(&self, directory: &str) -> Self {
+        Self { path: format!("{}/{directory}", self.path.trim_end_matches('/')), ..self.clone() }
+    }
+
+    pub(crate) fn unencrypted(self) -> Self {
+        Self { is_encrypted: false, ..self }
+    }
+
+    /// Writes a file beside the configuration, and returns its path.
+    pub(crate) fn write_local(&self, name: &str, text: &str) -> Result<PathBuf, Error> {
+        write_private(self.configuration.parent().unwrap_or(&self.configuration), name, text)
     }
 
     pub async fn info(&self) -> Result<Info, Error> {
@@ -156,6 +176,8 @@ impl PgBackRest {
         let mut program = self.installation.command(command);
         program.arg(option).arg(format!("--stanza={STANZA}")).args(arguments);
         program.envs(self.environment.iter().cloned());
+        program.arg(format!("--repo1-path={}", self.path));
+        program.args((!self.is_encrypted).then_some("--repo1-cipher-type=none"));
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = program.spawn().map_err(Error::Run)?;
         let (mut out, err) = (child.stdout.take(), child.stderr.take());

@@ -13,7 +13,7 @@ const EXIT_NOT_EMPTY: i32 = 40;
 /// The exit code of `stanza-create` if one info file is missing.
 const EXIT_FILE_MISSING: i32 = 55;
 /// The two directories of a repository. Each has an info file of its name.
-const PARTS: [&str; 2] = ["archive", "backup"];
+pub(crate) const PARTS: [&str; 2] = ["archive", "backup"];
 
 impl PgBackRest {
     /// Prepares the repository for this database. Calling this again changes nothing. If an info file and its
@@ -28,7 +28,7 @@ impl PgBackRest {
             return created;
         }
         let Some(file) = self.find_missing_info().await? else { return created };
-        if self.has_backup().await? {
+        if self.last_backup_label().await?.is_some() {
             return Err(Error::InfoMissing { file });
         }
         for part in PARTS {
@@ -51,19 +51,5 @@ impl PgBackRest {
             }
         }
         Ok(None)
-    }
-
-    /// A backup's directory is named after its date, and gets its manifest when the backup is complete.
-    async fn has_backup(&self) -> Result<bool, Error> {
-        let directory = format!("backup/{STANZA}");
-        for name in self.list_directory(&directory).await? {
-            if name.starts_with(|first: char| first.is_ascii_digit()) {
-                let files = self.list_directory(&format!("{directory}/{name}")).await?;
-                if files.iter().any(|file| file == "backup.manifest") {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Arguments after `backups` choose the tests whose names contain them.
 
+mod chain;
 mod failover;
 mod fixture;
 mod identity;
@@ -24,7 +25,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 13] = [
+const TESTS: [(&str, Test); 15] = [
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
     ("archive-in-parallel", |it| Box::pin(parallel::overtaken_segment_is_archived(it))),
@@ -37,6 +38,8 @@ const TESTS: [(&str, Test); 13] = [
     ("rolled-back-on-one-timeline", |it| Box::pin(roll_back::on_one_timeline(it))),
     ("rolled-back-over-a-switchover", |it| Box::pin(roll_back::over_a_switchover(it))),
     ("archive-falls-behind", |it| Box::pin(lag::is_reported(it))),
+    ("chain-newest-rows", |it| Box::pin(chain::newest_rows_return(it))),
+    ("chain-doubts", |it| Box::pin(chain::doubts_are_not_none(it))),
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// The tests mostly wait, so several run at once.

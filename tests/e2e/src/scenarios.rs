@@ -251,6 +251,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::use_volume(world)),
     scenario!(long "backup-go-back", "a restore over old volumes says that it was skipped; the manual's steps bring the rows back", rig: true,
         |world| backup::go_back_in_time(world)),
+    scenario!(long "restore-one-manifest", "one manifest creates a cluster, and brings back its newest rows after two lost namespaces", rig: true,
+        |world| backup::lose_namespaces(world)),
     scenario!(long "tutorial", "every command of the tutorial: an application survives a failover and a dropped table", rig: true,
         |world| backup::follow_tutorial(world)),
     scenario!(long "backup-standby", "a backup of a standby, and members that are cloned from it", rig: true,

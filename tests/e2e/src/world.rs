@@ -189,6 +189,12 @@ impl E2eWorld {
     /// Creates a namespace that enforces the Pod Security profile `restricted`.
     pub(crate) async fn namespace(&self, topic: &str) -> Result<String> {
         let name = format!("e2e-{}-{topic}-{}", self.run_id, self.next_number());
+        self.create_namespace(&name).await?;
+        Ok(name)
+    }
+
+    /// Like [`Self::namespace`], for a name that the scenario has used before.
+    pub(crate) async fn create_namespace(&self, name: &str) -> Result<()> {
         let namespace: Namespace = serde_json::from_value(json!({
             "metadata": {"name": name, "labels": {
                 "pod-security.kubernetes.io/enforce": "restricted",
@@ -199,12 +205,11 @@ impl E2eWorld {
             .create(&PostParams::default(), &namespace)
             .await
             .with_context(|| format!("create namespace {name}"))?;
-        self.namespaces.borrow_mut().push(name.clone());
+        self.namespaces.borrow_mut().push(name.to_owned());
         // The API server refuses pods until the controller manager has created this ServiceAccount.
-        let accounts = self.api::<ServiceAccount>(&name);
+        let accounts = self.api::<ServiceAccount>(name);
         let exists = async || wait::when(accounts.get_opt("default").await?.is_some(), || "missing".into());
-        wait::until("the ServiceAccount default exists", CALL_TIMEOUT, exists).await?;
-        Ok(name)
+        wait::until("the ServiceAccount default exists", CALL_TIMEOUT, exists).await
     }
 
     /// Deletes a namespace and force-deletes its pods. Does not wait until the namespace is gone.

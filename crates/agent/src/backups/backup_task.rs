@@ -15,7 +15,7 @@ use super::ownership::{self, EPOCH_ANNOTATION};
 use super::standby::{self, STANDBY_ANNOTATION};
 use super::wal::own_wal::OwnWal;
 use super::wal::{gaps, history_files};
-use super::{report, repository};
+use super::{directory_name, report, repository};
 use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::{Destination, MAX_PROBLEM_CHARS};
 use crate::configuration::cluster_config::ClusterConfig;
@@ -114,6 +114,7 @@ async fn run_backup_step(
     {
         let _lock = context.archiving.backup_lock.lock().await;
         history_files::renew(&context.server.layout, &repository, &wal).await?;
+        directory_name::renew(context, &repository).await?;
         back_up(context, destination, &repository, &due, epoch).await?;
         return Ok(Duration::ZERO);
     }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::Restore;
 use crate::Size;
 
-/// How the first primary is created. Can be changed until the cluster has data.
+/// How the first primary is created. Once there is data, only `restore` and `init.sql` can be changed, which
+/// changes no data.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Bootstrap {
@@ -14,7 +15,7 @@ pub struct Bootstrap {
     #[serde(default)]
     pub init: Init,
 
-    /// Restores the data of another cluster from its backups. If `restore` is set, `init` only provides the
+    /// Restores the data of another cluster from its backups. If data is restored, `init` only provides the
     /// role name and the database name for the Secret `<cluster>-app`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
@@ -131,6 +132,25 @@ pub enum LocaleProvider {
     Icu,
     /// PostgreSQL itself.
     Builtin,
+}
+
+impl Init {
+    /// Whether both create the same database, apart from what `sql` does in it.
+    pub fn is_same_but_for_sql(&self, other: &Self) -> bool {
+        Self { sql: other.sql.clone(), ..self.clone() } == *other
+    }
+
+    /// A CEL transition rule for a whole PostgresCluster: no field of `init` changes but `sql`.
+    pub(super) fn unchanged_rule() -> String {
+        let (new, old) = ("self.spec.bootstrap.init", "oldSelf.spec.bootstrap.init");
+        let equal = |field: &str| format!("{new}.{field} == {old}.{field}");
+        let defaulted =
+            ["database", "owner", "encoding", "locale", "dataChecksums", "walSegmentSize"].map(equal);
+        let optional = ["localeProvider", "icuLocale", "builtinLocale"].map(|field| {
+            format!("(has({new}.{field}) ? has({old}.{field}) && {} : !has({old}.{field}))", equal(field))
+        });
+        [&defaulted[..], &optional[..]].concat().join(" && ")
+    }
 }
 
 impl Default for Init {

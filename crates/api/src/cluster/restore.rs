@@ -7,7 +7,17 @@ use serde::{Deserialize, Serialize};
 /// Starts the cluster from the backups of another cluster instead of an empty database.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("!has(self.optional) || !self.optional || !(has(self.target) || has(self.backup) || has(self.clusterUid) || has(self.cluster))")
+        .message("bootstrap.restore.optional: restores the newest data of this cluster, so it excludes target, backup, clusterUid and cluster; remove them, or remove optional")
+)]
 pub struct Restore {
+    /// Restores the newest backups that a cluster of this name and namespace has made in `repository`. If the
+    /// store answers that there are none, creates an empty database as `init` says. So one manifest serves both
+    /// the first day and a recovery. In case of doubt the cluster waits, and the condition `Ready` says why.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
+
     /// The PostgresCluster in this namespace whose backups are restored. The repositories are taken from that
     /// cluster's spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -25,6 +25,14 @@ pub struct Restored {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 10), inner(length(max = 63)))]
     pub unusable_databases: Vec<String>,
+    /// The directory in the repository that was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub cluster_uid: Option<String>,
+    /// A directory in which a cluster of this name went on after `clusterUid`. The data lacks its writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub later_cluster_uid: Option<String>,
     /// The WAL segment at which the restore ended, if the archive lacks it although it has a few later ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 24))]

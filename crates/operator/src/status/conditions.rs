@@ -331,7 +331,7 @@ fn origin_warning(observed: &ObservedCluster) -> Option<String> {
         ));
     };
     let differing = [
-        ("bootstrap.init", origin.bootstrap.init != spec.bootstrap.init),
+        ("bootstrap.init", !origin.bootstrap.init.is_same_but_for_sql(&spec.bootstrap.init)),
         ("storage.storageClass", origin.storage_class != spec.storage.storage_class),
     ];
     let fields: Vec<&str> = differing.into_iter().filter(|(_, differs)| *differs).map(|(it, _)| it).collect();

@@ -9,8 +9,16 @@ use kubernetes::conditions::WantedCondition;
 
 /// Returns `None` if the member that restored the cluster did not say why the restore ended.
 pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
-    let Restored { lsn, last_commit, end, seconds_before_target, unusable_databases, missing_segment } =
-        restored;
+    let Restored {
+        lsn,
+        last_commit,
+        end,
+        seconds_before_target,
+        unusable_databases,
+        missing_segment,
+        cluster_uid,
+        later_cluster_uid,
+    } = restored;
     let ends = match last_commit {
         Some(time) => format!("the data ends at {lsn}, and its last commit was at {}", time.0),
         None => format!("the data ends at {lsn}, without a commit after the backup"),
@@ -27,6 +35,12 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
             "the archive lacks the WAL segment {segment}, so the few later ones could not be replayed: {ends}; that happens when the original is lost while it archives, so check for missing writes before you rely on this cluster"
         );
         return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_AT_MISSING_SEGMENT, message));
+    }
+    if let Some((uid, later)) = cluster_uid.as_ref().zip(later_cluster_uid.as_ref()) {
+        let message = format!(
+            "the directory {uid} is restored, but a cluster of this name went on in {later}, and its writes are missing: {ends}; if {later} has a backup, restore that directory to get them, as in docs/go-back-in-time.md"
+        );
+        return Some(WantedCondition::unknown(types::RESTORED, reasons::LATER_WRITES_MISSING, message));
     }
     let (reason, outcome) = match (*end)? {
         RestoreEnd::Target => (reasons::TARGET_REACHED, "the target was reached"),

@@ -14,6 +14,8 @@ enum Provenance {
     /// The spec's restore has made the data, for an earlier PostgresCluster of this name.
     ThisRestore,
     SomethingElse,
+    /// The restore was added to the spec, or changed, while this PostgresCluster had data.
+    ChangedLater,
     Unknown,
 }
 
@@ -24,6 +26,12 @@ pub(super) fn restore_skipped(observed: &ObservedCluster) -> Option<WantedCondit
         Provenance::SomethingElse => {
             WantedCondition::new(type_, true, reasons::RESTORE_SKIPPED, skipped_message(observed))
         }
+        Provenance::ChangedLater => WantedCondition::new(
+            type_,
+            true,
+            reasons::CHANGED_LATER,
+            "spec.bootstrap.restore was added or changed when the cluster already had data, which stays as it is; it applies when the cluster is next created without volumes; to replace the data now, follow docs/go-back-in-time.md",
+        ),
         Provenance::ThisRestore => WantedCondition::new(
             type_,
             false,
@@ -53,13 +61,26 @@ fn skipped_message(observed: &ObservedCluster) -> String {
 }
 
 fn provenance(observed: &ObservedCluster) -> Option<Provenance> {
-    let wanted = DataOrigin::of(&observed.cluster.spec).bootstrap.restore?;
+    // An optional restore asks for the cluster's newest data, and so is content with the data that it finds.
+    let wanted = DataOrigin::of(&observed.cluster.spec).bootstrap.restore.filter(|it| !it.optional)?;
+    let other =
+        if was_created_for_restore(observed) { Provenance::SomethingElse } else { Provenance::ChangedLater };
     match observed.data_origin() {
-        Some(origin) if origin.bootstrap.restore.as_ref() != Some(&wanted) => Some(Provenance::SomethingElse),
+        Some(origin) if origin.bootstrap.restore.as_ref() != Some(&wanted) => Some(other),
         Some(_) => observed.has_adopted_data().then_some(Provenance::ThisRestore),
-        None if cannot_be_from(observed, &wanted) => Some(Provenance::SomethingElse),
+        None if cannot_be_from(observed, &wanted) => Some(other),
         None => Some(Provenance::Unknown),
     }
+}
+
+/// Whether this PostgresCluster found old data when it was created with a restore. After an edit of the spec,
+/// only its earlier conditions show that.
+fn was_created_for_restore(observed: &ObservedCluster) -> bool {
+    let earlier = observed.cluster.status.as_ref().map(|status| &status.conditions[..]).unwrap_or_default();
+    let was_skipped =
+        earlier.iter().any(|it| it.type_ == types::RESTORE_SKIPPED && it.reason == reasons::RESTORE_SKIPPED);
+    let is_edited = observed.cluster.metadata.generation > Some(1) && !earlier.is_empty();
+    observed.has_adopted_data() && (was_skipped || !is_edited)
 }
 
 /// Looks for proof in data whose volumes have no note. No data was restored from its own backups, and a

@@ -20,7 +20,10 @@ pub(super) fn find_correctable(observed: &ObservedCluster, earlier: &EarlierChoi
             FixedField::StorageClass,
             origin.as_ref().is_some_and(|it| it.storage_class == wanted.storage_class),
         ),
-        (FixedField::Bootstrap, origin.as_ref().is_some_and(|it| it.bootstrap == wanted.bootstrap)),
+        (
+            FixedField::Bootstrap,
+            origin.as_ref().is_some_and(|it| it.bootstrap.init.is_same_but_for_sql(&wanted.bootstrap.init)),
+        ),
     ];
     in_effect.into_iter().filter(|(_, is_in_effect)| !is_in_effect).map(|(field, _)| field).collect()
 }

@@ -1,7 +1,11 @@
 //! Translates `bootstrap.restore.cluster` into the repository and the directory that members restore from,
 //! and the name of a PostgresBackup into the backup's name in the repository.
 
-use api::{PostgresBackup, PostgresCluster, Repository, Restore, backups::BackupPhase};
+use api::{
+    PostgresBackup, PostgresCluster, PostgresClusterSpec, Repository, Restore, backups::BackupPhase,
+    names::paths,
+};
+use k8s_openapi::api::core::v1::PodSpec;
 
 use super::refusal::SpecRefusal;
 use crate::dereference::ObservedCluster;
@@ -11,7 +15,11 @@ use crate::dereference::ObservedCluster;
 pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, SpecRefusal> {
     let mut cluster = observed.cluster.clone();
     let spec = &mut cluster.spec;
-    if let Some(restore) = spec.bootstrap.restore.as_mut().filter(|_| !observed.has_data()) {
+    if observed.has_data() {
+        keep_first_restore(spec, observed);
+        return Ok(cluster);
+    }
+    if let Some(restore) = spec.bootstrap.restore.as_mut() {
         resolve_backup(restore, observed.objects.restore_backup.as_deref())?;
     }
     let Some((name, restore)) =
@@ -19,12 +27,8 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     else {
         return Ok(cluster);
     };
-    // A restore needs pgBackRest, and pods have pgBackRest only if `spec.backup` is set. Keep `spec.backup`
-    // set after the restore, because removing it would change the pod template and replace all pods.
+    // A restore needs pgBackRest, and pods have pgBackRest only if `spec.backup` is set.
     let backup = spec.backup.get_or_insert_default();
-    if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
-        return Ok(cluster);
-    }
     let refuse = |why| SpecRefusal::RestoreSource { name: name.clone(), why };
     let source = observed.objects.restore_source.as_ref().ok_or_else(|| refuse(MISSING))?;
     let repository =
@@ -48,6 +52,28 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
     spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));
     Ok(cluster)
+}
+
+/// Puts the restore that made the data in place of the spec's, so that a later edit reaches no member.
+fn keep_first_restore(spec: &mut PostgresClusterSpec, observed: &ObservedCluster) {
+    let names_cluster = |restore: &Option<Restore>| restore.as_ref().is_some_and(|it| it.cluster.is_some());
+    let had_pgbackrest = if let Some(origin) = observed.data_origin() {
+        spec.bootstrap.restore = origin.bootstrap.restore;
+        names_cluster(&spec.bootstrap.restore)
+    } else {
+        let pod = observed.objects.stateful_set.as_ref().and_then(|set| set.spec.template.spec.as_ref());
+        pod.map_or_else(|| names_cluster(&spec.bootstrap.restore), installs_pgbackrest)
+    };
+    // Keep `spec.backup` set after the restore, because removing it would change the pod template and replace
+    // all pods.
+    if had_pgbackrest {
+        spec.backup.get_or_insert_default();
+    }
+}
+
+fn installs_pgbackrest(pod: &PodSpec) -> bool {
+    let commands = pod.init_containers.iter().flatten().flat_map(|it| it.command.iter().chain(&it.args));
+    commands.flatten().any(|word| word == paths::PGBACKREST)
 }
 
 fn resolve_backup(restore: &mut Restore, object: Option<&PostgresBackup>) -> Result<(), SpecRefusal> {

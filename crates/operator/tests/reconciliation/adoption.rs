@@ -11,7 +11,8 @@ use operator::{
 use serde_json::json;
 
 use crate::common::{
-    accepted, defaults, led_by_pg_0, nothing, observed_at, parse, record, rolled_out, with_spec,
+    accepted, default_hash, defaults, led_by_pg_0, nothing, observed_at, parse, plain_settings, record,
+    rolled_out, with_spec,
 };
 
 const RESTORE: &str = "  bootstrap: {restore: {cluster: other}}";
@@ -98,4 +99,56 @@ fn network_logins_outlive_a_cluster_only_if_they_were_its_default_and_in_effect(
         assert!(!validation.is_login_assumed);
         assert_eq!(validation.cluster.unwrap().superuser_login(), later, "{default:?} {written:?}");
     }
+}
+
+/// The cluster that has made the data of [`left_behind`].
+fn living(spec: &str) -> PostgresCluster {
+    let mut cluster = with_spec(spec);
+    cluster.metadata.uid = Some("the-first".to_owned());
+    cluster
+}
+
+#[test]
+fn an_edit_of_the_restore_or_the_sql_reaches_no_pod() {
+    const SQL: &str = "  bootstrap: {init: {sql: [{configMap: {name: a, key: b}}]}}";
+    for (before, after) in [("", RESTORE), (RESTORE, ""), (RESTORE, SQL), (SQL, "")] {
+        let first = observe(&living(before), &left_behind(2, None));
+        let made = validate(&first, &defaults()).cluster.unwrap();
+        let stateful_set = rolled_out(&made).stateful_set;
+        // The volumes have a note, or were adopted without one.
+        for (edited, note) in [(living(after), Some(note(&first))), (with_spec(after), None)] {
+            let is_noted = note.is_some();
+            let objects = ObservedObjects { stateful_set: stateful_set.clone(), ..left_behind(2, note) };
+            let validation = validate(&observe(&edited, &objects), &defaults());
+            let valid = validation.cluster.unwrap();
+            assert_eq!(default_hash(&valid), default_hash(&made), "{before} to {after}, {is_noted}");
+            if is_noted {
+                assert_eq!(plain_settings(&valid).restore, plain_settings(&made).restore);
+                assert_eq!(validation.correctable, [], "the rest of init stays fixed");
+            }
+        }
+    }
+}
+
+#[test]
+fn only_a_cluster_that_was_created_for_a_restore_is_not_ready_without_it() {
+    let objects = left_behind(1, Some(note(&observe(&living(""), &left_behind(1, None)))));
+    let status = |cluster: &_| compute_status(&StatusInputs::of_observed(&observe(cluster, &objects)));
+    let reason = |cluster: &_| {
+        status(cluster)
+            .conditions
+            .into_iter()
+            .find(|it| it.type_ == types::RESTORE_SKIPPED)
+            .map(|it| it.reason)
+    };
+    let edited = |before, after| {
+        let mut cluster = PostgresCluster { status: Some(status(&with_spec(before))), ..with_spec(after) };
+        cluster.metadata.generation = Some(2);
+        cluster
+    };
+    assert_eq!(reason(&living(RESTORE)).unwrap(), "ChangedLater");
+    assert_eq!(reason(&with_spec(RESTORE)).unwrap(), "RestoreSkipped");
+    assert_eq!(reason(&edited(RESTORE, RESTORE)).unwrap(), "RestoreSkipped");
+    assert_eq!(reason(&edited("", RESTORE)).unwrap(), "ChangedLater");
+    assert_eq!(reason(&with_spec("  bootstrap: {restore: {repository: main, optional: true}}")), None);
 }

@@ -107,6 +107,9 @@ fn a_restore_that_may_lack_writes_says_how_far_before_the_target_it_ends() {
     assert_eq!((&*short.status, &*short.reason), ("Unknown", "EndsBeforeTarget"));
     assert!(short.message.starts_with("the archive ends 1h 2m before"), "{}", short.message);
     assert_eq!(restored(json!({"lsn": "0/1", "end": "Target"})).unwrap().status, "True");
+    let stale = json!({"lsn": "0/1", "end": "EndOfArchive", "clusterUid": "a", "laterClusterUid": "b"});
+    let stale = restored(stale).unwrap();
+    assert_eq!((&*stale.status, &*stale.reason), ("Unknown", "LaterWritesMissing"));
     let dropped = restored(json!({"lsn": "0/1", "end": "Target", "unusableDatabases": ["shop"]})).unwrap();
     assert_eq!((&*dropped.status, &*dropped.reason), ("Unknown", "DatabaseUnusable"));
     assert!(dropped.message.contains("accept no connections: shop; drop them again"), "{}", dropped.message);

@@ -16,7 +16,7 @@ pub(super) async fn history_is_renewed(cluster: &BackedUpCluster) -> anyhow::Res
     let before = SystemTime::now();
     cluster.request_backup("second", "incremental");
     cluster.wait_for_backups(2).await?;
-    for name in ["00000002.history", "archive.info", "backup.info"] {
+    for name in ["00000002.history", "archive.info", "backup.info", "cluster.json"] {
         ensure!(fs::metadata(find(name)?)?.modified()? > before, "the backup has not renewed {name}");
     }
     fs::remove_file(find("00000002.history")?)?;

@@ -89,11 +89,12 @@ async fn everything_may_be_corrected_until_there_is_data() {
     for (edit, refusal) in [
         (json!({"version": 17}), "spec.version"),
         (json!({"bootstrap": {"init": {"locale": "C.UTF-8"}}}), "spec.bootstrap"),
-        (json!({"bootstrap": {"init": {"sql": null}}}), "spec.bootstrap"),
+        (json!({"bootstrap": {"init": {"localeProvider": "icu"}}}), "spec.bootstrap"),
         (json!({"storage": {"storageClass": "other"}}), "spec.storage.storageClass"),
     ] {
         assert_refused(&world, edit, refusal).await;
     }
+    world.edit("pg", json!({"bootstrap": {"init": {"sql": null}}})).await;
 }
 
 #[tokio::test]
@@ -126,7 +127,18 @@ async fn a_restore_may_be_corrected_until_it_has_succeeded() {
     world.wait_until_healthy("pg").await;
     assert_eq!(world.condition("pg", "Ready").await.0, "True");
     assert_eq!(world.condition("pg", "RestoreSkipped").await.0, "");
-    assert_refused(&world, json!({"bootstrap": {"restore": null}}), "spec.bootstrap").await;
+
+    // With data, the restore may still be edited. That only matters to the next cluster of this name.
+    let restore = |restore: Value| json!({"bootstrap": {"restore": restore}});
+    world.edit("pg", restore(json!({"clusterUid": "third"}))).await;
+    world.wait_for_condition("pg", "RestoreSkipped", "True", &["already had data"]).await;
+    assert_eq!(world.condition("pg", "Ready").await.0, "True");
+    assert_refused(&world, restore(json!({"optional": true})), "excludes target").await;
+    world.edit("pg", restore(json!({"optional": true, "clusterUid": null, "target": null}))).await;
+    let mut read_only = restoring("0/0")["backup"].take();
+    read_only["repositories"][0]["readOnly"] = json!(true);
+    assert_refused(&world, json!({"backup": read_only}), "remove readOnly").await;
+    world.edit("pg", restore(Value::Null)).await;
 }
 
 #[tokio::test]

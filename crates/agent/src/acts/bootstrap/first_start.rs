@@ -12,17 +12,26 @@ use postgres::reload::{FileErrors, find_errors};
 use postgres::settings::GateState;
 
 use super::{checks, init_sql, provision, restore};
-use crate::acts::bootstrap::init_attempt::InitAttempt;
+use crate::acts::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::acts::context::Context;
 use crate::acts::{start, stop};
 use crate::configuration::parameters::ValidationExtent;
+
+/// What the new data directory holds.
+#[derive(Clone, Copy)]
+pub(super) enum NewData<'a> {
+    /// Nothing yet, and this SQL is to run in it.
+    Empty(&'a [InitSql]),
+    Restored,
+}
 
 pub(super) async fn first_start(
     context: &Context,
     binaries: &Binaries,
     attempt: &InitAttempt,
+    data: NewData<'_>,
 ) -> anyhow::Result<()> {
-    let tried = start_provision_and_stop(context, binaries, attempt).await;
+    let tried = start_provision_and_stop(context, binaries, attempt, data).await;
     if tried.is_err() {
         context.server.postmaster.kill_all().await?;
         context.server.facts.reset();
@@ -34,6 +43,7 @@ async fn start_provision_and_stop(
     context: &Context,
     binaries: &Binaries,
     attempt: &InitAttempt,
+    data: NewData<'_>,
 ) -> anyhow::Result<()> {
     let wanted = context.settings()?.postgres.clone();
     let accepted = context.check_parameters(&wanted, binaries, ValidationExtent::Libraries).await?;
@@ -47,11 +57,15 @@ async fn start_provision_and_stop(
         context.parameters.refuse(&wanted, errors.into());
         bail!(refusal_message(context));
     }
-    // Check again, because the spec may have changed while the restored data was verified.
-    restore::ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
+    if matches!(data, NewData::Restored) {
+        // Check again, because the spec may have changed while the restored data was verified.
+        restore::ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
+    }
     provision::provision(context).await?;
-    init_sql::run_files(context, attempt).await?;
-    checks::run_checks(context, attempt).await?;
+    match data {
+        NewData::Empty(files) => init_sql::run_files(context, attempt, files).await?,
+        NewData::Restored => checks::run_checks(context, attempt).await?,
+    }
     stop::stop_postgres(context, StopMode::Fast).await
 }
 

@@ -52,15 +52,19 @@ pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::
 }
 
 /// Runs the files in order. Aborts if another member has initialised the cluster or the spec has changed.
-pub(super) async fn run_files(context: &Context, attempt: &InitAttempt) -> anyhow::Result<()> {
-    if attempt.sql.is_empty() {
+pub(super) async fn run_files(
+    context: &Context,
+    attempt: &InitAttempt,
+    files: &[InitSql],
+) -> anyhow::Result<()> {
+    if files.is_empty() {
         return Ok(());
     }
     // Prevent the SQL from creating tablespaces. Standbys lack the tablespace's directory and would crash.
     tablespaces::refuse(&context.server.layout).await?;
     let database = &attempt.settings.init.database;
     let running = async {
-        for file in &attempt.sql {
+        for file in files {
             run_file(context, database, file).await?;
         }
         Ok(())

@@ -14,7 +14,8 @@ use postgres::binaries::Binaries;
 use postgres::command::initdb::{Initdb, LocaleProvider};
 use postgres::durable;
 
-use super::{first_start, init_sql, restore};
+use super::first_start::{self, NewData};
+use super::{init_sql, restore};
 use crate::acts::bootstrap::init_attempt::InitAttempt;
 use crate::acts::context::Context;
 use crate::clock;
@@ -84,13 +85,23 @@ async fn create_data_directory(
     binaries: &Binaries,
 ) -> anyhow::Result<u64> {
     let settings = &attempt.settings;
-    if let Some(from) = &settings.restore {
-        let restored = Box::pin(restore::restore(context, settings, from, binaries)).await?;
-        first_start::first_start(context, binaries, attempt).await?;
+    let restored = match &settings.restore {
+        Some(from) => Box::pin(restore::restore(context, settings, from, binaries)).await?,
+        None => None,
+    };
+    if let Some(restored) = restored {
+        first_start::first_start(context, binaries, attempt, NewData::Restored).await?;
         restore::report_end(&context.calls, &settings.cluster, restored).await?;
     } else {
+        // An optional restore reads the files only now, so that a missing one cannot delay a recovery.
+        let sql = if settings.restore.is_some() {
+            tracing::info!("the repository has no backup of this cluster, so it is created empty");
+            &init_sql::read_files(context, &settings.init.sql).await?
+        } else {
+            &attempt.sql
+        };
         run_initdb(context, &settings.init, binaries).await?;
-        first_start::first_start(context, binaries, attempt).await?;
+        first_start::first_start(context, binaries, attempt, NewData::Empty(sql)).await?;
     }
     Ok(context.server.read_control_file(binaries).await?.system_identifier)
 }

@@ -3,12 +3,15 @@
 //! The agent copies a backup. PostgreSQL then replays the WAL that was archived after the backup, with the
 //! gate closed. The server becomes the first primary of the new cluster, on a new timeline.
 
+mod chain;
+mod directories;
 mod dropped_database;
 mod end;
 mod fit;
 mod original;
 mod plan;
 mod recovery;
+mod selection;
 mod source;
 mod wal_fetch;
 
@@ -17,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use api::settings::ClusterIdentity;
 use api::{MemberSettings, PostgresClusterStatus, Restore, RestoreTarget, Restored};
-use backup::Info;
+use backup::{Info, RestoredFrom};
 use ha::{Condition, Phase, StopMode};
 use jiff::Timestamp;
 use kubernetes::{Calls, FieldManager};
@@ -29,6 +32,7 @@ use super::init_sql::wait_until_unwanted;
 use crate::acts::backup_files::BackupCopy;
 use crate::acts::context::Context;
 use crate::acts::stop;
+use crate::backups::directory_name;
 use crate::clock;
 use crate::routes::apply_status;
 pub(super) use fit::ensure_fits;
@@ -47,12 +51,13 @@ const REPORT_PAUSE: Duration = Duration::from_secs(2);
 const CORRECT_SOURCE: &str = "correct spec.bootstrap.restore or spec.backup";
 
 /// Creates the data directory, and leaves PostgreSQL stopped. Gives up as soon as the spec asks for other data.
+/// Returns `None`, and creates nothing, if the restore is optional and the cluster has no backup.
 pub(super) async fn restore(
     context: &Context,
     wanted: &MemberSettings,
     restore: &Restore,
     binaries: &Binaries,
-) -> anyhow::Result<Restored> {
+) -> anyhow::Result<Option<Restored>> {
     let restored = tokio::select! {
         restored = Box::pin(restore_and_verify(context, wanted, restore, binaries)) => restored,
         why = wait_until_unwanted(context, |now| is_same_restore(wanted, now)) => Err(anyhow::anyhow!(why)),
@@ -77,10 +82,13 @@ async fn restore_and_verify(
     wanted: &MemberSettings,
     restore: &Restore,
     binaries: &Binaries,
-) -> anyhow::Result<Restored> {
+) -> anyhow::Result<Option<Restored>> {
     wait_for_lower_ordinals(context).await?;
     context.act_progress.note("reading the repository", 0, None);
-    let source = Source::open(context, wanted, restore).await.context(CORRECT_SOURCE)?;
+    let selected = Box::pin(selection::select(context, wanted, restore)).await.context(CORRECT_SOURCE)?;
+    let Some(selected) = selected else { return Ok(None) };
+    let source =
+        Source::open(context, source::repository(wanted)?, &selected.uid).await.context(CORRECT_SOURCE)?;
     let info = source.repository.info().await.context(CORRECT_SOURCE)?;
     fit::ensure_same_version(source.repository.major_version().await?, binaries.major())?;
     // Report a mistake in the target before waiting for the original.
@@ -107,8 +115,14 @@ async fn restore_and_verify(
     restored.unusable_databases = unusable.take(Restored::MAX_UNUSABLE_DATABASES).collect();
     ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
     recovery::verify_and_stop(context, binaries, !restore.skip_verification).await?;
+    let from = RestoredFrom {
+        cluster_uid: selected.uid.clone(),
+        last_segment: source.await_info().await.0.last_segment().map(str::to_owned),
+        to_target: restore.target.is_some(),
+    };
+    directory_name::note_source(&context.server.layout, &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = %end.lsn, end = ?restored.end, "restored");
-    Ok(restored)
+    Ok(Some(Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored }))
 }
 
 /// Copies a backup and replays the archive on it. Leaves PostgreSQL running.

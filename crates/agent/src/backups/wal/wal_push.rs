@@ -151,6 +151,7 @@ impl<'a> Pusher<'a> {
     async fn connect(&mut self, wal: &OwnWal) -> anyhow::Result<PgBackRest> {
         let Self { context, destination, .. } = *self;
         let repository = repository::open_own(context, destination, "archive", None).await?;
+        crate::backups::directory_name::write_if_missing(context, &repository).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
         let archived = ownership::check(context, destination, &repository, &info, wal).await?;

@@ -26,6 +26,8 @@ pub(super) fn judge(
         end: Some(why),
         seconds_before_target,
         unusable_databases: Vec::new(),
+        cluster_uid: None,
+        later_cluster_uid: None,
         missing_segment: unfinished_push(plan, end).filter(|_| why != RestoreEnd::Target),
     };
     let wanted = plan.target.lsn.as_ref().map(|lsn| lsn.parse::<Lsn>()).transpose()?;

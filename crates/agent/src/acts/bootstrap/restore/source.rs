@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use api::{MemberSettings, Repository, Restore};
+use anyhow::Context as _;
+use api::{MemberSettings, Repository};
 use backup::{Info, PgBackRest};
 use ha::Instant;
 
 use crate::acts::context::Context;
 use crate::backups::open;
 
-const SUBDIRECTORY: &str = "restore";
+pub(super) const SUBDIRECTORY: &str = "restore";
 /// An operation is given up after this many failures in a row without progress, while the store answers.
 const MAX_FAILURES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -48,31 +48,6 @@ pub(super) fn repository(wanted: &MemberSettings) -> anyhow::Result<&Repository>
 
 impl<'a> Source<'a> {
     pub(super) async fn open(
-        context: &'a Context,
-        wanted: &'a MemberSettings,
-        from: &Restore,
-    ) -> anyhow::Result<Self> {
-        let spec = repository(wanted)?;
-        if let Some(cluster) = &from.cluster_uid {
-            let source = Self::open_directory(context, spec, cluster).await?;
-            // List the parent directory only if the directory of `cluster_uid` is empty, because the
-            // credentials may not allow listing the parent.
-            if !source.repository.list().await?.is_empty() {
-                return Ok(source);
-            }
-        }
-        let (name, all) = (&spec.name, open(&context.backups, spec, None, SUBDIRECTORY).await?.list().await?);
-        match (&all[..], &from.cluster_uid) {
-            ([cluster], None) => Self::open_directory(context, spec, cluster).await,
-            ([], _) => bail!("the repository {name} is empty: check its bucket and prefix"),
-            _ => bail!(
-                "set bootstrap.restore.clusterUid to one of the clusters in the repository {name}: {}",
-                all.join(", ")
-            ),
-        }
-    }
-
-    async fn open_directory(
         context: &'a Context,
         spec: &'a Repository,
         cluster: &str,

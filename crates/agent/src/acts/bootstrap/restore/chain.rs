@@ -1,0 +1,181 @@
+//! Decides which directory `bootstrap.restore.optional` restores.
+//!
+//! A cluster that is lost and restored gets a new directory, whose name says which one it was restored from.
+//! These links form the cluster's chain. They decide what is newest, and clocks do not. A wrong choice would go
+//! unnoticed while clients write to stale data, so every doubt is left to the user.
+
+use backup::RestoredFrom;
+
+use super::directories::{Directory, Owner};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Choice<'a> {
+    Restore(&'a Directory),
+    /// The cluster has no backup in this repository.
+    Empty,
+    /// The user must choose, because of these directories.
+    Ask(Doubt, Vec<&'a Directory>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Doubt {
+    #[error("a directory without a name may hold this cluster's newest backups")]
+    Unnamed,
+    #[error("several directories of this cluster have backups, and none has all writes of the others")]
+    SeveralChains,
+    #[error(
+        "this cluster was restored before and made no backup afterwards, and that restore cannot be repeated unasked"
+    )]
+    RestoreWithoutBackup,
+}
+
+pub(super) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
+    let (backed_up, without_backup): (Vec<&Directory>, Vec<&Directory>) =
+        all.iter().filter(|it| it.belongs_to(owner)).partition(|it| it.last_backup.is_some());
+    let is_continued = |earlier: &Directory| {
+        let mut links = backed_up.iter().filter_map(|later| link_to(all, later, &earlier.uid));
+        // An original that has archived more since the restore is a branch of its own.
+        links.any(|link| earlier.last_segment <= link.last_segment)
+    };
+    let ends: Vec<&Directory> = backed_up.iter().copied().filter(|it| !is_continued(it)).collect();
+    let last = match ends[..] {
+        [last] => Some(last),
+        [] if backed_up.is_empty() => None,
+        // The links form a circle.
+        [] => return Choice::Ask(Doubt::SeveralChains, backed_up),
+        _ => return Choice::Ask(Doubt::SeveralChains, ends),
+    };
+
+    // Directories of earlier releases stay unnamed for good. Beside a chain, only a newer backup is a doubt.
+    let may_be_newer = |it: &&Directory| last.is_none_or(|last| it.backup_time() >= last.backup_time());
+    let unnamed: Vec<&Directory> = all.iter().filter(|it| it.name.is_none()).filter(may_be_newer).collect();
+    if !unnamed.is_empty() {
+        return Choice::Ask(Doubt::Unnamed, last.into_iter().chain(unnamed).collect());
+    }
+
+    // A restored cluster that was lost before its first backup gets the same data again from `last`, unless its
+    // restore had a target or another source.
+    let is_unrepeatable = |restored: &&Directory| {
+        let Some(from) = source_of(restored) else { return false };
+        let Some(last) = last else { return true };
+        from.cluster_uid == last.uid && from.to_target
+    };
+    let blocking: Vec<&Directory> = without_backup.into_iter().filter(is_unrepeatable).collect();
+    if !blocking.is_empty() {
+        let is_source = |it: &&Directory| blocking.iter().any(|later| link_to(all, later, &it.uid).is_some());
+        let shown = all.iter().filter(|it| blocking.contains(it) || is_source(it));
+        return Choice::Ask(Doubt::RestoreWithoutBackup, shown.collect());
+    }
+    last.map_or(Choice::Empty, Choice::Restore)
+}
+
+/// A directory in which `owner` went on after it was restored from `uid`. Prefers the one with the last backup.
+pub(super) fn find_later<'a>(all: &'a [Directory], owner: Owner<'_>, uid: &str) -> Option<&'a Directory> {
+    let later = all.iter().filter(|it| it.belongs_to(owner) && link_to(all, it, uid).is_some());
+    later.max_by(|one, other| one.backup_time().cmp(&other.backup_time()))
+}
+
+fn source_of(directory: &Directory) -> Option<&RestoredFrom> {
+    directory.name.as_ref()?.restored_from.as_ref()
+}
+
+/// Follows the links from `later` back, and returns the one that leads to the directory `uid`.
+fn link_to<'a>(all: &'a [Directory], later: &'a Directory, uid: &str) -> Option<&'a RestoredFrom> {
+    let next = |link: &&'a RestoredFrom| source_of(all.iter().find(|it| it.uid == link.cluster_uid)?);
+    std::iter::successors(source_of(later), next).take(all.len()).find(|link| link.cluster_uid == uid)
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::DirectoryName;
+
+    use super::super::directories::describe;
+    use super::*;
+
+    const OWNER: Owner<'static> = Owner { namespace: "shop", cluster: "pg" };
+
+    /// Each directory is its UID and some words. `day=3` is the day of its last backup, and `from=a` its source.
+    /// It belongs to [`OWNER`] unless it is `unnamed` or `of=` another. It `ran-on` after it was restored from.
+    fn directories(text: &str) -> Vec<Directory> {
+        let parse = |line: &str| {
+            let value = |key: &str| line.split(' ').find_map(|word| word.strip_prefix(key));
+            let (namespace, cluster) = value("of=").unwrap_or("shop/pg").split_once('/').unwrap();
+            let restored_from = value("from=").map(|uid| RestoredFrom {
+                cluster_uid: uid.to_owned(),
+                last_segment: Some("5".to_owned()),
+                to_target: line.contains("target"),
+            });
+            let name = DirectoryName { namespace: namespace.into(), cluster: cluster.into(), restored_from };
+            Directory {
+                uid: line.split(' ').next().unwrap().to_owned(),
+                name: Some(name).filter(|_| !line.contains("unnamed")),
+                last_backup: value("day=").map(|day| format!("2026120{day}-010000F")),
+                last_segment: Some(if line.contains("ran-on") { "6" } else { "5" }.to_owned()),
+            }
+        };
+        text.split("; ").filter(|line| !line.is_empty()).map(parse).collect()
+    }
+
+    #[test]
+    fn the_end_of_the_only_chain_is_restored_and_every_doubt_is_left_to_the_user() {
+        for (store, expected, what) in [
+            ("", "empty", "the first day"),
+            ("a", "empty", "lost before the first backup, or just after the name was written"),
+            ("a day=1 of=shop/other; b day=1 of=test/pg", "empty", "only other clusters"),
+            ("a day=1", "a", "the first loss"),
+            ("a day=1; b day=2 from=a", "b", "the second loss"),
+            ("a day=3; b day=2 from=a; c day=1 from=b", "c", "clocks do not count"),
+            ("c day=3 from=b", "c", "older directories were removed"),
+            ("a; b day=2", "b", "the first cluster never had a backup"),
+            ("a day=1; b from=a", "a", "restored, and lost before its first backup"),
+            ("a day=1; b from=a; c day=2 from=a", "c", "and the loss after that"),
+            ("a day=1; b from=a; c day=3 from=b", "c", "the backups in the middle have expired"),
+            ("a day=1; b day=2 from=a target", "b", "gone back in time"),
+            ("a day=1; b from=a target", "RestoreWithoutBackup a b", "the bad DELETE must not return"),
+            ("a day=1; b from=a target; c day=2 from=a target", "c", "and the user has chosen"),
+            ("b from=a", "RestoreWithoutBackup b", "it had data, from another repository"),
+            ("a day=1 of=shop/old; b from=a", "RestoreWithoutBackup a b", "it had another cluster's data"),
+            ("a day=1 ran-on; b day=2 from=a of=shop/copy", "a", "a copy under another name"),
+            ("a day=1 ran-on; b day=2 from=a of=test/pg", "a", "a copy in another namespace"),
+            ("a day=1; b day=2 from=a of=shop/copy; c day=3 from=b", "c", "back from a copy"),
+            ("a day=1; b day=2", "SeveralChains a b", "created empty twice"),
+            ("a day=1; b day=2 from=a; c day=3 from=a", "SeveralChains b c", "two branches"),
+            ("a day=1 ran-on; b day=2 from=a", "SeveralChains a b", "the original still runs"),
+            ("a day=1; c day=3 from=b", "SeveralChains a c", "a link was removed"),
+            ("a day=1 from=b; b day=2 from=a", "SeveralChains a b", "a circle"),
+            ("a day=1 unnamed", "Unnamed a", "an earlier release"),
+            ("a unnamed", "Unnamed a", "an earlier release, without a backup"),
+            ("a day=1 unnamed; b day=2 from=a", "b", "restored from an earlier release"),
+            ("a day=1 unnamed; b day=2; c unnamed", "b", "named after an upgrade"),
+            ("a day=1; b day=2 unnamed", "Unnamed a b", "the newest has lost its name"),
+        ] {
+            let all = directories(store);
+            let found = match choose(&all, OWNER) {
+                Choice::Restore(directory) => directory.uid.clone(),
+                Choice::Empty => "empty".to_owned(),
+                Choice::Ask(doubt, shown) => {
+                    shown.iter().fold(format!("{doubt:?}"), |text, it| format!("{text} {}", it.uid))
+                }
+            };
+            assert_eq!(found, expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn only_the_clusters_own_later_directories_make_a_restore_stale() {
+        let all = directories("a day=1; b day=2 from=a; c day=3 from=b; d day=4 from=c of=shop/copy");
+        let later = |uid| find_later(&all, OWNER, uid).map(|it| it.uid.as_str());
+        assert_eq!([later("a"), later("b"), later("c")], [Some("c"), Some("c"), None]);
+    }
+
+    #[test]
+    fn a_list_of_choices_tells_directories_apart() {
+        let all = directories("a day=1; b day=2 from=a; c day=4 unnamed; d of=x/y; e day=3 of=test/pg");
+        assert_eq!(
+            describe(&all, OWNER),
+            "b (shop/pg, restored from a, last backup 2026-12-02T01:00:00Z), \
+             a (shop/pg, last backup 2026-12-01T01:00:00Z), c (no name, last backup 2026-12-04T01:00:00Z), \
+             e (test/pg, last backup 2026-12-03T01:00:00Z), and 1 more, which the member's log lists"
+        );
+    }
+}

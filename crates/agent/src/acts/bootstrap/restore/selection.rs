@@ -1,0 +1,103 @@
+//! Finds the directory of the repository that `bootstrap.restore` means.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use api::{MemberSettings, Repository, Restore};
+use backup::PgBackRest;
+
+use super::chain::{self, Choice, Doubt};
+use super::directories::{self, Owner};
+use super::source::{self, SUBDIRECTORY};
+use crate::acts::context::Context;
+use crate::backups::open;
+
+/// A restore that names its directory waits this long to learn whether there is a later one.
+const LATER_TIMEOUT: Duration = Duration::from_secs(60);
+const NOT_KNOWN: &str = "the cluster is not created until the repository shows whether it has backups of it";
+
+pub(super) struct Selection {
+    pub(super) uid: String,
+    /// A directory in which this cluster went on after the selected one.
+    pub(super) later: Option<String>,
+}
+
+/// Returns `None` if the restore is optional, and the store answers that this cluster has no backup.
+pub(super) async fn select(
+    context: &Context,
+    wanted: &MemberSettings,
+    restore: &Restore,
+) -> anyhow::Result<Option<Selection>> {
+    let spec = source::repository(wanted)?;
+    let owner = Owner { namespace: &wanted.cluster.namespace, cluster: &wanted.cluster.name };
+    let parent = open(&context.backups, spec, None, SUBDIRECTORY).await?;
+    if restore.optional {
+        return select_from_chain(&parent, spec, owner).await;
+    }
+    // List the parent directory only if the directory of `cluster_uid` is empty, because the
+    // credentials may not allow listing the parent.
+    if let Some(uid) = &restore.cluster_uid
+        && !parent.below(uid).list().await?.is_empty()
+    {
+        let is_newest_wanted = restore.target.is_none() && !spec.read_only;
+        let later = if is_newest_wanted { find_later(&parent, owner, uid).await } else { None };
+        return Ok(Some(Selection { uid: uid.clone(), later }));
+    }
+    let (name, uids) = (&spec.name, directories::list(&parent).await?);
+    match (&uids[..], &restore.cluster_uid) {
+        ([uid], None) => Ok(Some(Selection { uid: uid.clone(), later: None })),
+        ([], _) => bail!("the repository {name} is empty: check its bucket and prefix"),
+        _ => {
+            // The credentials may not allow reading the directories of other clusters.
+            let all = directories::read_all(&parent, owner).await.ok().filter(|all| !all.is_empty());
+            let choices = all.map_or_else(|| uids.join(", "), |all| directories::describe(&all, owner));
+            bail!(
+                "set bootstrap.restore.clusterUid to one of the clusters in the repository {name}: {choices}"
+            )
+        }
+    }
+}
+
+async fn select_from_chain(
+    parent: &PgBackRest,
+    spec: &Repository,
+    owner: Owner<'_>,
+) -> anyhow::Result<Option<Selection>> {
+    let all = directories::read_all(parent, owner).await.context(NOT_KNOWN)?;
+    match chain::choose(&all, owner) {
+        Choice::Restore(directory) => {
+            tracing::info!(%directory, "this is the cluster's last directory with a backup");
+            let later = chain::find_later(&all, owner, &directory.uid).map(|it| it.uid.clone());
+            Ok(Some(Selection { uid: directory.uid.clone(), later }))
+        }
+        Choice::Empty => {
+            // The names need no key, so a wrong one would go unnoticed.
+            for directory in all.iter().filter(|it| it.belongs_to(owner)) {
+                let info = parent.below(&directory.uid).info().await.context(NOT_KNOWN)?;
+                if info.last_backup().is_some() {
+                    bail!("{NOT_KNOWN}: the directory {} lists a backup that is not there", directory.uid);
+                }
+            }
+            Ok(None)
+        }
+        Choice::Ask(doubt, shown) => {
+            let otherwise = match doubt {
+                Doubt::SeveralChains => "move the abandoned ones out of the repository",
+                Doubt::Unnamed | Doubt::RestoreWithoutBackup => {
+                    "set another prefix to begin with an empty database"
+                }
+            };
+            bail!(
+                "{doubt}; replace bootstrap.restore.optional by the clusterUid to restore, or {otherwise}; the repository {} has {}",
+                spec.name,
+                directories::describe(shown, owner)
+            )
+        }
+    }
+}
+
+/// This only adds a warning, so a store that does not answer must not prevent the restore.
+async fn find_later(parent: &PgBackRest, owner: Owner<'_>, uid: &str) -> Option<String> {
+    let all = tokio::time::timeout(LATER_TIMEOUT, directories::read_all(parent, owner)).await.ok()?.ok()?;
+    chain::find_later(&all, owner, uid).map(|it| it.uid.clone())
+}

@@ -1,0 +1,67 @@
+//! Writes the name of this cluster's directory in a repository: whose it is, and where its data came from.
+//!
+//! A restore notes its source in the data directory. Clones and rewinds copy that file, so every later leader
+//! writes the same name, also into a repository that is added years later.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use backup::{DirectoryName, PgBackRest, RestoredFrom};
+use postgres::{Layout, durable};
+use serde::{Deserialize, Serialize};
+
+use crate::backups::BackupContext;
+
+/// Data directories keep this as JSON, so a new field needs a serde default.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SourceNote {
+    /// The cluster that was restored. An older agent leaves the note of another cluster in what it restores.
+    cluster_uid: String,
+    restored_from: RestoredFrom,
+}
+
+fn note_path(layout: &Layout) -> PathBuf {
+    layout.data().join("restored-from.json")
+}
+
+/// Notes in the data directory that the cluster `cluster_uid` was restored from another directory.
+pub(crate) async fn note_source(
+    layout: &Layout,
+    cluster_uid: &str,
+    restored_from: RestoredFrom,
+) -> anyhow::Result<()> {
+    // A cluster that is restored from its own directory goes on there, and the backup has brought its note.
+    if restored_from.cluster_uid == cluster_uid {
+        return Ok(());
+    }
+    let note = serde_json::to_vec(&SourceNote { cluster_uid: cluster_uid.to_owned(), restored_from })?;
+    let path = note_path(layout);
+    Ok(tokio::task::spawn_blocking(move || durable::write(&path, &note, 0o600)).await??)
+}
+
+/// Call this before anything else is written to the directory, so that no crash leaves it without a name. An
+/// existing name stays, because this cluster may be a copy that has no right to the directory (B1).
+pub(super) async fn write_if_missing(context: &BackupContext, repository: &PgBackRest) -> anyhow::Result<()> {
+    if repository.read_name().await?.is_none() {
+        renew(context, repository).await?;
+    }
+    Ok(())
+}
+
+/// Writes the name again for the backup that begins. A lifecycle rule that removes files by age then keeps it
+/// as long as the backup, and a cluster whose volumes have moved to another namespace gets its new name.
+pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> anyhow::Result<()> {
+    let (cluster, path) =
+        (context.cluster_config.settings()?.cluster.clone(), note_path(&context.server.layout));
+    let note = match tokio::fs::read(&path).await {
+        // A damaged note must not stop the backups. Without it, a restore finds two chains and asks the user.
+        Ok(bytes) => serde_json::from_slice::<SourceNote>(&bytes).ok(),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
+    };
+    let restored_from = note.filter(|it| it.cluster_uid == cluster.identity).map(|it| it.restored_from);
+    let name = DirectoryName { namespace: cluster.namespace, cluster: cluster.name, restored_from };
+    Ok(repository.write_name(&name).await?)
+}

@@ -1,0 +1,184 @@
+//! Loses a cluster's volumes and objects, and creates it again with the same settings, as a manifest in Git does.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow, ensure};
+use serde_json::{Value, json};
+
+use super::fixture::{BackedUpCluster, PREFIX};
+use crate::objects::{CLUSTER, CLUSTER_UID, READ_SLICE, WRITE_SLICE, put_config_map, put_secret};
+use crate::test_cluster::until;
+
+const OBJECTS: [(&str, &str); 3] =
+    [("leases", CLUSTER), ("endpointslices", WRITE_SLICE), ("endpointslices", READ_SLICE)];
+const ROWS: &str = "SELECT string_agg(a::text, ',' ORDER BY a) FROM public.kept";
+/// The check fails in an empty database, and the SQL fails in a restored one.
+const CHECK: &str = "SELECT count(*) > 1 FROM public.kept";
+const INIT_SQL: &str = "CREATE TABLE public.kept AS SELECT 0 AS a; GRANT SELECT ON public.kept TO PUBLIC;
+    CREATE FUNCTION public.keep() RETURNS text LANGUAGE sql
+    AS 'INSERT INTO public.kept SELECT max(a) + 1 FROM public.kept RETURNING a::text';";
+
+/// A cluster with `bootstrap.restore.optional`, and the [`OBJECTS`] as they are before it has data.
+struct Recreated<'a> {
+    cluster: &'a BackedUpCluster,
+    objects: Vec<Value>,
+}
+
+impl<'a> Recreated<'a> {
+    async fn prepare(cluster: &'a BackedUpCluster) -> anyhow::Result<Self> {
+        cluster.store.start().await?;
+        cluster.use_prefix(PREFIX);
+        put_config_map(&cluster.api, "kept", &json!({"sql": INIT_SQL}));
+        cluster.change_settings(&json!({
+            "restore": {"repository": "main", "optional": true, "checks": [CHECK], "skipVerification": true},
+            "init": {"sql": [{"configMap": {"name": "kept", "key": "sql"}}]},
+        }));
+        let objects = OBJECTS.iter().map(|(kind, name)| cluster.api.get(kind, name).context(*name));
+        Ok(Self { cluster, objects: objects.collect::<Result<_, _>>()? })
+    }
+
+    /// Removes all that a namespace holds. The next cluster gets the directory `uid`.
+    fn lose(&self, uid: &str) -> anyhow::Result<()> {
+        self.cluster.kill_all();
+        for member in &self.cluster.members {
+            fs::remove_dir_all(member.layout.volume())?;
+            fs::create_dir(member.layout.volume())?;
+        }
+        for ((kind, _), object) in OBJECTS.iter().zip(&self.objects) {
+            self.cluster.api.put(kind, object.clone());
+        }
+        self.cluster.change_settings(&json!({"cluster": {"identity": uid}}));
+        Ok(())
+    }
+
+    /// Starts `pg-0`, checks its rows, and archives one more row after the first backup.
+    async fn live(&self, expected: &str) -> anyhow::Result<()> {
+        self.cluster.member("pg-0").start();
+        self.cluster.wait_for_backups(1).await?;
+        let rows = self.cluster.query("pg-0", ROWS).await?;
+        ensure!(rows == expected, "the rows are {rows} instead of {expected}");
+        self.cluster.query("pg-0", "SELECT public.keep()").await?;
+        self.cluster.archive_all("pg-0").await.map(drop)
+    }
+
+    /// Starts `pg-0`, and waits until it fails with these words and without data.
+    async fn expect_refusal(&self, words: &[&str]) -> anyhow::Result<()> {
+        let member = self.cluster.member("pg-0");
+        let before = member.log(true).lines().count();
+        member.start();
+        until(&format!("a refusal with {words:?}"), || {
+            let log = member.log(true);
+            let found = log.lines().skip(before).any(|line| words.iter().all(|it| line.contains(it)));
+            if found { Ok(()) } else { Err("the log lacks it".to_owned()) }
+        })
+        .await?;
+        ensure!(!member.layout.has_data(), "a database was created");
+        member.kill();
+        Ok(())
+    }
+
+    fn directory(&self, uid: &str) -> PathBuf {
+        self.cluster.store.path(PREFIX).with_file_name(uid)
+    }
+
+    fn name_file(&self, uid: &str) -> PathBuf {
+        let major = self.cluster.settings().version;
+        self.directory(uid).join(format!("name/archive/postgres/{major}-1/cluster.json"))
+    }
+
+    fn name(&self, uid: &str) -> anyhow::Result<Value> {
+        Ok(serde_json::from_slice(&fs::read(self.name_file(uid))?)?)
+    }
+
+    fn expect_restored(&self, uid: &str, later: Option<&str>) -> anyhow::Result<()> {
+        let restored = &self.cluster.status()["restored"];
+        ensure!(restored["clusterUid"] == uid && restored["laterClusterUid"] == json!(later), "{restored}");
+        Ok(())
+    }
+}
+
+pub(super) async fn newest_rows_return(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    let it = Recreated::prepare(cluster).await?;
+    it.live("0").await?;
+    let name = it.name(CLUSTER_UID)?;
+    ensure!(name == json!({"format": 1, "namespace": "shop", "cluster": "pg"}), "{name}");
+
+    it.lose("second")?;
+    put_config_map(&cluster.api, "kept", &json!({}));
+    it.live("0,1").await?;
+    // A member that was cloned knows the source too, and gives a directory without a name its name.
+    cluster.member("pg-1").start();
+    cluster.wait_for_roles("the standby", "pg-0", Some("pg-1")).await?;
+    fs::remove_dir_all(it.directory("second").join("name"))?;
+    cluster.switch_over("pg-0", "pg-1").await?;
+    cluster.archive_all("pg-1").await?;
+    ensure!(it.name("second")?["restoredFrom"]["clusterUid"] == CLUSTER_UID, "the source is not named");
+
+    it.lose("third")?;
+    it.live("0,1,2").await?;
+    it.expect_restored("second", None)?;
+
+    // The third cluster is lost before its first backup is complete.
+    it.lose("fourth")?;
+    fs::remove_file(find_manifest(&it.directory("third"))?)?;
+    it.live("0,1,2").await?;
+    it.expect_restored("second", Some("third"))
+}
+
+pub(super) async fn doubts_are_not_none(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    let it = Recreated::prepare(cluster).await?;
+    it.live("0").await?;
+    it.lose("second")?;
+
+    let use_repository = |change: Value| {
+        let mut repository = cluster.store.repository(PREFIX);
+        crate::api_server::merge(&mut repository, &change);
+        cluster.change_settings(&json!({"backup": {"repositories": [repository]}}));
+    };
+    let other = [("passphrase", "other"), ("AWS_ACCESS_KEY_ID", "other"), ("AWS_SECRET_ACCESS_KEY", "other")];
+    put_secret(&cluster.api, "other", &other);
+    for (change, words) in [
+        (json!({"encryptionSecret": "other"}), "another key"),
+        (json!({"encryptionSecret": "lost"}), "there is no Secret lost"),
+        (json!({"s3": {"credentialsSecret": "other"}}), "403"),
+        (json!({"s3": {"bucket": "missing"}}), "404"),
+    ] {
+        use_repository(change);
+        it.expect_refusal(&[words]).await?;
+    }
+    cluster.use_prefix(PREFIX);
+    cluster.store.stop();
+    it.expect_refusal(&["is not created until", "unable to connect"]).await?;
+    cluster.store.start().await?;
+
+    let (file, name) = (it.name_file(CLUSTER_UID), fs::read(it.name_file(CLUSTER_UID))?);
+    fs::remove_file(&file)?;
+    it.expect_refusal(&["without a name", "uid-of-the-cluster (no name, last backup 20"]).await?;
+    fs::create_dir_all(file.parent().context("no parent")?)?;
+    fs::write(&file, name)?;
+
+    // A manifest that still names the first directory begins a second branch, and is told so.
+    it.live("0,1").await?;
+    it.lose("third")?;
+    cluster.change_settings(&json!({"restore": {"optional": null}}));
+    it.expect_refusal(&["set bootstrap.restore.clusterUid", "second (shop/pg, restored from uid-of"]).await?;
+    cluster.change_settings(&json!({"restore": {"clusterUid": CLUSTER_UID}}));
+    it.live("0,1").await?;
+    it.expect_restored(CLUSTER_UID, Some("second"))?;
+    it.lose("fourth")?;
+    cluster.change_settings(&json!({"restore": {"clusterUid": null, "optional": true}}));
+    it.expect_refusal(&["several directories", "second (shop/pg", "third (shop/pg"]).await?;
+
+    // The first cluster has archived a segment after the second one was restored from it.
+    fs::rename(it.directory("third"), it.directory("third.abandoned"))?;
+    let segment = cluster.store.find(PREFIX, "0000000100000000000000").map_err(|lacks| anyhow!(lacks))?;
+    fs::write(segment.with_file_name("0000000100000000000000FF-0.zst"), "")?;
+    it.expect_refusal(&["several directories", "second (shop/pg", "uid-of-the-cluster (shop/pg"]).await
+}
+
+/// The manifest of the only backup in a cluster's directory.
+fn find_manifest(directory: &std::path::Path) -> anyhow::Result<PathBuf> {
+    let entries = fs::read_dir(directory.join("backup/postgres"))?.flatten();
+    entries.map(|it| it.path().join("backup.manifest")).find(|it| it.exists()).context("there is no backup")
+}
