@@ -7,6 +7,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use serde_json::{Value, json};
 
 use super::fixture::{BackedUpCluster, PREFIX};
+use super::store::ACCESS_KEY;
 use crate::objects::{CLUSTER, CLUSTER_UID, READ_SLICE, WRITE_SLICE, put_config_map, put_secret};
 use crate::test_cluster::until;
 
@@ -136,7 +137,8 @@ pub(super) async fn doubts_are_not_none(cluster: &BackedUpCluster) -> anyhow::Re
         crate::api_server::merge(&mut repository, &change);
         cluster.change_settings(&json!({"backup": {"repositories": [repository]}}));
     };
-    let other = [("passphrase", "other"), ("AWS_ACCESS_KEY_ID", "other"), ("AWS_SECRET_ACCESS_KEY", "other")];
+    let other =
+        [("passphrase", "other"), ("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", "other")];
     put_secret(&cluster.api, "other", &other);
     for (change, words) in [
         (json!({"encryptionSecret": "other"}), "another key"),
