@@ -25,7 +25,7 @@ pub(crate) fn run(delay: Duration) -> Result<()> {
         std::fs::write(format!("/proc/sys/net/ipv4/{setting}"), value).context(setting)?;
     }
     for line in [
-        format!("link set {name} up txqueuelen 50000"),
+        format!("link set {name} up txqueuelen 10000"),
         format!("route add default dev {name} table 100"),
         "rule add iif lo table 100".to_owned(),
     ] {

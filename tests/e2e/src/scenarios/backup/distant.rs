@@ -4,7 +4,7 @@
 //! the same segments, and is called once for each as PostgreSQL would. Only Matriarch's times also include
 //! PostgreSQL's work of writing and replaying the WAL.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;
@@ -18,6 +18,7 @@ use super::{
     store, wait_for_backup,
 };
 use crate::cluster::{Cluster, FORM_TIMEOUT};
+use crate::wait;
 use crate::world::E2eWorld;
 
 /// The default size of a segment in megabytes.
@@ -68,6 +69,11 @@ pub(super) async fn measure(
     let line =
         format!("setsid -f {} delay-line {round_trip} > /dev/null 2>&1", std::env::current_exe()?.display());
     store::run_beside(world, &namespace, &line).await?;
+    wait::until("the store is distant", FORM_TIMEOUT, async || {
+        let took = time_script(world, &cluster, ": < /dev/tcp/s3/7070").await?;
+        wait::when(took >= Duration::from_millis(round_trip).as_secs_f64(), || format!("{took} s to connect"))
+    })
+    .await?;
 
     let (mut pushes, mut fetches) = (Vec::new(), Vec::new());
     for rep in 0..reps {
@@ -116,15 +122,11 @@ fn segments_after(before: &str, last: &str) -> Result<Vec<String>> {
 /// Fetches the segments, and pushes them into another directory of the store. Returns the seconds of each.
 async fn run_peer(world: &E2eWorld, cluster: &Cluster, rep: u32, segments: &[String]) -> Result<(f64, f64)> {
     let data = sql(world, cluster, "SHOW data_directory").await?;
-    let (scratch, segments) = (format!("{data}/../peer"), segments.join(" "));
-    let scratch = run_in_member(world, cluster, &["realpath", "-m", &scratch]).await?.trim().to_owned();
+    // pgBackRest looks for waiting segments only within the data directory.
+    let (scratch, segments) = (format!("{data}/peer"), segments.join(" "));
     let run = format!("{} --archive-async --process-max=4 --spool-path={scratch}/spool", pgbackrest());
     let other = format!("--repo1-path=/peer-{rep}");
-    let timed = async |script: String| {
-        let script = format!("a=$(date +%s%N); {script}; echo $(( ($(date +%s%N) - a) / 1000000 ))");
-        let printed = run_in_member(world, cluster, &["sh", "-ec", &script]).await?;
-        anyhow::Ok(printed.trim().parse::<f64>()? / 1000.0)
-    };
+    let timed = async |script: String| time_script(world, cluster, &script).await;
     timed(format!("mkdir -p {scratch}/wal/archive_status; {} {other} stanza-create", pgbackrest())).await?;
     let fetch = timed(format!("for s in {segments}; do {run} archive-get $s {scratch}/wal/$s; done")).await?;
     timed(format!("for s in {segments}; do touch {scratch}/wal/archive_status/$s.ready; done")).await?;
@@ -133,6 +135,12 @@ async fn run_peer(world: &E2eWorld, cluster: &Cluster, rep: u32, segments: &[Str
     let push = timed(format!("for s in {segments}; do {push}; done")).await?;
     timed(format!("rm -r {scratch}")).await?;
     Ok((fetch, push))
+}
+
+/// Runs a script in the member, and returns its seconds.
+async fn time_script(world: &E2eWorld, cluster: &Cluster, script: &str) -> Result<f64> {
+    let script = format!("a=$(date +%s%N); {script}; echo $(( ($(date +%s%N) - a) / 1000000 ))");
+    Ok(run_in_member(world, cluster, &["bash", "-ec", &script]).await?.trim().parse::<f64>()? / 1000.0)
 }
 
 /// Restores the cluster, and returns the seconds between the replay of the segments `before` and `last`.
