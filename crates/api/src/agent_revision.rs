@@ -120,6 +120,7 @@ capabilities! {
     LocaleProviders: 1, Unaffected, "choose the provider of collations",
         ["bootstrap.init.localeProvider", "bootstrap.init.icuLocale", "bootstrap.init.builtinLocale"];
     ArchiveChecks: 2, Awaited, "find gaps, foreign files and a backlog in the WAL archive", [];
+    ParallelWal: 2, Awaited, "push and fetch several WAL segments at once", [];
     VolumePrefix: 2, Reported, "use a directory on a backup volume", ["backup.repositories.volume.prefix"];
     StoreIdentity: 2, Replaced, "log in to a store without keys",
         ["backup.repositories.s3.identity", "backup.repositories.s3.stsEndpoint", "backup.repositories.azure.identity", "backup.repositories.gcs.identity"];

@@ -53,6 +53,7 @@ pub struct PgBackRest {
     /// The variables that the store's login needs.
     environment: Vec<(&'static str, String)>,
     adviser: Adviser,
+    is_on_host: bool,
     /// The repository's path, and whether it is encrypted. Both take precedence over the configuration file.
     path: String,
     is_encrypted: bool,
@@ -84,9 +85,15 @@ impl PgBackRest {
             configuration,
             environment: repository.store.environment(),
             adviser: Adviser::new(repository),
+            is_on_host: matches!(repository.store, Store::Host(_)),
             path: repository.path.clone(),
             is_encrypted: true,
         })
+    }
+
+    /// Whether the store is a pgBackRest server, which starts a process for each command.
+    pub fn is_on_host(&self) -> bool {
+        self.is_on_host
     }
 
     /// The repository in a directory below this one, with the same store and key.

@@ -28,7 +28,7 @@ impl ReadAhead {
         std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
         let volume = rustix::fs::statvfs(&directory)?;
         let room = volume.f_bavail.saturating_mul(volume.f_frsize) / SPACE_PARTS / size.bytes();
-        let fetches = Transfers::new(room.min(transfers::affordable()));
+        let fetches = Transfers::new(room.min(transfers::affordable(repository, 1)));
         Ok(Self { repository: repository.clone(), data: data.to_owned(), size, directory, fetches })
     }
 

@@ -1,21 +1,20 @@
 //! Runs several pushes or fetches of WAL at once, and hands out their results in order.
 //!
 //! One pgBackRest process moves one file, and mostly waits for a distant store. The number of processes follows
-//! how long they take: a near store needs few, and many would starve each other on a thin line.
+//! how long they take, because many would starve each other on a thin line.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use backup::PgBackRest;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 
 /// A segment is pushed only after the one this many places before it. So a leader that dies leaves holes only
 /// among this many segments at the end of the archive. Restores rely on that: never lower it.
 pub(crate) const MAX_AT_ONCE: u64 = 32;
-/// What a near store gets.
-const FEW: u64 = 4;
-/// One process is allowed for each such time that the quickest transfer took.
-const INTERVAL: Duration = Duration::from_millis(40);
+/// The pod of a backup volume is near, and has little memory.
+const MAX_FOR_VOLUME: u64 = 4;
 /// A transfer that is quicker than this allows `GROWTH` more. One that is slower than `SLOW` takes one away.
 const QUICK: Duration = Duration::from_secs(5);
 const SLOW: Duration = Duration::from_secs(20);
@@ -38,19 +37,19 @@ pub(crate) struct Transfers<K, T> {
 struct Limit {
     now: u64,
     most: u64,
-    quickest: Duration,
 }
 
-/// How many processes fit into the container's memory limit.
-pub(crate) fn affordable() -> u64 {
+/// How many processes may work for `repository`, if that many `repositories` share the container's memory.
+pub(crate) fn affordable(repository: &PgBackRest, repositories: usize) -> u64 {
     let limit = MEMORY_LIMITS.iter().find_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
-    limit.unwrap_or(u64::MAX) / MEMORY_PARTS / PROCESS_BYTES
+    let fitting = limit.unwrap_or(u64::MAX) / MEMORY_PARTS / PROCESS_BYTES / repositories.max(1) as u64;
+    if repository.is_on_host() { fitting.min(MAX_FOR_VOLUME) } else { fitting }
 }
 
 impl<K, T: Send + 'static> Transfers<K, T> {
     /// Begins with one transfer at a time, and never runs more than `most`.
     pub(crate) fn new(most: u64) -> Self {
-        let limit = Limit { now: 1, most: most.clamp(1, MAX_AT_ONCE), quickest: Duration::MAX };
+        let limit = Limit { now: 1, most: most.clamp(1, MAX_AT_ONCE) };
         Self { running: VecDeque::new(), limit }
     }
 
@@ -92,10 +91,8 @@ impl<K, T> Drop for Transfers<K, T> {
 
 impl Limit {
     fn adapt(&mut self, took: Duration) {
-        self.quickest = self.quickest.min(took);
-        let useful = u64::try_from(self.quickest.as_millis() / INTERVAL.as_millis()).unwrap_or(u64::MAX);
         let wanted = if took < QUICK { self.now + GROWTH } else { self.now - u64::from(took > SLOW) };
-        self.now = wanted.min(useful.max(FEW)).clamp(1, self.most);
+        self.now = wanted.clamp(1, self.most);
     }
 }
 
@@ -112,10 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn a_distant_store_gets_many_transfers_and_a_near_or_thin_one_few() {
+    fn a_distant_store_gets_many_transfers_and_a_thin_line_few() {
         assert_eq!(limit_after(100, &[1500]), MAX_AT_ONCE);
         assert_eq!([0, 2].map(|most| limit_after(most, &[1500])), [1, 2], "little memory");
-        assert_eq!(limit_after(100, &[100, 2000]), FEW, "a near store, also when the processors are busy");
         assert_eq!(limit_after(100, &[8000]), 1, "a thin line");
         assert_eq!(limit_after(100, &[1500, 30_000]), 1, "a line that has become thin");
     }

@@ -31,7 +31,7 @@ use super::{gaps, history_files};
 use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::Destination;
 use crate::backups::archive_state::duty::{Verdict, verdict_for};
-use crate::backups::{ownership, repository};
+use crate::backups::{directory_name, ownership, repository};
 
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -88,19 +88,24 @@ pub(crate) async fn push_once(
     destination: &Destination,
     timeline: Timeline,
 ) -> anyhow::Result<()> {
-    let repository = repository::open_own(context, destination, "archive", None).await?;
     let wal = OwnWal::load(&context.server, timeline).await?;
     let mut pusher = Pusher::new(context, destination, timeline);
+    let repository = pusher.open().await?;
     pusher.start_waiting(&repository, &wal).await?;
     pusher.finish_all(&wal).await
 }
 
 impl<'a> Pusher<'a> {
     fn new(context: &'a BackupContext, destination: &'a Destination, timeline: Timeline) -> Self {
-        let backup = context.cluster_config.settings().ok().and_then(|settings| settings.backup.clone());
-        let repositories = backup.map_or(1, |backup| backup.written().count().max(1));
-        let pushes = Transfers::new(transfers::affordable() / repositories as u64);
-        Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None, pushes }
+        Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None, pushes: Transfers::new(1) }
+    }
+
+    async fn open(&mut self) -> anyhow::Result<PgBackRest> {
+        let repository = repository::open_own(self.context, self.destination, "archive", None).await?;
+        let settings = self.context.cluster_config.settings()?;
+        let repositories = settings.backup.as_ref().map_or(1, |backup| backup.written().count());
+        self.pushes = Transfers::new(transfers::affordable(&repository, repositories));
+        Ok(repository)
     }
 
     /// Pushes until an error occurs, or until a backup to this repository fails. A failed backup returns
@@ -150,8 +155,8 @@ impl<'a> Pusher<'a> {
     /// Prepares the repository, checks that it is this cluster's, and finds out where its archive ends.
     async fn connect(&mut self, wal: &OwnWal) -> anyhow::Result<PgBackRest> {
         let Self { context, destination, .. } = *self;
-        let repository = repository::open_own(context, destination, "archive", None).await?;
-        crate::backups::directory_name::write_if_missing(context, &repository).await?;
+        let repository = self.open().await?;
+        directory_name::write_if_missing(context, &repository).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
         let archived = ownership::check(context, destination, &repository, &info, wal).await?;
