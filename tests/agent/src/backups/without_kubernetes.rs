@@ -10,7 +10,7 @@ use kubernetes::record::RECORD_ANNOTATION;
 use postgres::Session;
 
 use super::fixture::{BackedUpCluster, PREFIX};
-use crate::objects::{CLUSTER, CLUSTER_UID, LONG_TIMEOUT};
+use crate::objects::{CLUSTER, CLUSTER_UID, LONG_TIMEOUT, NAMESPACE};
 use crate::test_cluster::{WAIT_TIMEOUT, postgres_binaries};
 
 const PAGE: &str = include_str!("../../../../docs/restore-without-kubernetes.md");
@@ -101,6 +101,7 @@ async fn follow_page(cluster: &BackedUpCluster, name: &str, time: &str) -> anyho
     let (printed, errors) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
     let log = fs::read_to_string(directory.join("postgres.log")).unwrap_or_default();
     ensure!(output.status.success() && errors.is_empty(), "{}: {errors}\n{printed}\n{log}", output.status);
-    ensure!(printed.lines().any(|line| line == CLUSTER_UID), "the directory is not listed: {printed}");
+    let is_listed = |line: &str| line.starts_with(CLUSTER_UID) && line.contains(NAMESPACE);
+    ensure!(printed.lines().any(is_listed), "the directory is not listed with its name: {printed}");
     Ok(printed.lines().filter(|line| line.starts_with("row ")).map(str::to_owned).collect())
 }
