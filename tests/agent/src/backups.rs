@@ -42,14 +42,20 @@ const TESTS: [(&str, Test); 15] = [
     ("chain-doubts", |it| Box::pin(chain::doubts_are_not_none(it))),
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
+/// These tests run only with `--all`, or by name.
+const LONG: [&str; 1] = ["chain-doubts"];
 /// The tests mostly wait, so several run at once.
 const AT_ONCE: usize = 4;
 /// The first test runs its cluster in the loopback network `127.1.<number>.0/24`, the others in the next ones.
 const FIRST_NETWORK: u8 = 200;
 
 pub(crate) fn main() -> ExitCode {
-    let (binaries, words) = (&postgres_binaries(), std::env::args().skip(2).collect::<Vec<_>>());
-    let is_chosen = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word));
+    let (flags, words): (Vec<_>, Vec<_>) = std::env::args().skip(2).partition(|word| word == "--all");
+    let (binaries, is_all) = (&postgres_binaries(), !flags.is_empty());
+    let is_chosen = |name: &str| {
+        words.iter().any(|word| name.contains(word))
+            || (words.is_empty() && (is_all || !LONG.contains(&name)))
+    };
     let chosen = (FIRST_NETWORK..=u8::MAX).zip(TESTS).filter(|(_, (name, _))| is_chosen(name));
     let runs = futures::stream::iter(chosen).map(|(network, (name, test))| async move {
         let (cluster, start) = (BackedUpCluster::new(network, binaries).await, Instant::now());

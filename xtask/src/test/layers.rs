@@ -210,7 +210,10 @@ pub(super) fn agent(all: bool, only: Option<u8>, names: &[String]) -> Result<Cou
             tests.arg(program.get_program()).args(run).args(names.iter().skip(1));
             match run {
                 None | Some("full" | "proxy" | "pools") if all => _ = tests.arg("--all"),
-                Some("backups") => tests = super::backup::with_tools(tests)?,
+                Some("backups") => {
+                    tests.args(all.then_some("--all"));
+                    tests = super::backup::with_tools(tests)?;
+                }
                 _ => {}
             }
             counts += counts::run_tests(tests)?;
