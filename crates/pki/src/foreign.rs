@@ -74,7 +74,8 @@ pub fn verify_foreign_certificate(
     }
     let verify = |is_usable: &dyn Fn(&X509Certificate<'_>) -> bool| {
         let all = intermediates.iter().chain(authorities.certificates());
-        let usable: Vec<_> = all.filter(|der| is(der, is_usable)).cloned().collect();
+        // A self-signed leaf is its own root, and needs no right to sign others.
+        let usable: Vec<_> = all.filter(|der| *der == leaf || is(der, is_usable)).cloned().collect();
         // libpq trusts a chain only if it ends with a self-signed certificate.
         let self_signed = usable.iter().filter(|der| is(der, |it| it.issuer() == it.subject()));
         let anchors = authorities.only(&self_signed.map(|der| Fingerprint::of_der(der)).collect())?;

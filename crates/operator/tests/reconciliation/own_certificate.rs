@@ -60,6 +60,21 @@ fn offer(objects: &mut ObservedObjects, files: &[String; 3]) -> (bool, String) {
 }
 
 #[test]
+fn a_self_signed_certificate_needs_no_right_to_sign_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let leaf =
+        "-addext basicConstraints=CA:false -addext keyUsage=digitalSignature -addext subjectAltName=DNS:pg";
+    let request =
+        format!("req -config /dev/null -x509 -nodes -subj /CN=pg -keyout key -out crt {P256} {leaf}");
+    let output = Command::new("openssl").args(request.split(' ')).current_dir(&directory).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let files =
+        ["crt", "key", "crt"].map(|file| std::fs::read_to_string(directory.path().join(file)).unwrap());
+    let (is_used, valid) = offer(&mut nothing(), &files);
+    assert!(is_used && valid.starts_with("True"), "{valid}");
+}
+
+#[test]
 fn usable_keys_are_taken_and_hosts_that_the_certificate_lacks_are_named() {
     for (server, root) in [(P256, P384), (P384, P256), (ED25519, P256), ("-newkey rsa:2048", P256)] {
         let (is_used, valid) = offer(&mut nothing(), &issue(server, root));
