@@ -30,17 +30,17 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         )
     });
     let ends = unusable.as_ref().map_or_else(|| ends.clone(), |unusable| format!("{ends}; {unusable}"));
-    if let Some(segment) = missing_segment {
-        let message = format!(
-            "the archive lacks the WAL segment {segment}, so the few later ones could not be replayed: {ends}; that happens when the original is lost while it archives, so check for missing writes before you rely on this cluster"
-        );
-        return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_AT_MISSING_SEGMENT, message));
-    }
     if let Some((uid, later)) = cluster_uid.as_ref().zip(later_cluster_uid.as_ref()) {
         let message = format!(
             "the directory {uid} is restored, but a cluster of this name went on in {later}, and its writes are missing: {ends}; if {later} has a backup, restore that directory to get them, as in docs/go-back-in-time.md"
         );
         return Some(WantedCondition::unknown(types::RESTORED, reasons::LATER_WRITES_MISSING, message));
+    }
+    if let Some(segment) = missing_segment {
+        let message = format!(
+            "the archive lacks the WAL segment {segment}, so the few later ones could not be replayed: {ends}; that happens when the original is lost while it archives, so check for missing writes before you rely on this cluster"
+        );
+        return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_AT_MISSING_SEGMENT, message));
     }
     let (reason, outcome) = match (*end)? {
         RestoreEnd::Target => (reasons::TARGET_REACHED, "the target was reached"),

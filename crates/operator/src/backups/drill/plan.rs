@@ -99,6 +99,12 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
     }
     match condition(types::READY) {
         Some(ready) if ready.status == "True" => {
+            if let Some(segment) = status.restored.as_ref().and_then(|it| it.missing_segment.as_ref()) {
+                let why = format!(
+                    "the archive lacks the WAL segment {segment}, although it has later ones; request a backup"
+                );
+                return DrillState::Blocked { why, timeout: FAILURE_TIMEOUT };
+            }
             let restored_until = status.restored.and_then(|restored| restored.last_commit);
             return DrillState::Passed { restored_until };
         }
@@ -256,6 +262,14 @@ mod tests {
             panic!("it does not run")
         };
         assert!(why.ends_with("does not run: 0/3 nodes are available"), "{why}");
+    }
+
+    #[test]
+    fn a_restore_that_ends_at_a_missing_segment_does_not_pass() {
+        let mut cluster = temporary("True", "Ready");
+        let restored = serde_json::from_value(json!({"lsn": "0/1", "missingSegment": "000A"})).unwrap();
+        cluster.status.as_mut().unwrap().restored = Some(restored);
+        assert!(matches!(state_of(&cluster, None), DrillState::Blocked { why, .. } if why.contains("000A")));
     }
 
     #[test]
