@@ -71,7 +71,8 @@ pub(super) async fn ensure_extensions(
             return outcome;
         }
     }
-    outcome.and(ensure_in_search_path(session, uid, database, &names).await)
+    let grantees: Vec<_> = contents.grants.keys().collect();
+    outcome.and(ensure_in_search_path(session, uid, database, &names, &grantees).await)
 }
 
 fn is_timeout(error: &SqlError) -> bool {

@@ -21,6 +21,7 @@ pub(super) async fn ensure_in_search_path(
     uid: &str,
     database: &str,
     extensions: &[String],
+    grantees: &[&String],
 ) -> Result<(), DatabasesError> {
     const WHAT: &str = "find the schema of extensions";
     const QUERY: &str = "SELECT extname::text, has_schema_privilege($3::text::name, n.oid, 'USAGE')
@@ -35,10 +36,11 @@ pub(super) async fn ensure_in_search_path(
         return Err(DatabasesError::ClosedExtensionSchema { extension, owner });
     }
     let of_database = database_path(session).await?.unwrap_or_else(|| DEFAULT_PATH.to_owned());
-    for (kind, name, path) in [
-        (ObjectKind::Database, database, Some(of_database)),
-        (ObjectKind::Role, owner.as_str(), role_path(session, &owner).await?),
-    ] {
+    let mut paths = vec![(ObjectKind::Database, database, Some(of_database))];
+    for role in std::iter::once(&owner).chain(grantees.iter().copied()) {
+        paths.push((ObjectKind::Role, role, role_path(session, role).await?));
+    }
+    for (kind, name, path) in paths {
         let finds =
             |path: &String| split_names(path).is_some_and(|all| all.iter().any(|it| it == EXTENSIONS));
         if let Some(path) = path.filter(|path| !finds(path)) {
