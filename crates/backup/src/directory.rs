@@ -3,7 +3,7 @@
 //! pgBackRest has no command that stores an arbitrary file, and it encrypts all files of a repository or none.
 //! So the name is archived in a second, unencrypted repository below the directory, which holds nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,9 @@ pub struct DirectoryName {
     pub cluster: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<RestoredFrom>,
+    /// The earlier names of the directory, each as `namespace/cluster`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_owners: BTreeSet<String>,
 }
 
 /// The directory from which a cluster's data was restored.

@@ -3,6 +3,7 @@
 //! A restore notes its source in the data directory. Clones and rewinds copy that file, so every later leader
 //! writes the same name, also into a repository that is added years later.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
@@ -62,6 +63,13 @@ pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> a
         Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
     };
     let restored_from = note.filter(|it| it.cluster_uid == cluster.identity).map(|it| it.restored_from);
-    let name = DirectoryName { namespace: cluster.namespace, cluster: cluster.name, restored_from };
+    let mut former_owners = BTreeSet::new();
+    if let Some(earlier) = repository.read_name().await? {
+        former_owners = earlier.former_owners;
+        former_owners.insert(format!("{}/{}", earlier.namespace, earlier.cluster));
+        former_owners.remove(&format!("{}/{}", cluster.namespace, cluster.name));
+    }
+    let name =
+        DirectoryName { namespace: cluster.namespace, cluster: cluster.name, restored_from, former_owners };
     Ok(repository.write_name(&name).await?)
 }

@@ -21,6 +21,8 @@ pub(super) enum Choice<'a> {
 pub(super) enum Doubt {
     #[error("a directory without a name may hold this cluster's newest backups")]
     Unnamed,
+    #[error("a directory of this cluster was continued by a cluster of another name or namespace")]
+    Renamed,
     #[error("several directories of this cluster have backups, and none has all writes of the others")]
     SeveralChains,
     #[error(
@@ -53,12 +55,22 @@ pub(super) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
         return Choice::Ask(Doubt::Unnamed, last.into_iter().chain(unnamed).collect());
     }
 
+    let renamed: Vec<&Directory> =
+        all.iter().filter(|it| it.was_taken_from(owner)).filter(may_be_newer).collect();
+    if !renamed.is_empty() {
+        return Choice::Ask(Doubt::Renamed, last.into_iter().chain(renamed).collect());
+    }
+
     // A restored cluster that was lost before its first backup gets the same data again from `last`, unless its
     // restore had a target or another source.
     let is_unrepeatable = |restored: &&Directory| {
         let Some(from) = source_of(restored) else { return false };
         let Some(last) = last else { return true };
-        from.cluster_uid == last.uid && from.to_target
+        if from.cluster_uid == last.uid {
+            from.to_target
+        } else {
+            link_to(all, last, &from.cluster_uid).is_none()
+        }
     };
     let blocking: Vec<&Directory> = without_backup.into_iter().filter(is_unrepeatable).collect();
     if !blocking.is_empty() {
@@ -105,7 +117,13 @@ mod tests {
                 last_segment: Some("5".to_owned()),
                 to_target: line.contains("target"),
             });
-            let name = DirectoryName { namespace: namespace.into(), cluster: cluster.into(), restored_from };
+            let former_owners = line.contains("was-ours").then(|| "shop/pg".to_owned()).into_iter().collect();
+            let name = DirectoryName {
+                namespace: namespace.into(),
+                cluster: cluster.into(),
+                restored_from,
+                former_owners,
+            };
             Directory {
                 uid: line.split(' ').next().unwrap().to_owned(),
                 name: Some(name).filter(|_| !line.contains("unnamed")),
@@ -133,6 +151,8 @@ mod tests {
             ("a day=1; b day=2 from=a target", "b", "gone back in time"),
             ("a day=1; b from=a target", "RestoreWithoutBackup a b", "the bad DELETE must not return"),
             ("a day=1; b from=a target; c day=2 from=a target", "c", "and the user has chosen"),
+            ("a day=1; b from=x", "RestoreWithoutBackup b", "its data was replaced by another cluster's"),
+            ("a day=1 of=test/pg was-ours", "Renamed a", "a copy of the volumes has made a backup"),
             ("b from=a", "RestoreWithoutBackup b", "it had data, from another repository"),
             ("a day=1 of=shop/old; b from=a", "RestoreWithoutBackup a b", "it had another cluster's data"),
             ("a day=1 ran-on; b day=2 from=a of=shop/copy", "a", "a copy under another name"),

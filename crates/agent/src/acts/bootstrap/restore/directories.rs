@@ -35,6 +35,11 @@ impl Directory {
         self.name.as_ref().is_some_and(|it| it.namespace == owner.namespace && it.cluster == owner.cluster)
     }
 
+    pub(super) fn was_taken_from(&self, owner: Owner<'_>) -> bool {
+        let former = format!("{}/{}", owner.namespace, owner.cluster);
+        !self.belongs_to(owner) && self.name.as_ref().is_some_and(|it| it.former_owners.contains(&former))
+    }
+
     pub(super) fn backup_time(&self) -> Option<&str> {
         backup_time(self.last_backup.as_deref()?)
     }

@@ -83,7 +83,7 @@ async fn select_from_chain(
         Choice::Ask(doubt, shown) => {
             let otherwise = match doubt {
                 Doubt::SeveralChains => "move the abandoned ones out of the repository",
-                Doubt::Unnamed | Doubt::RestoreWithoutBackup => {
+                Doubt::Unnamed | Doubt::Renamed | Doubt::RestoreWithoutBackup => {
                     "set another prefix to begin with an empty database"
                 }
             };
