@@ -30,6 +30,9 @@ const KEPT_LINES: usize = 200;
 /// The exit code for a file that is already archived with different content.
 const EXIT_DUPLICATE: i32 = 45;
 
+/// A repository host has one archive lock for all its paths, and fails a command that finds it taken.
+static HOST_ARCHIVE_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// How much a backup copies. The variants must stay ordered from most to least complete, because the agent
 /// compares them. For example, a full backup also satisfies a schedule that asks for a differential one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -178,6 +181,8 @@ impl PgBackRest {
         arguments: &[OsString],
         bound: Duration,
     ) -> Result<Vec<u8>, Error> {
+        let takes_lock = self.is_on_host && matches!(command, "archive-push" | "stanza-create");
+        let _turn = if takes_lock { Some(HOST_ARCHIVE_LOCK.lock().await) } else { None };
         let mut option = OsString::from("--config=");
         option.push(&self.configuration);
         let mut program = self.installation.command(command);

@@ -10,6 +10,8 @@ use crate::repository::{LONG_TIMEOUT, PgBackRest, SHORT_TIMEOUT};
 
 /// The exit code of `stanza-create` if both info files are missing, but other files exist.
 const EXIT_NOT_EMPTY: i32 = 40;
+/// The exit code if another command holds a lock.
+const EXIT_LOCKED: i32 = 50;
 /// The exit code of `stanza-create` if one info file is missing.
 const EXIT_FILE_MISSING: i32 = 55;
 /// The two directories of a repository. Each has an info file of its name.
@@ -24,6 +26,12 @@ impl PgBackRest {
     /// are backups without an info file.
     pub async fn create_stanza(&self) -> Result<(), Error> {
         let created = self.run_stanza_create().await;
+        // On a repository host, a running backup holds the lock, and waits for the WAL of our caller.
+        if matches!(created, Err(Error::Failed { code: Some(EXIT_LOCKED), .. }))
+            && self.find_missing_info().await?.is_none()
+        {
+            return Ok(());
+        }
         if !matches!(created, Err(Error::Failed { code: Some(EXIT_NOT_EMPTY | EXIT_FILE_MISSING), .. })) {
             return created;
         }
