@@ -54,7 +54,7 @@ async fn a_store_needs_one_login_and_each_mistake_gets_advice() {
         match (dry_run(&world, &spec).await, advice) {
             // Released agents read the cluster, and require this field.
             (Ok(stored), None) => {
-                assert!(stored["spec"]["backup"]["repositories"][0][kind]["credentialsSecret"].is_string())
+                assert!(stored["spec"]["backup"]["repositories"][0][kind]["credentialsSecret"].is_string());
             }
             (Err(message), Some(advice)) => assert!(message.contains(advice), "{spec}: {message}"),
             (other, _) => panic!("{spec}: {other:?}"),

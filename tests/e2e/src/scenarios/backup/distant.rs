@@ -14,8 +14,8 @@ use serde_json::json;
 
 use super::speed::{cells, run_in_member};
 use super::{
-    archive_all, backup, begin_restore, expect_condition, expect_rows, request_backup, sql, start_cluster,
-    store, wait_for_backup,
+    archive_all, backup, begin_restore, expect_condition, expect_rows, leader_time, request_backup, sql,
+    start_cluster, store, wait_for_backup,
 };
 use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::wait;
@@ -39,11 +39,12 @@ pub(crate) async fn restore_up_to_a_hole(world: &E2eWorld) -> Result<()> {
         sql(world, &original, write).await?;
         segments.push(archive_all(world, &original).await?);
     }
+    let target = json!({"target": {"time": leader_time(world, &original).await?}});
     let (run, hole) = (pgbackrest(), &segments[1]);
     let remove =
         format!("{run} repo-rm archive/postgres/$({run} repo-ls archive/postgres --recurse | grep {hole}-)");
     run_in_member(world, &original, &["sh", "-c", &remove]).await?;
-    let copy = begin_restore(world, &original, "copy", store::s3(), &json!({})).await?;
+    let copy = begin_restore(world, &original, "copy", store::s3(), &target).await?;
     expect_condition(world, &copy, types::READY, "False", "pg has not archived its WAL").await?;
     original.delete_and_wait(world).await?;
     expect_rows(world, &copy, "1").await?;
