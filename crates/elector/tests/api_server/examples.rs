@@ -12,16 +12,14 @@ use crate::process::Sidecar;
 use crate::service::start_in_pod;
 use crate::world::{ElectorWorld, until};
 
-fn documents(name: &str) -> Vec<Value> {
-    let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/elector")).join(name);
-    let text = std::fs::read_to_string(path).unwrap();
+fn documents(text: &str) -> Vec<Value> {
     text.split("\n---\n").map(|document| serde_yaml::from_str(document).unwrap()).collect()
 }
 
 /// Applies an example, but only dry-runs its Deployment. Returns the sidecar's arguments in that Deployment.
-async fn apply_example(world: &ElectorWorld, name: &str) -> Vec<String> {
+async fn apply_example(world: &ElectorWorld, text: &str) -> Vec<String> {
     let mut arguments = Vec::new();
-    for mut object in documents(name) {
+    for mut object in documents(text) {
         if object["kind"] != "Deployment" {
             if object["kind"] == "RoleBinding" {
                 // Fill in the namespace, as a user's client would do from its kubeconfig context.
@@ -64,7 +62,7 @@ fn assert_nothing_forbidden(sidecars: &[&Sidecar]) {
 #[tokio::test]
 async fn the_web_applications_rights_are_enough_and_no_more() {
     let world = ElectorWorld::new("exampleweb").await;
-    let arguments = apply_example(&world, "web.yaml").await;
+    let arguments = apply_example(&world, include_str!("../../../../examples/elector/web.yaml")).await;
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let kubeconfig = authorized_kubeconfig(&world, "web").await;
     let one = start_in_pod(&kubeconfig, "web-0", "10.9.0.1", &arguments);
@@ -88,7 +86,8 @@ async fn the_web_applications_rights_are_enough_and_no_more() {
 #[tokio::test]
 async fn the_singletons_rights_are_enough() {
     let world = ElectorWorld::new("examplesingleton").await;
-    let mut arguments = apply_example(&world, "singleton.yaml").await;
+    let mut arguments =
+        apply_example(&world, include_str!("../../../../examples/elector/singleton.yaml")).await;
     // The example's program is not installed here, so run `sleep` in its place.
     let run = arguments.iter().position(|word| word == "--run").unwrap();
     arguments.truncate(run + 1);
