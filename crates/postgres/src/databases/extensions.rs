@@ -17,7 +17,7 @@ use super::contents::{DatabaseContents, PUBLIC, database_owner};
 use super::extension_catalog::{Catalog, Installed, Needed};
 use super::registry::Registry;
 use super::search_path::ensure_in_search_path;
-use super::{DatabasesError, ObjectKind, in_transaction, make_commit_wait};
+use super::{DatabasesError, Home, ObjectKind, Tenant, home_of, in_transaction, make_commit_wait};
 use crate::quoting::{quote_identifier, quote_literal};
 use crate::session::{Session, SqlError, column};
 use crate::settings::SUPERUSER;
@@ -60,7 +60,8 @@ pub(super) async fn ensure_extensions(
     let names: Vec<_> = chains.iter().flatten().flatten().map(|needed| needed.name.to_owned()).collect();
     count_attempts(session, uid, database, |begun| begun.retain(|name, _| names.contains(name))).await?;
     let owner = database_owner(session).await?;
-    let installer = Installer { session, uid, database, owner: &owner, trusted_only: contents.trusted_only };
+    let (trusted_only, tenant) = (contents.trusted_only, contents.tenant.as_ref());
+    let installer = Installer { session, uid, database, owner: &owner, trusted_only, tenant };
     let mut outcome = Ok(());
     for chain in chains {
         let result = async { installer.ensure_chain(&chain?).await }.await;
@@ -87,6 +88,7 @@ struct Installer<'a> {
     /// The owner of the database.
     owner: &'a str,
     trusted_only: bool,
+    tenant: Option<&'a Tenant>,
 }
 
 impl Installer<'_> {
@@ -153,11 +155,19 @@ impl Installer<'_> {
         let update =
             format!("ALTER EXTENSION {} UPDATE TO {}", quote_identifier(name)?, quote_literal(version)?);
         if needed.package.trusted {
-            let role = if self.trusted_only { self.owner } else { &installed.owner };
+            let role = if self.may_act_as(&installed.owner).await? { &installed.owner } else { self.owner };
             return self.run_script(name, &as_role(role, &update)?).await;
         }
         check_only_superusers_write(session, name).await?;
         self.run_script(name, &update).await
+    }
+
+    /// An extension keeps its owner when the database gets another one. A resource in another namespace may
+    /// act only as that namespace's roles.
+    async fn may_act_as(&self, role: &str) -> Result<bool, DatabasesError> {
+        let Some(tenant) = self.tenant.filter(|_| self.trusted_only) else { return Ok(!self.trusted_only) };
+        let home = home_of(self.session, &Registry::read(self.session).await?, tenant, role).await?;
+        Ok(matches!(home, Home::Namespace(home) if home == tenant.namespace))
     }
 
     async fn run_script(&self, name: &str, statement: &str) -> Result<(), DatabasesError> {

@@ -417,3 +417,27 @@ each_major!(only_the_clusters_namespace_assigns_a_released_object_whose_resource
     ensure_database(&session, &cards("team-a", "d3")).await.unwrap();
     ensure_role(&session, &role_of("shop", "own", "audit")).await.unwrap();
 });
+
+each_major!(a_team_updates_an_extension_of_its_earlier_owner_and_of_no_other_role, async |lab| {
+    const VERSIONS: &str =
+        "SELECT string_agg(extversion, ' ' ORDER BY extname) FROM pg_extension WHERE extname <> 'plpgsql'";
+    let one = alone(&lab).await;
+    let (session, inside) = two_teams(&one).await;
+    let apply = async |name: &str, version: &str| {
+        let extension = Extension { name: name.to_owned(), schema: None, version: Some(version.to_owned()) };
+        let team = granting(tenant("team-a", &[]), &[]);
+        let contents = DatabaseContents { extensions: vec![extension], trusted_only: true, ..team };
+        ensure_contents(&inside, "d", "cards", &contents).await
+    };
+    apply("hstore", "1.7").await.unwrap();
+    ensure_role(&session, &role_of("team-a", "next", "next")).await.unwrap();
+    ensure_database(&session, &DatabaseSpec { owner: "next".to_owned(), ..cards("team-a", "d") })
+        .await
+        .unwrap();
+    apply("hstore", "1.8").await.unwrap();
+
+    inside.sql("GRANT CREATE ON DATABASE cards TO reports").await;
+    inside.sql("SET ROLE reports; CREATE EXTENSION citext SCHEMA public VERSION '1.5'; RESET ROLE").await;
+    assert!(matches!(apply("citext", "1.6").await, Err(DatabasesError::Sql(_))));
+    assert_eq!(inside.get::<String>(VERSIONS).await, "1.5 1.8");
+});
