@@ -115,8 +115,9 @@ fn waiting(resource: &Resource, cluster: &str, old_agents: bool) -> WantedCondit
 
 fn other_password(role: &str, secret: &str) -> WantedCondition {
     let message = format!(
-        "the role {role:?} has a password that was set by SQL, and it stays; the one in the Secret {secret} may not log in: write \
-         the role's password, or a new one, under the key password of a Secret, and name that in spec.passwordSecret"
+        "SQL has given the role {role:?} another password, NOLOGIN or a VALID UNTIL in the past, and that stays; so the Secret \
+         {secret} may not log in. For a password, write the role's password, or a new one, under the key password of a Secret, \
+         and name that in spec.passwordSecret; to unlock the role, run ALTER ROLE {role:?} LOGIN VALID UNTIL 'infinity'"
     );
     WantedCondition::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message)
 }

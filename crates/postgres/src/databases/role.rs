@@ -37,8 +37,8 @@ pub struct RoleOptions {
     pub parameters: Parameters,
 }
 
-/// Creates a role, or applies what has changed in its resource. Returns true if the role may log in, but a
-/// user has set its password by SQL. That password may differ from the one in the role's Secret.
+/// Creates a role, or applies what has changed in its resource. Returns true if the role should log in, but
+/// its Secret may not work, because a user has set its password or has locked it by SQL.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
     in_transaction(session, ensure_role_in_transaction(session, role)).await
 }
@@ -120,7 +120,15 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     };
     registry.claim(session, &role.claim.uid, entry).await?;
     let wanted = role.password.as_ref().map(|password| password.verifier.as_str());
-    Ok(role.login && wanted.is_some() && stored.as_deref() != wanted)
+    Ok(role.login
+        && wanted.is_some()
+        && (stored.as_deref() != wanted || is_locked(session, &role.name).await?))
+}
+
+async fn is_locked(session: &Session, name: &str) -> Result<bool, DatabasesError> {
+    const QUERY: &str = "SELECT NOT rolcanlogin OR coalesce(rolvaliduntil <= now(), false)
+                           FROM pg_authid WHERE rolname = $1::text::name";
+    Ok(session.value("find whether a role may log in", QUERY, &[&name]).await?)
 }
 
 /// The statements for the attributes that have changed in the resource. `name` is quoted.

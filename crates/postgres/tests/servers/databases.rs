@@ -117,6 +117,12 @@ each_major!(a_role_logs_in_to_its_database_and_what_sql_changes_outlives_a_failo
     let wanted = role("r", false, "second");
     assert!(!ensure_role(&session, &wanted).await.unwrap());
     assert!(logs_in(&two, "second").await && !logs_in(&two, "by SQL").await);
+    for (change, is_locked) in
+        [("NOLOGIN", true), ("LOGIN VALID UNTIL '2020-01-01'", true), ("VALID UNTIL 'infinity'", false)]
+    {
+        session.sql(&format!("ALTER ROLE shop {change}")).await;
+        assert_eq!(ensure_role(&session, &wanted).await.unwrap(), is_locked, "{change}");
+    }
     session.sql("ALTER ROLE shop NOLOGIN PASSWORD NULL").await;
     assert!(ensure_role(&session, &wanted).await.unwrap());
     let locked = "SELECT NOT rolcanlogin AND rolpassword IS NULL AND rolcreatedb FROM pg_authid WHERE rolname = 'shop'";
