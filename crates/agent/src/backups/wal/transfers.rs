@@ -26,6 +26,8 @@ const PROCESS_BYTES: u64 = 16 << 20;
 const MEMORY_PARTS: u64 = 8;
 /// The container's memory limit with cgroup v2 and v1.
 const MEMORY_LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
+/// The memory limit if neither file can be read.
+const ASSUMED_LIMIT: u64 = 1 << 30;
 
 /// Dropping this aborts the transfers.
 pub(crate) struct Transfers<K, T> {
@@ -41,9 +43,18 @@ struct Limit {
 
 /// How many processes may work for `repository`, if that many `repositories` share the container's memory.
 pub(crate) fn affordable(repository: &PgBackRest, repositories: usize) -> u64 {
-    let limit = MEMORY_LIMITS.iter().find_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
-    let fitting = limit.unwrap_or(u64::MAX) / MEMORY_PARTS / PROCESS_BYTES / repositories.max(1) as u64;
+    let limit = MEMORY_LIMITS.iter().find_map(|file| std::fs::read_to_string(file).ok());
+    let fitting = processes_within(limit.as_deref()) / repositories.max(1) as u64;
     if repository.is_on_host() { fitting.min(MAX_FOR_VOLUME) } else { fitting }
+}
+
+/// `limit` is the content of one of `MEMORY_LIMITS`.
+fn processes_within(limit: Option<&str>) -> u64 {
+    let bytes = match limit.map(str::trim) {
+        Some("max") => u64::MAX,
+        other => other.and_then(|bytes| bytes.parse().ok()).unwrap_or(ASSUMED_LIMIT),
+    };
+    bytes / MEMORY_PARTS / PROCESS_BYTES
 }
 
 impl<K, T: Send + 'static> Transfers<K, T> {
@@ -114,6 +125,12 @@ mod tests {
         assert_eq!([0, 2].map(|most| limit_after(most, &[1500])), [1, 2], "little memory");
         assert_eq!(limit_after(100, &[8000]), 1, "a thin line");
         assert_eq!(limit_after(100, &[1500, 30_000]), 1, "a line that has become thin");
+    }
+
+    #[test]
+    fn an_unknown_memory_limit_is_not_taken_for_none() {
+        assert_eq!([Some("268435456\n"), None, Some("")].map(processes_within), [2, 8, 8]);
+        assert!(processes_within(Some("max\n")) > MAX_AT_ONCE);
     }
 
     #[tokio::test(start_paused = true)]
