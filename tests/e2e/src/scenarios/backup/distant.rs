@@ -77,20 +77,27 @@ pub(super) async fn measure(
     .await?;
 
     let (mut pushes, mut fetches) = (Vec::new(), Vec::new());
+    let mut earlier = Vec::new();
     for rep in 0..reps {
+        // The sides take turns at going first. The peer then moves the segments of the repetition before.
+        let peer_first =
+            if rep % 2 == 1 { Some(run_peer(world, &cluster, rep, &earlier).await?) } else { None };
         request_backup(world, &cluster, &format!("full-{rep}")).await?;
         let before = archive_all(world, &cluster).await?;
         let began = Instant::now();
         let write = format!("{WRITE}(1, {})", megabytes / 4);
         run_in_member(world, &cluster, &["psql", "--username=postgres", "-c", &write, "app"]).await?;
         let last = archive_all(world, &cluster).await?;
-        let our_push = began.elapsed().as_secs_f64();
+        let seconds = began.elapsed().as_secs_f64();
         let segments = segments_after(&before, &last)?;
-        let rate =
-            |seconds: f64| f64::from(u32::try_from(segments.len()).unwrap_or_default()) * SEGMENT / seconds;
-        let (peer_fetch, peer_push) = run_peer(world, &cluster, rep, &segments).await?;
-        let our_fetch = restore(world, &cluster, rep, &before, &last).await?;
-        let (push, fetch) = ((rate(our_push), rate(peer_push)), (rate(our_fetch), rate(peer_fetch)));
+        let our_push = rate(&segments, seconds);
+        let our_fetch = rate(&segments, restore(world, &cluster, rep, &before, &last).await?);
+        let (peer_fetch, peer_push) = match peer_first {
+            Some(rates) => rates,
+            None => run_peer(world, &cluster, rep, &segments).await?,
+        };
+        earlier = segments;
+        let (push, fetch) = ((our_push, peer_push), (our_fetch, peer_fetch));
         eprintln!("{} of {reps}: pushed {push:.1?}, fetched {fetch:.1?}", rep + 1);
         pushes.push(push);
         fetches.push(fetch);
@@ -101,6 +108,11 @@ pub(super) async fn measure(
         format!("| WAL {what} at a round trip of {round_trip} ms, MB/s | {peer} | {} | 95 |", cells(measured))
     };
     Ok(vec![row("pushed", &pushes), row("fetched", &fetches)])
+}
+
+/// Megabytes per second.
+fn rate(segments: &[String], seconds: f64) -> f64 {
+    f64::from(u32::try_from(segments.len()).unwrap_or_default()) * SEGMENT / seconds
 }
 
 /// pgBackRest with the agent's configuration, so that compression and encryption are the same.
@@ -120,22 +132,22 @@ fn segments_after(before: &str, last: &str) -> Result<Vec<String>> {
     Ok((number(before)? + 1..=number(last)?).map(name).collect())
 }
 
-/// Fetches the segments, and pushes them into another directory of the store. Returns the seconds of each.
+/// Fetches the segments, and pushes them into another directory of the store. Returns the rate of each.
 async fn run_peer(world: &E2eWorld, cluster: &Cluster, rep: u32, segments: &[String]) -> Result<(f64, f64)> {
     let data = sql(world, cluster, "SHOW data_directory").await?;
     // pgBackRest looks for waiting segments only within the data directory.
-    let (scratch, segments) = (format!("{data}/peer"), segments.join(" "));
+    let (scratch, names) = (format!("{data}/peer"), segments.join(" "));
     let run = format!("{} --archive-async --process-max=4 --spool-path={scratch}/spool", pgbackrest());
     let other = format!("--repo1-path=/peer-{rep}");
     let timed = async |script: String| time_script(world, cluster, &script).await;
     timed(format!("mkdir -p {scratch}/wal/archive_status; {} {other} stanza-create", pgbackrest())).await?;
-    let fetch = timed(format!("for s in {segments}; do {run} archive-get $s {scratch}/wal/$s; done")).await?;
-    timed(format!("for s in {segments}; do touch {scratch}/wal/archive_status/$s.ready; done")).await?;
+    let fetch = timed(format!("for s in {names}; do {run} archive-get $s {scratch}/wal/$s; done")).await?;
+    timed(format!("for s in {names}; do touch {scratch}/wal/archive_status/$s.ready; done")).await?;
     let push =
         format!("{run} {other} archive-push {scratch}/wal/$s; rm {scratch}/wal/archive_status/$s.ready");
-    let push = timed(format!("for s in {segments}; do {push}; done")).await?;
+    let push = timed(format!("for s in {names}; do {push}; done")).await?;
     timed(format!("rm -r {scratch}")).await?;
-    Ok((fetch, push))
+    Ok((rate(segments, fetch), rate(segments, push)))
 }
 
 /// Runs a script in the member, and returns its seconds.
