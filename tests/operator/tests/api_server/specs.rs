@@ -352,7 +352,7 @@ async fn specs_in_the_manual_are_accepted() {
         .create(&PostParams::default(), &serde_json::from_value(ldap).unwrap())
         .await
         .unwrap();
-    for page in ["configure", "access", "migrate"] {
+    for page in ["configure", "access", "migrate", "backup-stores"] {
         let text = std::fs::read_to_string(world::tree().join(format!("docs/{page}.md"))).unwrap();
         let blocks = text.split("\n```yaml\n").skip(1).map(|rest| rest.split_once("\n```").unwrap().0);
         let blocks = blocks.map(|block| serde_yaml::from_str::<Value>(block).expect(block));

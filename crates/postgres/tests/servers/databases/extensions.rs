@@ -44,6 +44,11 @@ each_major!(an_unchanged_migration_finds_an_untrusted_extension, async |lab| {
         let error = apply_contents(&one, &wanted).await.err().map(|error| error.to_string());
         assert_eq!(error.as_deref().and_then(|error| error.rsplit(": ").next()), advice, "{change}");
     }
+    session.sql("CREATE ROLE reader; ALTER ROLE reader SET search_path = reports").await;
+    let granting = DatabaseContents { grants: reads("reader").grants, ..wanted.clone() };
+    let error = apply_contents(&one, &granting).await.unwrap_err().to_string();
+    assert!(error.contains("\"reader\"") && error.ends_with(": reports, extensions"), "{error}");
+
     one.session_in("shop").await.sql("REVOKE USAGE ON SCHEMA extensions FROM PUBLIC").await;
     let closed = apply_contents(&one, &wanted).await;
     assert!(matches!(closed, Err(DatabasesError::ClosedExtensionSchema { .. })), "{closed:?}");
