@@ -43,7 +43,7 @@ const TESTS: [(&str, Test); 15] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 3] = ["chain-doubts", "chain-newest-rows", "store-without-tls"];
+const LONG: [&str; 2] = ["chain-doubts", "store-without-tls"];
 /// The tests mostly wait, so several run at once.
 const AT_ONCE: usize = 4;
 /// The first test runs its cluster in the loopback network `127.1.<number>.0/24`, the others in the next ones.

@@ -135,6 +135,9 @@ async fn a_restore_may_be_corrected_until_it_has_succeeded() {
     assert_eq!(world.condition("pg", "Ready").await.0, "True");
     assert_refused(&world, restore(json!({"optional": true})), "excludes target").await;
     world.edit("pg", restore(json!({"optional": true, "clusterUid": null, "target": null}))).await;
+    for (field, value) in [("backup", "nightly"), ("cluster", "other"), ("clusterUid", "third")] {
+        assert_refused(&world, restore(json!({field: value})), "excludes target").await;
+    }
     let mut read_only = restoring("0/0")["backup"].take();
     read_only["repositories"][0]["readOnly"] = json!(true);
     assert_refused(&world, json!({"backup": read_only}), "remove readOnly").await;

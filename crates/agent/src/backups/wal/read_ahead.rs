@@ -90,3 +90,61 @@ impl Drop for ReadAhead {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::time::Duration;
+
+    use backup::{Installation, RepositoryConfig, S3, S3Login, Secret, Server, Store};
+
+    use super::*;
+
+    /// Copies a file of the directory `archive` beside it, as `archive-get` does. Segment 2 arrives only after
+    /// segment 3 was asked for, so fetching one at a time never ends.
+    const PGBACKREST: &str = r#"#!/bin/sh
+PATH=/usr/bin:/bin; cd "$(dirname "$0")"; shift $(($# - 3)); touch "asked-${1##*0}"
+for _ in $(seq 300); do [ "${1##*0}" = 2 ] && [ ! -e asked-3 ] && sleep 0.1; done
+cp "archive/$1" "$2" 2> /dev/null
+"#;
+
+    fn repository(home: &Path) -> PgBackRest {
+        let program = home.join("pgbackrest");
+        std::fs::write(&program, PGBACKREST).unwrap();
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).unwrap();
+        let store = Store::S3(S3 {
+            bucket: "bucket".to_owned(),
+            endpoint: "localhost".to_owned(),
+            region: "eu".to_owned(),
+            path_style: true,
+            login: S3Login::Keys { key: Secret::new("key"), key_secret: Secret::new("secret") },
+        });
+        let (path, passphrase) = ("/pg".to_owned(), Secret::new("key"));
+        let config = RepositoryConfig { store, path, passphrase, authority: None, plain_http: false };
+        let server =
+            Server { data: home.into(), socket: home.into(), port: 5432, processes: 1, standby: None };
+        PgBackRest::configure(&Installation::at(home).unwrap(), home, &config, &server).unwrap()
+    }
+
+    #[tokio::test]
+    async fn segments_are_fetched_at_once_and_a_missing_one_is_looked_for_again() {
+        let home = tempfile::tempdir().unwrap();
+        let (home, size) = (home.path(), SegmentSize::new(1 << 20).unwrap());
+        let name = |number: u64| size.file_name(ha::Timeline(1), Lsn(number << 20));
+        let archive = |number| std::fs::write(home.join("archive").join(name(number)), name(number)).unwrap();
+        std::fs::create_dir(home.join("archive")).unwrap();
+        (1..=3).for_each(archive);
+        let mut reader = ReadAhead::new(&repository(home), home, size).unwrap();
+        let mut fetch = async |number| {
+            let (file, to) = (name(number), home.join("fetched"));
+            let found = tokio::time::timeout(Duration::from_secs(20), reader.fetch(&file, &to)).await;
+            found.unwrap().unwrap().then(|| std::fs::read_to_string(to).unwrap())
+        };
+        for number in 1..=3 {
+            assert_eq!(fetch(number).await, Some(name(number)));
+        }
+        archive(4);
+        assert_eq!(fetch(4).await, Some(name(4)));
+        assert_eq!(fetch(5).await, None);
+    }
+}
