@@ -156,7 +156,7 @@ impl Installer<'_> {
             format!("ALTER EXTENSION {} UPDATE TO {}", quote_identifier(name)?, quote_literal(version)?);
         if needed.package.trusted {
             let role = if self.may_act_as(&installed.owner).await? { &installed.owner } else { self.owner };
-            return self.run_script(name, &as_role(role, &update)?).await;
+            return self.run_script(name, &self.as_updater(role, &update).await?).await;
         }
         check_only_superusers_write(session, name).await?;
         self.run_script(name, &update).await
@@ -168,6 +168,19 @@ impl Installer<'_> {
         let Some(tenant) = self.tenant.filter(|_| self.trusted_only) else { return Ok(!self.trusted_only) };
         let home = home_of(self.session, &Registry::read(self.session).await?, tenant, role).await?;
         Ok(matches!(home, Home::Namespace(home) if home == tenant.namespace))
+    }
+
+    /// An update needs `CREATE` on the database, which an earlier owner has lost. Such a role gets the right
+    /// back within the update's transaction, so that no other session sees it.
+    async fn as_updater(&self, role: &str, update: &str) -> Result<String, DatabasesError> {
+        const QUERY: &str = "SELECT has_database_privilege($1::text::name, current_database(), 'CREATE')";
+        let update = as_role(role, update)?;
+        if self.session.value("find who may update an extension", QUERY, &[&role]).await? {
+            return Ok(update);
+        }
+        let (role, database) = (quote_identifier(role)?, quote_identifier(self.database)?);
+        let right = format!("CREATE ON DATABASE {database}");
+        Ok(format!("GRANT {right} TO {role}; {update}; SET LOCAL ROLE NONE; REVOKE {right} FROM {role}"))
     }
 
     async fn run_script(&self, name: &str, statement: &str) -> Result<(), DatabasesError> {

@@ -435,6 +435,7 @@ each_major!(a_team_updates_an_extension_of_its_earlier_owner_and_of_no_other_rol
         .await
         .unwrap();
     apply("hstore", "1.8").await.unwrap();
+    assert!(!inside.get::<bool>("SELECT has_database_privilege('cards', 'cards', 'CREATE')").await);
 
     inside.sql("GRANT CREATE ON DATABASE cards TO reports").await;
     inside.sql("SET ROLE reports; CREATE EXTENSION citext SCHEMA public VERSION '1.5'; RESET ROLE").await;
