@@ -79,6 +79,8 @@ pub const PROMOTE: &str = "matriarch.dev/promote";
 pub const SWITCHOVER: &str = "matriarch.dev/switchover";
 /// Annotation on a PostgresCluster that asks for a new clone. Example: `{"member": "pg-2", "claimUid": "…"}`.
 pub const RECLONE: &str = "matriarch.dev/reclone";
+/// Annotation on a PostgresCluster, in which `kubectl matriarch stop` keeps `spec.instances` for `start`.
+pub const INSTANCES_BEFORE_STOP: &str = "matriarch.dev/instances-before-stop";
 
 /// With the name of a pool appended, an annotation on a PostgresCluster that holds the shadows of that pool:
 /// `hold`, or a time to replay up to, such as `2026-12-24T15:29:00Z`.

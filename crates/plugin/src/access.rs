@@ -1,0 +1,5 @@
+//! The commands that connect a user to PostgreSQL.
+
+pub(crate) mod forward;
+pub(crate) mod psql;
+pub(crate) mod target;

@@ -1,0 +1,118 @@
+//! `psql`: as the superuser inside the pod, or as a role with this machine's psql.
+
+use std::io::{ErrorKind, IsTerminal as _};
+use std::os::unix::process::CommandExt as _;
+
+use anyhow::{Context, Result, anyhow, bail};
+use api::{PostgresRole, names};
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt as _;
+use kube::api::ListParams;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::forward::Forwarder;
+use super::target;
+use crate::cli::{self, ConnectionFlags};
+use crate::connection::{Cluster, Connection, ensure_known};
+use crate::outcome::Outcome;
+use crate::rights::Right;
+
+const SUPERUSER: &str = "postgres";
+
+pub(crate) async fn open(connection: &Connection, arguments: &cli::Psql) -> Result<Outcome> {
+    let cluster = connection.cluster(&arguments.cluster).await?;
+    match arguments.role.as_deref() {
+        None | Some(SUPERUSER) => open_in_pod(&connection.flags, &cluster, arguments).await,
+        Some(role) => open_locally(cluster, role, arguments).await,
+    }
+}
+
+/// Replaces this process by `kubectl exec`, which handles the terminal, its size and signals.
+async fn open_in_pod(flags: &ConnectionFlags, cluster: &Cluster, arguments: &cli::Psql) -> Result<Outcome> {
+    let target = target::find(cluster, arguments.read, None).await?;
+    let mut kubectl = std::process::Command::new("kubectl");
+    if let Some(file) = &flags.kubeconfig {
+        kubectl.arg("--kubeconfig").arg(file);
+    }
+    if let Some(context) = &flags.context {
+        kubectl.args(["--context", context]);
+    }
+    kubectl.args([
+        "exec",
+        "--namespace",
+        &cluster.namespace(),
+        &target.pod,
+        "--container",
+        names::CONTAINER,
+        "--stdin",
+    ]);
+    if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
+        kubectl.arg("--tty");
+    }
+    // Variables are only defaults, so psql's arguments may name another database in any of its ways.
+    let database = &cluster.object.spec.bootstrap.init.database;
+    kubectl.args(["--", "env", &format!("PGUSER={SUPERUSER}"), &format!("PGDATABASE={database}")]);
+    kubectl.args(["PSQL_HISTORY=/dev/null", "psql"]).args(&arguments.arguments);
+    Err(kubectl.exec()).context("cannot start kubectl")
+}
+
+async fn open_locally(cluster: Cluster, role: &str, arguments: &cli::Psql) -> Result<Outcome> {
+    let name = find_secret(&cluster, role).await?;
+    let secret = Right("get secrets").call(cluster.api::<Secret>().get(&name)).await?;
+    let forwarder = Forwarder::bind(cluster, 0, arguments.read).await?;
+    let mut psql = tokio::process::Command::new("psql");
+    for variable in ["PGUSER", "PGPASSWORD", "PGDATABASE"] {
+        let value = secret.data.as_ref().and_then(|data| data.get(variable));
+        let value = value.with_context(|| format!("the Secret {name} has no key {variable} yet"))?;
+        psql.env(variable, std::str::from_utf8(&value.0)?);
+    }
+    let address = forwarder.listener.local_addr()?;
+    // The API server has authenticated the pod. The user's own settings would lead psql and the password elsewhere.
+    psql.env("PGHOST", address.ip().to_string()).env("PGPORT", address.port().to_string());
+    psql.env("PGSSLMODE", "require").env("PGSSLROOTCERT", "/nonexistent").env("PGGSSENCMODE", "disable");
+    psql.env_remove("PGHOSTADDR").env_remove("PGSERVICE").env_remove("PGTARGETSESSIONATTRS");
+    // Ctrl-C reaches both processes. It is meant for psql, which needs the port to cancel its statement.
+    let _interrupts = signal(SignalKind::interrupt())?;
+    let mut psql = psql.args(&arguments.arguments).kill_on_drop(true).spawn().map_err(|error| match error
+        .kind()
+    {
+        ErrorKind::NotFound => anyhow!("--role needs psql on this machine; install it, or leave out --role"),
+        _ => anyhow::Error::new(error).context("cannot start psql"),
+    })?;
+    tokio::select! {
+        status = psql.wait() => {
+            Ok(status?.code().and_then(|code| u8::try_from(code).ok()).map_or(Outcome::Failed, Outcome::Passed))
+        }
+        error = forwarder.serve() => Err(error),
+    }
+}
+
+/// The Secret of the application's role, or of a PostgresRole in the cluster's namespace.
+async fn find_secret(cluster: &Cluster, wanted: &str) -> Result<String> {
+    let owner = &cluster.object.spec.bootstrap.init.owner;
+    if wanted == owner {
+        return Ok(names::app_secret(&cluster.name()));
+    }
+    let mut roles = Right("list postgresroles")
+        .call(cluster.api::<PostgresRole>().list(&ListParams::default()))
+        .await?
+        .items;
+    roles.retain(|role| {
+        let of = &role.spec.cluster;
+        role.spec.login
+            && of.name == cluster.name()
+            && of.namespace.as_ref().is_none_or(|it| *it == cluster.namespace())
+    });
+    let name_of = |role: &PostgresRole| role.spec.name.clone().unwrap_or_else(|| role.name_any());
+    let role = roles.iter().find(|role| name_of(role) == wanted);
+    let Some(role) = role.or_else(|| roles.iter().find(|role| role.name_any() == wanted)) else {
+        let known: Vec<String> =
+            [SUPERUSER.to_owned(), owner.clone()].into_iter().chain(roles.iter().map(name_of)).collect();
+        ensure_known("Secret for the role", wanted, &known)?;
+        bail!("there is no Secret for the role {wanted}");
+    };
+    let secret = role.status.as_ref().and_then(|status| status.secret.clone());
+    secret.with_context(|| {
+        format!("{wanted} has no Secret yet; see `kubectl describe postgresrole {}`", role.name_any())
+    })
+}

@@ -1,0 +1,124 @@
+//! Asks the members' agents for their state, through a forwarded port.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use api::names::ports;
+use ha::{Postgres, Reason, View};
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1::{self, SendRequest};
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, ResourceExt as _};
+use serde::Deserialize as _;
+use serde_json::Value;
+use tokio::io::DuplexStream;
+
+use crate::rights::{CallError, Right};
+
+/// A member on a lost node never answers, and must not hold up what is known about the others.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_PAGE_BYTES: usize = 4 << 20;
+
+/// What one agent says.
+#[derive(Debug, Default)]
+pub(crate) struct AgentReport {
+    /// The page `/status`.
+    pub(crate) document: Value,
+    /// `None` while the agent starts, or if a newer agent writes what this plugin cannot read.
+    pub(crate) view: Option<View>,
+    /// The reasons of the last decision.
+    pub(crate) reasons: Vec<Reason>,
+    /// The page `/metrics`.
+    pub(crate) metrics: String,
+}
+
+impl AgentReport {
+    fn new(document: Value, metrics: String) -> Self {
+        let last = document["decisions"].as_array().and_then(|all| all.last()?["because"].as_array());
+        let reasons = last.into_iter().flatten().filter_map(|it| Reason::deserialize(it).ok()).collect();
+        Self { view: View::deserialize(&document["view"]).ok(), reasons, document, metrics }
+    }
+
+    /// The used and the total bytes of the volume.
+    pub(crate) fn volume(&self) -> Option<(u64, u64)> {
+        let gauge = |name: &str| {
+            self.metrics.lines().find_map(|it| it.strip_prefix(name)?.trim().parse::<u64>().ok())
+        };
+        let size = gauge("matriarch_agent_volume_size_bytes").filter(|size| *size > 0)?;
+        Some((size.saturating_sub(gauge("matriarch_agent_volume_free_bytes")?), size))
+    }
+}
+
+/// The answers of a cluster's agents, by member.
+#[derive(Debug, Default)]
+pub(crate) struct Agents {
+    pub(crate) reports: BTreeMap<String, AgentReport>,
+    /// Set if the user may not ask them. Then a missing report says nothing about its member.
+    pub(crate) forbidden: Option<CallError>,
+}
+
+impl Agents {
+    pub(crate) async fn ask(api: &Api<Pod>, pods: &[Pod]) -> Self {
+        let asked = pods.iter().map(async |pod| {
+            let name = pod.name_any();
+            let answer = tokio::time::timeout(ANSWER_TIMEOUT, ask(api, &name)).await;
+            (name, answer)
+        });
+        let mut agents = Self::default();
+        for (name, answer) in futures::future::join_all(asked).await {
+            match answer.map(|it| it.map_err(anyhow::Error::downcast::<CallError>)) {
+                Ok(Ok(report)) => drop(agents.reports.insert(name, report)),
+                Ok(Err(Ok(error @ CallError::Forbidden(..)))) => agents.forbidden = Some(error),
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        agents
+    }
+
+    pub(crate) fn view(&self, member: &str) -> Option<&View> {
+        self.reports.get(member)?.view.as_ref()
+    }
+
+    /// The bytes of the leader's WAL that `member` has not replayed.
+    pub(crate) fn lag(&self, leader: &str, member: &str) -> Option<u64> {
+        let view = self.view(member)?;
+        let (Postgres::Primary(primary), Postgres::Standby(standby)) =
+            (&self.view(leader)?.postgres, &view.postgres)
+        else {
+            return None;
+        };
+        // The leader has read both positions at the same moment. It may not list a passive member.
+        let as_leader_sees = primary.walsenders.get(&view.member.incarnation).and_then(|it| it.replayed);
+        let replayed = as_leader_sees.or(standby.replayed)?;
+        // A standby that is ahead on another timeline has diverged, which is no lag of zero.
+        let ahead = (standby.timeline == primary.timeline).then_some(0);
+        primary.flushed.0.checked_sub(replayed.0).or(ahead)
+    }
+}
+
+/// Opens a connection to a port of the pod.
+pub(crate) async fn connect(api: &Api<Pod>, pod: &str, port: u16) -> Result<DuplexStream> {
+    let mut forwarder = Right("get and create pods/portforward").call(api.portforward(pod, &[port])).await?;
+    forwarder.take_stream(port).context("Kubernetes has not forwarded the port")
+}
+
+async fn ask(api: &Api<Pod>, pod: &str) -> Result<AgentReport> {
+    let stream = connect(api, pod, ports::HTTP).await?;
+    let (mut sender, connection) = http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    let document = serde_json::from_slice(&get(&mut sender, "/status").await?)?;
+    let metrics = get(&mut sender, "/metrics").await?;
+    Ok(AgentReport::new(document, String::from_utf8_lossy(&metrics).into_owned()))
+}
+
+async fn get(sender: &mut SendRequest<Empty<Bytes>>, page: &str) -> Result<Bytes> {
+    sender.ready().await?;
+    let answer = sender
+        .send_request(hyper::Request::get(page).header("host", "localhost").body(Empty::new())?)
+        .await?;
+    ensure!(answer.status().is_success(), "{page}: {}", answer.status());
+    let body = Limited::new(answer.into_body(), MAX_PAGE_BYTES).collect().await;
+    Ok(body.map_err(anyhow::Error::from_boxed)?.to_bytes())
+}

@@ -1,0 +1,295 @@
+//! The command line.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use jiff::Timestamp;
+
+use crate::moment;
+
+const EXIT_CODES: &str = "Exit codes: 0 success; 1 failed or refused; 2 wrong usage; 3 the cluster needs attention; \
+    4 the operation's outcome is unknown; 130 interrupted. Ctrl-C ends the waiting, not the operation.";
+
+/// See and operate PostgreSQL clusters of Matriarch.
+#[derive(Parser)]
+#[command(name = "kubectl-matriarch", bin_name = "kubectl matriarch", version, after_help = EXIT_CODES)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) connection: ConnectionFlags,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Args, Clone)]
+#[command(next_help_heading = "As in kubectl")]
+pub(crate) struct ConnectionFlags {
+    /// The namespace. Defaults to that of the context.
+    #[arg(short, long, global = true)]
+    pub(crate) namespace: Option<String>,
+    /// Look for the cluster in all namespaces.
+    #[arg(short = 'A', long, global = true)]
+    pub(crate) all_namespaces: bool,
+    /// The context of the kubeconfig.
+    #[arg(long, global = true)]
+    pub(crate) context: Option<String>,
+    /// The kubeconfig file.
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) kubeconfig: Option<PathBuf>,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Show the members, what needs attention, the last failover and what can be restored.
+    Status(Show),
+    /// Say why a failover happens or does not, and what the loss of each member would mean.
+    Explain(Show),
+    /// Open psql on the leader or a standby.
+    Psql(Psql),
+    /// Open a local port to the leader or a standby. It follows a failover.
+    Forward(Forward),
+    /// Make a standby the leader, without losing a commit.
+    Switchover(Switchover),
+    /// Replace all pods, one at a time and the leader last.
+    Restart(Operation),
+    /// Stop all members. Their volumes stay.
+    Stop(Operation),
+    /// Start a stopped cluster.
+    Start(Start),
+    /// Delete a standby's volume, so that it clones the data anew.
+    Reclone(MemberOperation),
+    /// Force a member to lead when no election can succeed. Commits may be lost.
+    Promote(Promote),
+    /// Make a backup now.
+    Backup(Backup),
+    /// List the backups.
+    Backups(Show),
+    /// Restore the backups into a new cluster.
+    Restore(Restore),
+    /// Hold the shadows of a pool, let them replay up to a time, or let them follow again.
+    Shadow(Shadow),
+    /// Print the logs of all members, merged by time.
+    Logs(Logs),
+    /// Watch commits, connections, lag, long transactions and locks.
+    Top(Show),
+    /// Write an archive for a bug report, without secrets, rows or statement texts.
+    Report(Report),
+}
+
+#[derive(Args)]
+pub(crate) struct ClusterName {
+    /// The PostgresCluster. Optional if there is only one.
+    #[arg(id = "cluster", value_name = "CLUSTER")]
+    pub(crate) name: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    Text,
+    Json,
+}
+
+#[derive(Args)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterName,
+    /// The format of the output.
+    #[arg(short, long, default_value = "text")]
+    pub(crate) output: Format,
+}
+
+#[derive(Args)]
+pub(crate) struct Psql {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterName,
+    /// Log in as this role, with the password of its Secret and this machine's psql. Without it, psql runs in
+    /// the pod as the superuser.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) role: Option<String>,
+    /// Connect to a standby.
+    #[arg(long)]
+    pub(crate) read: bool,
+    /// Arguments for psql.
+    #[arg(last = true, value_name = "ARGS")]
+    pub(crate) arguments: Vec<OsString>,
+}
+
+#[derive(Args)]
+pub(crate) struct Forward {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterName,
+    /// The port on 127.0.0.1. 0 chooses a free one.
+    #[arg(short, long, default_value_t = api::names::ports::POSTGRES)]
+    pub(crate) port: u16,
+    /// Connect to a standby.
+    #[arg(long)]
+    pub(crate) read: bool,
+}
+
+#[derive(Args, Clone, Copy)]
+pub(crate) struct Waiting {
+    /// Ask for the operation, and do not wait for it.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// Stop waiting after this time, such as 10m. The operation goes on.
+    #[arg(long, value_parser = moment::parse_duration, conflicts_with = "no_wait")]
+    pub(crate) timeout: Option<Duration>,
+}
+
+#[derive(Args)]
+pub(crate) struct Operation {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterName,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
+}
+
+#[derive(Args)]
+pub(crate) struct Switchover {
+    /// The only member that may take over. Without it, the leader chooses.
+    #[arg(long, value_name = "MEMBER")]
+    pub(crate) to: Option<String>,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
+}
+
+#[derive(Args)]
+pub(crate) struct Start {
+    /// The number of members. Defaults to the number before `stop`.
+    #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
+    pub(crate) instances: Option<i32>,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
+}
+
+#[derive(Args)]
+pub(crate) struct MemberOperation {
+    /// The member, by the name of its pod.
+    #[arg(value_name = "MEMBER")]
+    pub(crate) name: String,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
+}
+
+#[derive(Args)]
+pub(crate) struct Promote {
+    /// Accept that acknowledged commits may be lost.
+    #[arg(long, required = true)]
+    allow_data_loss: bool,
+    #[command(flatten)]
+    pub(crate) member: MemberOperation,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum BackupKind {
+    Full,
+    #[value(alias = "diff")]
+    Differential,
+    #[value(alias = "incr")]
+    Incremental,
+}
+
+#[derive(Args)]
+pub(crate) struct Backup {
+    /// The type of the backup.
+    #[arg(long = "type", value_name = "TYPE", default_value = "incremental")]
+    pub(crate) kind: BackupKind,
+    /// The repository. Defaults to the first one that the cluster writes to.
+    #[arg(long)]
+    pub(crate) repository: Option<String>,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
+}
+
+#[derive(Args)]
+pub(crate) struct Restore {
+    /// Keep the commits up to this time, such as "2026-12-24 16:30:00+01" or "10 minutes ago". Without it,
+    /// everything is restored.
+    #[arg(long, value_name = "TIME", value_parser = moment::parse_past)]
+    pub(crate) to: Option<Timestamp>,
+    /// The name of the new cluster.
+    #[arg(long = "as", value_name = "NAME")]
+    pub(crate) copy: String,
+    /// The repository. Defaults to the first one.
+    #[arg(long)]
+    pub(crate) repository: Option<String>,
+    /// Print the manifest, and create nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
+}
+
+#[derive(Args)]
+pub(crate) struct Shadow {
+    /// A pool with `role: delayed`.
+    pub(crate) pool: String,
+    #[command(subcommand)]
+    pub(crate) replay: Replay,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Replay {
+    /// Stop replaying, so that the data stays as it is.
+    Hold(Operation),
+    /// Replay up to a time, and hold there. A shadow cannot go back.
+    Until {
+        /// Such as "2026-12-24 16:30:00+01" or "10 minutes ago".
+        #[arg(value_parser = moment::parse_past)]
+        time: Timestamp,
+        #[command(flatten)]
+        operation: Operation,
+    },
+    /// Follow the primary again, at the pool's delay.
+    Resume(Operation),
+}
+
+#[derive(Args)]
+pub(crate) struct Logs {
+    #[command(flatten)]
+    pub(crate) show: Show,
+    /// Go on printing new lines, also of pods that come later.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Only lines of this last period, such as 10m.
+    #[arg(long, value_parser = moment::parse_duration)]
+    pub(crate) since: Option<Duration>,
+    /// At most this many earlier lines of each member; -1 is all. Defaults to 200 without --since.
+    #[arg(long, value_name = "LINES", allow_negative_numbers = true)]
+    pub(crate) tail: Option<i64>,
+}
+
+#[derive(Args)]
+pub(crate) struct Report {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterName,
+    /// The file to create. Defaults to CLUSTER-report-TIME.tar.gz.
+    #[arg(short, long)]
+    pub(crate) file: Option<PathBuf>,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn the_manual_names_every_command() {
+        Cli::command().debug_assert();
+        let manual = include_str!("../../../docs/plugin.md");
+        for command in Cli::command().get_subcommands() {
+            assert!(manual.contains(&format!("kubectl matriarch {}", command.get_name())), "{command}");
+        }
+    }
+
+    #[test]
+    fn a_promotion_needs_the_consent_to_lose_data() {
+        assert!(Cli::try_parse_from(["x", "promote", "pg-1", "--yes"]).is_err());
+        assert!(Cli::try_parse_from(["x", "promote", "pg-1", "--allow-data-loss"]).is_ok());
+    }
+}

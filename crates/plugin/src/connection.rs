@@ -1,0 +1,188 @@
+//! Connects to the API server as kubectl does, and finds the cluster that the user means.
+
+use anyhow::{Context, Result, bail, ensure};
+use api::PostgresCluster;
+use api::names::labels;
+use hyper_util::client::proxy::matcher::Matcher;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::{Api, Client, Config, ResourceExt as _};
+use serde_json::{Value, json};
+
+use crate::cli::{ClusterName, ConnectionFlags};
+use crate::members;
+use crate::rights::{CallError, Right};
+
+pub(crate) struct Connection {
+    client: Client,
+    pub(crate) flags: ConnectionFlags,
+}
+
+impl Connection {
+    pub(crate) async fn open(flags: ConnectionFlags) -> Result<Self> {
+        let options = KubeConfigOptions { context: flags.context.clone(), ..KubeConfigOptions::default() };
+        let kubeconfig = flags.kubeconfig.as_ref().map_or_else(Kubeconfig::read, Kubeconfig::read_from);
+        let mut config = match kubeconfig {
+            Ok(kubeconfig) => {
+                if let Some(context) = &flags.context {
+                    let contexts: Vec<String> =
+                        kubeconfig.contexts.iter().map(|it| it.name.clone()).collect();
+                    ensure_known("context", context, &contexts)?;
+                }
+                Config::from_custom_kubeconfig(kubeconfig, &options)
+                    .await
+                    .context("cannot use the kubeconfig")?
+            }
+            Err(error) => {
+                let in_pod = Config::incluster()
+                    .ok()
+                    .filter(|_| flags.kubeconfig.is_none() && flags.context.is_none());
+                in_pod.with_context(|| format!("cannot read the kubeconfig: {error}"))?
+            }
+        };
+        // kube compares NO_PROXY with the proxy's address instead of the API server's.
+        let of_environment =
+            ["HTTPS_PROXY", "https_proxy"].map(|name| std::env::var(name).ok()?.parse().ok());
+        if of_environment.contains(&config.proxy_url)
+            && Matcher::from_env().intercept(&config.cluster_url).is_none()
+        {
+            config.proxy_url = None;
+        }
+        // A write that is repeated after a 504 could take effect twice, and a followed log may be quiet for long.
+        (config.default_retry, config.read_timeout) = (false, None);
+        if let Some(namespace) = &flags.namespace {
+            config.default_namespace.clone_from(namespace);
+        }
+        Ok(Self { client: Client::try_from(config).context("cannot use the kubeconfig")?, flags })
+    }
+
+    /// The cluster of this name, or all clusters. Fails if there is none.
+    pub(crate) async fn clusters(&self, wanted: &ClusterName) -> Result<Vec<Cluster>> {
+        let (api, place, right) = if self.flags.all_namespaces {
+            (
+                Api::all(self.client.clone()),
+                "any namespace".to_owned(),
+                "list postgresclusters in all namespaces",
+            )
+        } else {
+            let place = format!("the namespace {}", self.client.default_namespace());
+            (Api::default_namespaced(self.client.clone()), place, "list postgresclusters")
+        };
+        let mut found: Vec<PostgresCluster> = match Right(right).call(api.list(&ListParams::default())).await
+        {
+            Err(CallError::Refused(_, status)) if status.code == 404 => {
+                bail!(
+                    "this Kubernetes does not know PostgresClusters; install Matriarch, or choose another --context"
+                )
+            }
+            answer => answer?.items,
+        };
+        ensure!(
+            !found.is_empty(),
+            "there is no PostgresCluster in {place}; choose one with -n, or search all with -A"
+        );
+        if let Some(name) = &wanted.name {
+            let names: Vec<String> = found.iter().map(PostgresCluster::name_any).collect();
+            ensure_known("PostgresCluster", name, &names)?;
+            found.retain(|cluster| cluster.name_any() == *name);
+        } else {
+            // The temporary cluster of a restore drill must not make the name necessary for a while.
+            let drills: Vec<_> =
+                found.iter().map(|it| (it.namespace(), api::names::restore_drill(&it.name_any()))).collect();
+            found.retain(|it| !drills.contains(&(it.namespace(), it.name_any())));
+        }
+        Ok(found.into_iter().map(|object| Cluster { client: self.client.clone(), object }).collect())
+    }
+
+    pub(crate) async fn cluster(&self, wanted: &ClusterName) -> Result<Cluster> {
+        only(self.clusters(wanted).await?)
+    }
+
+    pub(crate) async fn cluster_of_member(&self, member: &str) -> Result<Cluster> {
+        let mut clusters = self.clusters(&ClusterName { name: None }).await?;
+        let all: Vec<String> = clusters.iter().flat_map(|cluster| members::names(&cluster.object)).collect();
+        ensure_known("member", member, &all)?;
+        clusters.retain(|cluster| members::names(&cluster.object).iter().any(|name| name == member));
+        only(clusters)
+    }
+}
+
+fn only(mut clusters: Vec<Cluster>) -> Result<Cluster> {
+    let choices: Vec<String> =
+        clusters.iter().map(|it| format!("{} -n {}", it.name(), it.namespace())).collect();
+    let only = clusters.pop().filter(|_| clusters.is_empty());
+    only.with_context(|| format!("there are several clusters; choose one: {}", choices.join(", ")))
+}
+
+/// Fails with the right names if `name` is none of them.
+pub(crate) fn ensure_known(kind: &str, name: &str, known: &[String]) -> Result<()> {
+    ensure!(!known.is_empty(), "there is no {kind} {name}, and no other either");
+    ensure!(
+        known.iter().any(|it| it == name),
+        "there is no {kind} {name}; choose one of {}",
+        known.join(", ")
+    );
+    Ok(())
+}
+
+/// A PostgresCluster as it was last read, and the way to its namespace.
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    client: Client,
+    pub(crate) object: PostgresCluster,
+}
+
+impl Cluster {
+    pub(crate) fn name(&self) -> String {
+        self.object.name_any()
+    }
+
+    pub(crate) fn namespace(&self) -> String {
+        self.object.namespace().unwrap_or_default()
+    }
+
+    pub(crate) fn api<K>(&self) -> Api<K>
+    where
+        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
+    {
+        Api::namespaced(self.client.clone(), &self.namespace())
+    }
+
+    pub(crate) fn beside(&self, object: PostgresCluster) -> Self {
+        Self { client: self.client.clone(), object }
+    }
+
+    /// The object with the fields that only a newer operator knows.
+    pub(crate) fn untyped_api(&self) -> Api<kube::api::DynamicObject> {
+        let resource = kube::api::ApiResource::erase::<PostgresCluster>(&());
+        Api::namespaced_with(self.client.clone(), &self.namespace(), &resource)
+    }
+
+    /// Reads the object again. Fails if it was deleted, also if another one has its name now.
+    pub(crate) async fn reread(&self) -> Result<PostgresCluster> {
+        let found =
+            Right("get postgresclusters").call(self.api::<PostgresCluster>().get_opt(&self.name())).await?;
+        found
+            .filter(|it| it.uid() == self.object.uid())
+            .with_context(|| format!("{} was deleted", self.name()))
+    }
+
+    /// Applies a merge patch to this very object, and returns the result.
+    pub(crate) async fn patch(&self, mut patch: Value) -> Result<PostgresCluster> {
+        patch["metadata"]["uid"] = json!(self.object.uid());
+        let (api, name) = (self.api::<PostgresCluster>(), self.name());
+        Right("patch postgresclusters")
+            .write(api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)))
+            .await
+    }
+
+    /// The pods of the members.
+    pub(crate) async fn pods(&self) -> Result<Vec<Pod>, CallError> {
+        let selector = format!("{}={},{}", labels::CLUSTER, self.name(), labels::POOL);
+        Ok(Right("list pods")
+            .call(self.api::<Pod>().list(&ListParams::default().labels(&selector)))
+            .await?
+            .items)
+    }
+}

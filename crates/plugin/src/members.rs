@@ -1,0 +1,79 @@
+//! Reads members, pods and conditions out of objects, without any call.
+
+use api::names::{self, labels};
+use api::{MemberStatus, PoolRole, PostgresCluster};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+
+/// The members that the spec asks for, and then those that are only in the status.
+pub(crate) fn names(cluster: &PostgresCluster) -> Vec<String> {
+    let mut all = Vec::new();
+    if cluster.spec.instances > 0 {
+        all.extend(numbered(&names::stateful_set(&cluster.name_any()), cluster.spec.instances));
+        all.extend(cluster.spec.pools.iter().flat_map(|pool| of_pool(cluster, pool)));
+        for member in cluster.status.iter().flat_map(|status| &status.members) {
+            if !all.contains(&member.name) {
+                all.push(member.name.clone());
+            }
+        }
+    }
+    all
+}
+
+pub(crate) fn of_pool(cluster: &PostgresCluster, pool: &api::Pool) -> Vec<String> {
+    numbered(&names::pool(&cluster.name_any(), &pool.name), pool.instances)
+}
+
+fn numbered(stateful_set: &str, instances: i32) -> Vec<String> {
+    (0..instances.unsigned_abs()).map(|ordinal| names::pod(stateful_set, ordinal)).collect()
+}
+
+/// `None` for a member of the default pool.
+pub(crate) fn pool_role(cluster: &PostgresCluster, member: &str) -> Option<PoolRole> {
+    let holds =
+        |pool: &&api::Pool| names::ordinal(&names::pool(&cluster.name_any(), &pool.name), member).is_some();
+    cluster.spec.pools.iter().find(holds).map(|pool| pool.role)
+}
+
+pub(crate) fn status<'a>(cluster: &'a PostgresCluster, member: &str) -> Option<&'a MemberStatus> {
+    cluster.status.as_ref()?.members.iter().find(|it| it.name == member)
+}
+
+pub(crate) fn condition<'a>(cluster: &'a PostgresCluster, type_: &str) -> Option<&'a Condition> {
+    cluster.status.as_ref()?.conditions.iter().find(|it| it.type_ == type_)
+}
+
+pub(crate) fn has_status(cluster: &PostgresCluster, type_: &str, status: &str) -> bool {
+    condition(cluster, type_).is_some_and(|it| it.status == status)
+}
+
+/// Whether the operator has acted on the current spec.
+pub(crate) fn is_observed(cluster: &PostgresCluster) -> bool {
+    cluster.status.as_ref().is_some_and(|it| it.observed_generation >= cluster.metadata.generation)
+}
+
+pub(crate) fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    pod.metadata.deletion_timestamp.is_none()
+        && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
+pub(crate) fn has_role(pod: &Pod, role: &str) -> bool {
+    pod.labels().get(labels::ROLE).is_some_and(|it| it == role)
+}
+
+/// The pod that both the status and its own label call the leader. Either alone can be out of date.
+pub(crate) fn leader<'a>(cluster: &PostgresCluster, pods: &'a [Pod]) -> Option<&'a Pod> {
+    let name = cluster.status.as_ref()?.master.as_ref();
+    pods.iter().find(|pod| pod.metadata.name.as_ref() == name && has_role(pod, labels::ROLE_MASTER))
+}
+
+#[cfg(test)]
+pub(crate) fn example(spec: serde_json::Value, status: &serde_json::Value) -> PostgresCluster {
+    let mut object =
+        serde_json::json!({"metadata": {"name": "pg", "namespace": "a", "generation": 1}, "status": status});
+    object["spec"] = spec;
+    object["spec"]["storage"] = serde_json::json!({"size": "1Gi"});
+    serde_json::from_value(object).unwrap()
+}

@@ -1,0 +1,151 @@
+//! Follows an operation until it ends, with a progress bar on a terminal and with lines elsewhere.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use api::PostgresCluster;
+use api::conditions::types;
+use indicatif::{ProgressBar, ProgressStyle};
+use tokio::time::Instant;
+
+use crate::cli::Waiting;
+use crate::outcome::Outcome;
+use crate::rights::CallError;
+use crate::{members, terminal};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// An operation may take any time. Only the time without an answer from the operator or the API server is limited.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The operator has not reported on the operation yet.
+    Unseen,
+    Running(String),
+    Percent(u64),
+    Done(String),
+    /// The operation is over, but its result is not certainly what the user wanted.
+    Doubtful(String),
+    Failed(String),
+}
+
+impl Progress {
+    /// The message of a condition, as the state of an operation that goes on.
+    pub(super) fn of_condition(cluster: &PostgresCluster, type_: &str) -> Self {
+        members::condition(cluster, type_).map_or(Self::Unseen, |it| Self::Running(it.message.clone()))
+    }
+
+    /// What keeps the operator from carrying out a change of the spec.
+    pub(super) fn of_obstacle(cluster: &PostgresCluster) -> Option<Self> {
+        if cluster.spec.paused {
+            return Some(Self::Failed(
+                "spec.paused is set, so the change takes effect only when you unset it".into(),
+            ));
+        }
+        if !members::is_observed(cluster) {
+            return Some(Self::Unseen);
+        }
+        // With the other reasons, the operator applies the rest of the spec.
+        let refusal = members::condition(cluster, types::SPEC_VALID)
+            .filter(|it| it.status == "False" && it.reason == api::conditions::reasons::REFUSED);
+        refusal.map(|it| Self::Failed(format!("the operator refuses the spec: {}", it.message)))
+    }
+}
+
+/// Polls `check` until the operation ends. `what` names it, as in "the switchover".
+pub(super) async fn follow(
+    what: &str,
+    waiting: Waiting,
+    check: impl AsyncFnMut() -> Result<Progress>,
+) -> Result<Outcome> {
+    if waiting.no_wait {
+        terminal::print(&format!("{what} is requested"))?;
+        return Ok(Outcome::Success);
+    }
+    let bar = ProgressBar::new(100).with_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
+    bar.enable_steady_tick(Duration::from_millis(120));
+    let end = tokio::select! {
+        end = poll(&bar, check) => end,
+        () = tokio::time::sleep(waiting.timeout.unwrap_or(Duration::MAX)) => Ok(End::Left(Outcome::Unknown, "the time is up".into())),
+        _ = tokio::signal::ctrl_c() => Ok(End::Left(Outcome::Interrupted, "interrupted".into())),
+    };
+    bar.finish_and_clear();
+    match end? {
+        End::Over(Outcome::Failed, text) => anyhow::bail!("{what}: {text}"),
+        End::Over(outcome, text) => terminal::print(&terminal::plain(&text)).map(|()| outcome),
+        End::Left(outcome, why) => {
+            terminal::note(&format!(
+                "{why}; {what} is not cancelled, and `kubectl matriarch status` shows how it goes on"
+            ));
+            Ok(outcome)
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum End {
+    Over(Outcome, String),
+    /// The plugin no longer waits.
+    Left(Outcome, String),
+}
+
+async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress>) -> Result<End> {
+    let (mut heard, mut shown) = (Instant::now(), String::new());
+    loop {
+        let (text, is_heard) = match check().await {
+            Ok(Progress::Done(text)) => return Ok(End::Over(Outcome::Success, text)),
+            Ok(Progress::Doubtful(text)) => return Ok(End::Over(Outcome::NeedsAttention, text)),
+            Ok(Progress::Failed(text)) => return Ok(End::Over(Outcome::Failed, text)),
+            Ok(Progress::Unseen) => ("waiting for the operator".to_owned(), false),
+            Ok(Progress::Running(text)) => (text, true),
+            Ok(Progress::Percent(percent)) => {
+                bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {bar:40} {msg}")?);
+                bar.set_position(percent);
+                (format!("{percent} % copied"), true)
+            }
+            Err(error) => match error.downcast_ref::<CallError>() {
+                Some(call) if call.is_definite() => {
+                    return Ok(End::Left(Outcome::Unknown, format!("{error:#}")));
+                }
+                Some(_) => (format!("{error:#}"), false),
+                None => return Err(error),
+            },
+        };
+        if is_heard {
+            heard = Instant::now();
+        } else if heard.elapsed() > SILENCE_TIMEOUT {
+            return Ok(End::Left(Outcome::Unknown, format!("no answer for {SILENCE_TIMEOUT:?} ({text})")));
+        }
+        if text != shown {
+            if bar.is_hidden() {
+                terminal::note(&text)
+            } else {
+                bar.set_message(terminal::plain(&text))
+            }
+            shown = text;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rights::Right;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_silence_ends_the_waiting() {
+        let start = Instant::now();
+        let slow = async || match start.elapsed().as_secs() {
+            100..200 => Err(CallError::Silent(Right("get")).into()),
+            ..3600 => Ok(Progress::Running("copying".into())),
+            _ => Ok(Progress::Done("done".into())),
+        };
+        assert_eq!(
+            poll(&ProgressBar::hidden(), slow).await.unwrap(),
+            End::Over(Outcome::Success, "done".into())
+        );
+        let end = poll(&ProgressBar::hidden(), async || Ok(Progress::Unseen)).await.unwrap();
+        assert!(matches!(end, End::Left(Outcome::Unknown, _)), "{end:?}");
+    }
+}

@@ -1,0 +1,149 @@
+//! `restore`: creates a second cluster from the backups of the first, with a copy of its spec.
+
+use anyhow::{Result, ensure};
+use api::PostgresCluster;
+use api::conditions::{reasons, types};
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+use kube::api::PostParams;
+use serde_json::{Map, Value, json};
+
+use super::follow::{Progress, follow};
+use super::{backup, stop};
+use crate::connection::Connection;
+use crate::outcome::Outcome;
+use crate::rights::Right;
+use crate::{cli, members, terminal};
+
+/// With these fields, the copy could take the original's clients, addresses or repository, or would not start.
+const LEFT_OUT: [&str; 8] = [
+    "/backup",
+    "/services",
+    "/tls",
+    "/paused",
+    "/pools",
+    "/failover/priorities",
+    "/bootstrap/init/sql",
+    "/podTemplate/metadata/labels",
+];
+
+pub(crate) async fn create_copy(connection: &Connection, arguments: &cli::Restore) -> Result<Outcome> {
+    let original = connection.cluster(&arguments.operation.cluster).await?;
+    backup::ensure_repository(&original.object, arguments.repository.as_deref())?;
+    ensure!(
+        arguments.copy != original.name(),
+        "--as must name a new cluster; to keep the name, see docs/go-back-in-time.md"
+    );
+    let clusters = original.untyped_api();
+    let spec = Right("get postgresclusters").call(clusters.get(&original.name())).await?.data["spec"].take();
+    let manifest =
+        manifest(&original.object, spec, &arguments.copy, arguments.to, arguments.repository.as_deref());
+    if arguments.dry_run {
+        terminal::print(serde_yaml::to_string(&manifest)?.trim_end())?;
+        return Ok(Outcome::Success);
+    }
+    let manifest = serde_json::from_value(manifest)?;
+    let created =
+        Right("create postgresclusters").write(clusters.create(&PostParams::default(), &manifest)).await?;
+    let copy = original.beside(created.try_parse()?);
+    let what = format!("the restore into {}", arguments.copy);
+    follow(&what, arguments.operation.waiting, async || Ok(progress(&copy.reread().await?))).await
+}
+
+fn manifest(
+    original: &PostgresCluster,
+    mut spec: Value,
+    name: &str,
+    time: Option<Timestamp>,
+    repository: Option<&str>,
+) -> Value {
+    for (parent, field) in LEFT_OUT.iter().filter_map(|path| path.rsplit_once('/')) {
+        if let Some(Value::Object(parent)) = spec.pointer_mut(parent) {
+            parent.remove(field);
+        }
+    }
+    spec["instances"] = json!(stop::usual_instances(original).unwrap_or(1));
+    // The operator's default may be a newer major version by now.
+    if let Some(pinned) = original.status.as_ref().and_then(|status| status.pinned.as_ref()) {
+        spec["version"] = json!(pinned.version);
+    }
+    let mut restore = Map::from_iter([("cluster".to_owned(), json!(original.name_any()))]);
+    restore.extend(repository.map(|name| ("repository".to_owned(), json!(name))));
+    restore.extend(time.map(|time| ("target".to_owned(), json!({"time": format!("{time:.6}")}))));
+    spec["bootstrap"]["restore"] = restore.into();
+    json!({
+        "apiVersion": format!("{}/{}", api::GROUP, api::VERSION),
+        "kind": "PostgresCluster",
+        "metadata": {"name": name, "namespace": original.namespace()},
+        "spec": spec,
+    })
+}
+
+fn progress(copy: &PostgresCluster) -> Progress {
+    let name = copy.name_any();
+    let stays = |why: &str| Progress::Failed(format!("{why}; {name} stays, so correct it or delete it"));
+    if let Some(obstacle) = Progress::of_obstacle(copy) {
+        return obstacle;
+    }
+    if let Some(taken) = members::condition(copy, types::SPEC_VALID).filter(|it| it.status == "False") {
+        return stays(&taken.message);
+    }
+    let Some(ready) = members::condition(copy, types::READY) else { return Progress::Unseen };
+    // The volumes of an earlier cluster of this name have writes that the backups lack, or other data altogether.
+    if let Some(skipped) = members::condition(copy, types::RESTORE_SKIPPED) {
+        return stays(&format!(
+            "nothing was restored, because {name} found the data of an earlier cluster ({})",
+            skipped.message
+        ));
+    }
+    if ready.reason == reasons::CANNOT_INITIALISE {
+        return stays(&ready.message);
+    }
+    match members::condition(copy, types::RESTORED).filter(|_| ready.status == "True") {
+        None => Progress::Running(ready.message.clone()),
+        Some(it) if it.status == "True" => {
+            Progress::Done(format!("{name} accepts connections, and makes no backups yet: {}", it.message))
+        }
+        Some(it) => Progress::Doubtful(format!("{name} accepts connections, but {}", it.message)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_has_the_spec_but_cannot_take_what_is_the_originals() {
+        let original = members::example(json!({}), &json!({"pinned": {"version": 16, "agentImage": ""}}));
+        let spec = json!({
+            "backup": {}, "services": {"write": {"name": "pgwrite"}}, "ofANewerOperator": 1,
+            "bootstrap": {"init": {"database": "shop", "sql": []}, "restore": {"optional": true}},
+            "podTemplate": {"metadata": {"labels": {"app": "db"}}},
+        });
+        let copy = manifest(&original, spec, "copy", "2026-12-24T15:30:00Z".parse().ok(), None);
+        let restore = json!({"cluster": "pg", "target": {"time": "2026-12-24T15:30:00.000000Z"}});
+        assert_eq!(
+            copy["spec"],
+            json!({
+                "instances": 3, "version": 16, "ofANewerOperator": 1, "podTemplate": {"metadata": {}},
+                "bootstrap": {"init": {"database": "shop"}, "restore": restore},
+            })
+        );
+    }
+
+    #[test]
+    fn ready_alone_does_not_mean_restored() {
+        let with = |type_: &str, status: &str| {
+            let condition = |type_: &str, status: &str| json!({"type": type_, "status": status, "reason": "", "message": "", "lastTransitionTime": "2026-12-24T15:30:00Z"});
+            let conditions = [condition("Ready", "True"), condition(type_, status)];
+            progress(&members::example(
+                json!({}),
+                &json!({"observedGeneration": 1, "conditions": conditions}),
+            ))
+        };
+        assert!(matches!(with("Restored", "True"), Progress::Done(_)));
+        assert!(matches!(with("Restored", "Unknown"), Progress::Doubtful(_)));
+        assert!(matches!(with("RestoreSkipped", "False"), Progress::Failed(_)));
+        assert!(matches!(with("Degraded", "False"), Progress::Running(_)));
+    }
+}

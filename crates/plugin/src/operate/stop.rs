@@ -1,0 +1,85 @@
+//! `stop` and `start`, which set `spec.instances`.
+
+use anyhow::{Context, Result, ensure};
+use api::conditions::types;
+use api::names::labels::INSTANCES_BEFORE_STOP;
+use api::{Phase, PostgresCluster};
+use kube::ResourceExt as _;
+use serde_json::json;
+
+use super::follow::{Progress, follow};
+use crate::connection::Connection;
+use crate::outcome::Outcome;
+use crate::{cli, members};
+
+pub(crate) async fn stop(connection: &Connection, arguments: &cli::Operation) -> Result<Outcome> {
+    let cluster = connection.cluster(&arguments.cluster).await?;
+    let instances = cluster.object.spec.instances;
+    if instances > 0 {
+        let annotations = json!({INSTANCES_BEFORE_STOP: instances.to_string()});
+        cluster.patch(json!({"metadata": {"annotations": annotations}, "spec": {"instances": 0}})).await?;
+    }
+    follow("the stop", arguments.waiting, async || {
+        let (now, pods) = (cluster.reread().await?, cluster.pods().await?);
+        let is_stopped =
+            pods.is_empty() && now.status.as_ref().is_some_and(|it| it.phase == Some(Phase::Stopped));
+        Ok(match obstacle(&now, 0) {
+            Some(obstacle) => obstacle,
+            None if is_stopped => Progress::Done(format!("{} is stopped; its volumes stay", now.name_any())),
+            None => Progress::of_condition(&now, types::PROGRESSING),
+        })
+    })
+    .await
+}
+
+pub(crate) async fn start(connection: &Connection, arguments: &cli::Start) -> Result<Outcome> {
+    let cluster = connection.cluster(&arguments.operation.cluster).await?;
+    let (name, running) = (cluster.name(), cluster.object.spec.instances);
+    let instances = arguments.instances.or_else(|| usual_instances(&cluster.object));
+    let instances =
+        instances.with_context(|| format!("nothing says how many members {name} had; pass --instances"))?;
+    ensure!(
+        running == 0 || running == instances,
+        "{name} is not stopped; change its size with `kubectl scale postgrescluster/{name}`"
+    );
+    let annotations = json!({INSTANCES_BEFORE_STOP: null});
+    cluster
+        .patch(json!({"metadata": {"annotations": annotations}, "spec": {"instances": instances}}))
+        .await?;
+    follow("the start", arguments.operation.waiting, async || {
+        let now = cluster.reread().await?;
+        Ok(match obstacle(&now, instances) {
+            Some(obstacle) => obstacle,
+            None if !members::has_status(&now, types::READY, "True") => {
+                Progress::of_condition(&now, types::READY)
+            }
+            None if members::has_status(&now, types::PROGRESSING, "True") => {
+                Progress::of_condition(&now, types::PROGRESSING)
+            }
+            None => match members::condition(&now, types::DEGRADED).filter(|it| it.status == "True") {
+                Some(it) if it.reason == api::conditions::reasons::MEMBERS_MISSING => {
+                    Progress::Running(it.message.clone())
+                }
+                Some(it) => Progress::Doubtful(format!("{name} accepts writes, but {}", it.message)),
+                None => Progress::Done(format!("{name} accepts writes, and all members are ready")),
+            },
+        })
+    })
+    .await
+}
+
+/// `spec.instances`, or for a stopped cluster what it was before.
+pub(super) fn usual_instances(cluster: &PostgresCluster) -> Option<i32> {
+    let before = cluster.annotations().get(INSTANCES_BEFORE_STOP).and_then(|text| text.parse().ok());
+    [Some(cluster.spec.instances), before].into_iter().flatten().find(|instances| *instances > 0)
+}
+
+fn obstacle(cluster: &PostgresCluster, wanted: i32) -> Option<Progress> {
+    let instances = cluster.spec.instances;
+    if instances != wanted {
+        return Some(Progress::Failed(format!(
+            "somebody, such as a GitOps tool, has set spec.instances to {instances}"
+        )));
+    }
+    Progress::of_obstacle(cluster)
+}

@@ -1,0 +1,8 @@
+//! The commands that only read.
+
+pub(crate) mod backups;
+pub(crate) mod explain;
+pub(crate) mod logs;
+pub(crate) mod report;
+pub(crate) mod status;
+pub(crate) mod top;

@@ -1,0 +1,88 @@
+//! Selects what a user should read about a cluster. The messages of conditions include the remedy.
+
+use api::PostgresCluster;
+use api::conditions::{reasons, types};
+use api::requests::RequestState;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use serde::Serialize;
+
+use super::Member;
+use crate::agent::Agents;
+use crate::members;
+
+/// These conditions are good when they are True. All others are good when they are False.
+const GOOD_WHEN_TRUE: [&str; 8] = [
+    types::READY,
+    types::QUORUM_AVAILABLE,
+    types::SPEC_VALID,
+    types::BACKUP_HEALTHY,
+    types::RESTORED,
+    types::RESTORE_DRILL_PASSED,
+    types::PROXY_READY,
+    types::CERTIFICATES_VALID,
+];
+const HARMLESS_TYPES: [&str; 6] = [
+    types::PROGRESSING,
+    types::UPDATE_WAITING,
+    types::IMAGE_OUTDATED,
+    types::AGENT_OUTDATED,
+    types::PENDING_RESTART,
+    types::SUPERUSER_OVER_NETWORK,
+];
+const HARMLESS_REASONS: [&str; 4] =
+    [reasons::FIRST_BACKUP, reasons::NO_RESTORE_DRILL, reasons::CHANGED_LATER, reasons::ORIGIN_UNKNOWN];
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Finding {
+    /// A condition's type, a request, or a member.
+    pub(super) subject: String,
+    pub(super) message: String,
+    pub(super) needs_attention: bool,
+}
+
+pub(super) fn find(cluster: &PostgresCluster, shown: &[Member], agents: &Agents) -> Vec<Finding> {
+    let mut found: Vec<Finding> =
+        cluster.status.iter().flat_map(|it| &it.conditions).filter_map(of_condition).collect();
+    let mut add = |subject: &str, message: String, needs_attention| {
+        found.push(Finding { subject: subject.to_owned(), message, needs_attention });
+    };
+    for (name, request) in cluster.status.iter().flat_map(|it| &it.requests) {
+        if matches!(request.state, RequestState::Waiting | RequestState::Running) {
+            add(name, format!("{:?}: {}", request.state, request.message), false);
+        }
+    }
+    if cluster.spec.paused {
+        add("Paused", "the operator changes nothing until you unset spec.paused".to_owned(), false);
+    } else if !members::is_observed(cluster) {
+        add(
+            "Operator",
+            "it has not acted on the latest spec; if that lasts, check that it runs".to_owned(),
+            true,
+        );
+    }
+    // The conditions stay as they were while the operator is down.
+    if !members::has_status(cluster, types::DEGRADED, "True")
+        && !members::has_status(cluster, types::READY, "False")
+    {
+        for member in shown.iter().filter(|member| !member.ready) {
+            add(&member.name, format!("{}, which the operator has not reported yet", member.state), true);
+        }
+    }
+    if let Some(error) = &agents.forbidden {
+        add("Rights", format!("lag and volumes are unknown, because {error}"), false);
+    }
+    found.sort_by_key(|finding| !finding.needs_attention);
+    found
+}
+
+fn of_condition(condition: &Condition) -> Option<Finding> {
+    let type_ = condition.type_.as_str();
+    let good = if GOOD_WHEN_TRUE.contains(&type_) { "True" } else { "False" };
+    (condition.status != good).then(|| Finding {
+        subject: format!("{type_}={}", condition.status),
+        message: condition.message.clone(),
+        needs_attention: !HARMLESS_TYPES.contains(&type_)
+            && !HARMLESS_REASONS.contains(&condition.reason.as_str()),
+    })
+}

@@ -1,0 +1,93 @@
+//! Writes the status for people.
+
+use console::style;
+
+use super::{Member, Overview};
+use crate::moment;
+use crate::terminal::{bytes, cell, plain, table};
+
+pub(super) fn of_one(overview: &Overview) -> String {
+    let mut lines =
+        vec![format!("{} in {}: {}", style(&overview.name).bold(), overview.namespace, phase(overview))];
+    if !overview.members.is_empty() {
+        let header = ["MEMBER", "ROLE", "STATE", "LAG", "NODE", "VERSION", "VOLUME"];
+        lines.push(format!("\n{}", table(header, overview.members.iter().map(row))));
+    }
+    for (title, needs_attention) in [(style("Needs attention").red(), true), (style("Notes").yellow(), false)]
+    {
+        let mut findings =
+            overview.findings.iter().filter(|it| it.needs_attention == needs_attention).peekable();
+        if findings.peek().is_some() {
+            lines.push(format!("\n{title}"));
+            lines.extend(findings.map(|it| plain(&format!("  {}: {}", it.subject, it.message))));
+        }
+    }
+    let failover = overview.last_failover.as_ref().map_or("none".to_owned(), |last| {
+        let duration = last.duration_ms.map(|millis| format!(", {millis} ms")).unwrap_or_default();
+        let lost = last
+            .lost_bytes
+            .filter(|lost| *lost > 0)
+            .map(|lost| format!(", {} of WAL lost", bytes(lost.unsigned_abs())));
+        let (at, from) = (moment::write(last.at.0), cell(last.from.as_ref()));
+        plain(&format!("{at}, {from} to {}{duration}{}: {}", last.to, lost.unwrap_or_default(), last.reason))
+    });
+    lines.push(format!("\nLast failover   {failover}"));
+    if overview.repositories.is_empty() {
+        let why = if overview.has_backup_spec {
+            "not reported yet"
+        } else {
+            "nothing, because there is no spec.backup"
+        };
+        lines.push(format!("Restorable      {why}"));
+    }
+    for repository in &overview.repositories {
+        let [from, until, last] =
+            [repository.restorable_from, repository.restorable_until, repository.last_backup]
+                .map(|time| time.map(moment::write));
+        let window = from.map_or("nothing".to_owned(), |from| format!("{from} to {}", cell(until)));
+        let last = last.map_or("no backup yet".to_owned(), |time| format!("last backup {time}"));
+        lines.push(plain(&format!("Restorable      {window} from {}; {last}", repository.name)));
+    }
+    lines.join("\n")
+}
+
+pub(super) fn of_several(all: &[Overview]) -> String {
+    let row = |it: &Overview| {
+        let ready = it.members.iter().filter(|member| member.ready).count();
+        let urgent = it.findings.iter().filter(|it| it.needs_attention).map(|it| plain(&it.subject));
+        [
+            it.namespace.clone(),
+            it.name.clone(),
+            phase(it),
+            it.leader.clone().unwrap_or_else(|| "-".to_owned()),
+            format!("{ready}/{}", it.members.len()),
+            urgent.collect::<Vec<_>>().join(", "),
+        ]
+    };
+    table(["NAMESPACE", "NAME", "PHASE", "LEADER", "READY", "ATTENTION"], all.iter().map(row))
+}
+
+fn phase(overview: &Overview) -> String {
+    let word = cell(overview.phase.map(|phase| format!("{phase:?}")));
+    match (overview.phase == Some(api::Phase::Healthy), overview.needs_attention()) {
+        (true, false) => style(word).green(),
+        (true, true) => style("Needs attention".to_owned()).red(),
+        (false, true) => style(word).red(),
+        (false, false) => style(word).yellow(),
+    }
+    .to_string()
+}
+
+fn row(member: &Member) -> [String; 7] {
+    let state = style(plain(&member.state));
+    let volume = member.volume_used_bytes.zip(member.volume_size_bytes);
+    [
+        plain(&member.name),
+        member.role.to_owned(),
+        if member.ready { state.green() } else { state.red() }.to_string(),
+        if member.role == "leader" { "-".to_owned() } else { cell(member.lag_bytes.map(bytes)) },
+        cell(member.node.as_ref()),
+        cell(member.version.as_ref()),
+        cell(volume.map(|(used, size)| format!("{}% of {}", used.saturating_mul(100) / size, bytes(size)))),
+    ]
+}

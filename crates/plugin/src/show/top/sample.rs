@@ -1,0 +1,108 @@
+//! Reads the activity on the leader, with psql in its pod.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use api::names;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::AttachParams;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use crate::access::target;
+use crate::connection::Cluster;
+use crate::rights::Right;
+
+const QUERY: &str = include_str!("activity.sql");
+/// The session is the superuser's, so nothing that a database's owner can set or create may affect it.
+const CONNINFO: &str = "user=postgres dbname=postgres application_name=kubectl-matriarch client_encoding=UTF8 \
+    options='-c search_path=pg_catalog,pg_temp -c statement_timeout=3s -c default_transaction_read_only=on'";
+const TIMEOUT: Duration = Duration::from_secs(6);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Sample {
+    #[serde(default)]
+    pub(super) leader: String,
+    /// The leader's clock.
+    #[serde(skip_serializing)]
+    seconds: f64,
+    #[serde(skip_serializing)]
+    commits: f64,
+    /// Unknown in the first sample of a leader, and after its statistics were reset.
+    pub(super) commits_per_second: Option<f64>,
+    pub(super) connections: u64,
+    pub(super) max_connections: u64,
+    pub(super) active: u64,
+    pub(super) waiting_for_locks: u64,
+    /// Of the connected standby that lags most.
+    pub(super) lag_bytes: Option<u64>,
+    /// The oldest open transactions.
+    pub(super) transactions: Vec<Transaction>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Transaction {
+    pub(super) pid: i32,
+    pub(super) role: Option<String>,
+    pub(super) database: Option<String>,
+    pub(super) state: Option<String>,
+    pub(super) seconds: i64,
+    pub(super) blocked_by: Vec<i32>,
+    pub(super) query: Option<String>,
+}
+
+impl Sample {
+    pub(super) async fn take(cluster: &Cluster, before: Option<&Self>) -> Result<Self> {
+        let leader = target::find(cluster, false, None).await?.pod;
+        let output = tokio::time::timeout(TIMEOUT, query(cluster, &leader)).await;
+        let output =
+            output.ok().with_context(|| format!("{leader} has not answered within {TIMEOUT:?}"))??;
+        let sample =
+            Self { leader, ..serde_json::from_str(&output).context("cannot read what psql has printed")? };
+        Ok(Self { commits_per_second: before.and_then(|before| sample.rate_since(before)), ..sample })
+    }
+
+    fn rate_since(&self, before: &Self) -> Option<f64> {
+        let is_comparable =
+            self.leader == before.leader && self.commits >= before.commits && self.seconds > before.seconds;
+        is_comparable.then(|| ((self.commits - before.commits) / (self.seconds - before.seconds)).round())
+    }
+}
+
+async fn query(cluster: &Cluster, pod: &str) -> Result<String> {
+    let command =
+        ["psql", "--no-psqlrc", "--tuples-only", "--no-align", "--dbname", CONNINFO, "--command", QUERY];
+    let parameters = AttachParams::default().container(names::CONTAINER);
+    let mut psql =
+        Right("get and create pods/exec").call(cluster.api::<Pod>().exec(pod, command, &parameters)).await?;
+    let (output, errors) = tokio::try_join!(read_all(psql.stdout()), read_all(psql.stderr()))?;
+    ensure!(!output.trim().is_empty(), "psql has failed on {pod}: {}", errors.trim());
+    Ok(output)
+}
+
+async fn read_all(stream: Option<impl AsyncRead + Unpin>) -> Result<String> {
+    let mut bytes = Vec::new();
+    stream.context("Kubernetes has not attached psql's output")?.read_to_end(&mut bytes).await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_of_another_leader_give_no_rate() {
+        let sample = |leader: &str, seconds, commits| Sample {
+            leader: leader.into(),
+            seconds,
+            commits,
+            ..Sample::default()
+        };
+        let before = sample("pg-0", 1.0, 100.0);
+        assert_eq!(sample("pg-0", 3.0, 300.0).rate_since(&before), Some(100.0));
+        assert_eq!(sample("pg-1", 3.0, 300.0).rate_since(&before), None);
+        assert_eq!(sample("pg-0", 3.0, 5.0).rate_since(&before), None);
+    }
+}

@@ -1,0 +1,76 @@
+//! Writes text and tables, and asks for confirmation. `console` leaves colours out unless it writes to a terminal.
+
+use std::io::{IsTerminal as _, Write as _};
+
+use anyhow::{Result, ensure};
+use serde::Serialize;
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write the output")]
+pub(crate) struct OutputError(#[source] pub(crate) std::io::Error);
+
+pub(crate) fn print(text: &str) -> Result<()> {
+    Ok(writeln!(std::io::stdout(), "{text}").map_err(OutputError)?)
+}
+
+pub(crate) fn print_json(value: &impl Serialize) -> Result<()> {
+    print(&serde_json::to_string_pretty(value)?)
+}
+
+/// Writes a line to standard error.
+pub(crate) fn note(text: &str) {
+    // If standard error is closed, there is no place to report that.
+    let _ = writeln!(std::io::stderr(), "{}", plain(text));
+}
+
+/// Escapes control characters, so that a statement or a message cannot forge a line or steer the terminal.
+pub(crate) fn plain(text: &str) -> String {
+    let mut plain = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if letter.is_control() { plain.extend(letter.escape_default()) } else { plain.push(letter) }
+    }
+    plain
+}
+
+/// Aligns the cells in columns, as kubectl does.
+pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let rows: Vec<[String; N]> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        rows.iter().map(|row| console::measure_text_width(&row[column])).max().unwrap_or_default()
+    });
+    let line = |row: &[String; N]| {
+        let pad = |(cell, width): (&String, usize)| {
+            console::pad_str(cell, width + 3, console::Alignment::Left, None).into_owned()
+        };
+        row.iter().zip(widths).map(pad).collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// The text of a cell. What is not known is a question mark.
+pub(crate) fn cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "?".to_owned(), |value| plain(&value.to_string()))
+}
+
+pub(crate) fn bytes(count: u64) -> String {
+    indicatif::BinaryBytes(count).to_string()
+}
+
+/// Makes the user type `word` before something is destroyed.
+pub(crate) fn confirm(warning: &str, word: &str) -> Result<()> {
+    ensure!(std::io::stdin().is_terminal(), "{warning} There is no terminal to ask on; pass --yes to go on");
+    note(warning);
+    write!(std::io::stderr(), "Type {word} to go on: ")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    ensure!(answer.trim() == word, "that is not {word}, so nothing was changed");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn text_cannot_steer_the_terminal() {
+        assert_eq!(super::plain("é\n\u{1b}[2J\u{9b}"), "é\\n\\u{1b}[2J\\u{9b}");
+    }
+}
