@@ -9,8 +9,22 @@ permissions:
 jobs:
   test:
     uses: ./.github/workflows/test.yaml
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup target add x86_64-apple-darwin aarch64-apple-darwin
+      - run: cargo build --locked --release --package kubectl-matriarch --target x86_64-apple-darwin --target aarch64-apple-darwin
+      - uses: actions/upload-artifact@v4
+        with:
+          name: macos-plugin
+          path: target/*-apple-darwin/release/kubectl-matriarch
+          if-no-files-found: error
   release:
-    needs: test
+    needs: [test, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
@@ -23,13 +37,18 @@ jobs:
         with:
           go-version-file: xtask/rig/go/cluster/go.mod
           cache: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: macos-plugin
+          path: target/macos
       - uses: docker/login-action@v3
         with:
           registry: ${{ vars.REGISTRY_HOST }}
           username: ${{ secrets.REGISTRY_USER }}
           password: ${{ secrets.REGISTRY_PASSWORD }}
-      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask release --registry "$REGISTRY" --tag "$GITHUB_REF_NAME" --github
+      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask release --registry "$REGISTRY" --tag "$GITHUB_REF_NAME" --github --macos-plugin target/macos --download-url "$DOWNLOADS"
         env:
+          DOWNLOADS: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
           REGISTRY: ${{ vars.REGISTRY_HOST }}/${{ vars.REGISTRY_PATH }}
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}

@@ -5,11 +5,15 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::deploy::{self, DeployTarget};
-use crate::{checkout, command, workspace};
+use crate::{checkout, command, packages, workspace};
 
 /// Builds the program, loads the images of this checkout into the running rig, and installs the charts.
 pub(crate) fn prepare() -> Result<Command> {
     let mut program = workspace::program("matriarch-e2e", "dev")?;
+    packages::provide("psql", "postgresql-client")?;
+    packages::provide("tmux", "tmux")?;
+    let plugin = workspace::program(crate::release::PLUGIN, "dev")?;
+    program.env("MATRIARCH_PLUGIN", plugin.get_program());
     command::run("build the images and load them", checkout::xtask(["images", "load"])?)?;
     load_image("s3")?;
     deploy::run(&DeployTarget::Rig, &deploy::ImageNames::default())?;

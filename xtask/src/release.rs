@@ -1,9 +1,11 @@
-//! Makes a release: the image for both architectures, the charts, `install.yaml`, bills of materials and
-//! checksums. Everything is built before anything is pushed, and an interrupted release can be repeated.
+//! Makes a release: the image for both architectures, the charts, `install.yaml`, the plugin, bills of
+//! materials and checksums. Everything is built before anything is pushed, and an interrupted release can be
+//! repeated.
 
 mod charts;
 mod freshness;
 mod image;
+mod plugin;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -17,6 +19,7 @@ use crate::images::{self, Architecture};
 use crate::{command, golang, packages};
 
 pub(crate) use charts::NAMESPACE;
+pub(crate) const PLUGIN: &str = "kubectl-matriarch";
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(clap::Args)]
@@ -40,6 +43,12 @@ pub(crate) struct Arguments {
     /// Also attach the files to a new GitHub release of the tag. Needs `gh`.
     #[arg(long, requires = "tag")]
     github: bool,
+    /// The URL below which the files of the release will be. The krew manifest names the plugin's archives there.
+    #[arg(long, value_name = "URL", requires = "registry")]
+    download_url: Option<String>,
+    /// A cargo target directory with release builds of the plugin for macOS, on both processors.
+    #[arg(long, value_name = "DIRECTORY", requires = "registry")]
+    macos_plugin: Option<PathBuf>,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
@@ -70,6 +79,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let charts = charts::package(&helm, &registry, out)?;
     files.extend([charts.crds.clone(), charts.operator.clone()]);
     files.push(charts::write_manifest(&helm, &charts.operator, &image.digest, out)?);
+    let plugins = plugin::programs(arguments.macos_plugin.as_deref())?;
+    files.extend(plugin::pack(&plugins, arguments.download_url.as_deref(), out)?);
     files.push(write_checksums(&files, out)?);
 
     // The charts name the image, so it must be there first.

@@ -38,7 +38,7 @@ const IMPURE: [&str; 9] = [
 ];
 /// Crates, with the dependencies that they must not have outside tests. `kube` is not forbidden for `api`,
 /// which needs its CRD derive macro.
-const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 8] = [
+const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 9] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),
     ("crates/kubernetes", &["postgres", "tokio-postgres"]),
@@ -47,6 +47,7 @@ const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 8] = [
     ("crates/wire", &["kube", "k8s-openapi", "kubernetes", "postgres", "agent", "operator"]),
     ("crates/proxy", &["kube", "k8s-openapi", "kubernetes", "api", "postgres", "agent", "operator"]),
     ("crates/operator", &["agent"]),
+    ("crates/plugin", &["agent", "operator", "postgres"]),
 ];
 
 /// Checks the project's rules for code and dependencies.

@@ -12,6 +12,7 @@ mod elector_log;
 mod faults;
 mod judge;
 mod object_history;
+mod plugin;
 mod runner;
 mod scenarios;
 mod snapshot;

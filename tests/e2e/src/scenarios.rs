@@ -24,6 +24,7 @@ mod objects;
 mod outdated;
 mod parameters;
 mod passwords;
+mod plugin;
 mod pools;
 mod proxy;
 mod quiet;
@@ -95,6 +96,14 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| requests::switchover(world)),
     scenario!(long "switchover-waits", "a switchover waits for a lagging standby, and can be withdrawn", rig: false,
         |world| requests::switchover_waits(world)),
+    scenario!("plugin", "status, explain, psql and switchover with the plugin, for the roles edit and view", rig: true,
+        |world| plugin::see_and_switch(world)),
+    scenario!(long "plugin-operations", "the plugin's top in a terminal, forward, logs, report, restart, reclone, stop and start", rig: true,
+        |world| plugin::operate(world)),
+    scenario!(long "plugin-shadow", "the plugin holds a shadow, and replays it up to a dropped table", rig: true,
+        |world| plugin::steer_shadow(world)),
+    scenario!(long "plugin-backups", "the plugin makes a backup, and restores the moment before a dropped table", rig: true,
+        |world| backup::use_plugin(world)),
     scenario!("proxy", "a session proxy comes and goes; its sessions outlive a switchover and a killed primary", rig: false,
         |world| proxy::comes_and_goes(world)),
     scenario!(long "sessions-pgbench", "pgbench in each query mode through the proxy: three switchovers, then all members replaced", rig: false,

@@ -59,7 +59,7 @@ fn programs_for(architecture: Architecture, profile: &str, more: &[&str]) -> Res
     // Always build all programs. Cargo derives the features of shared dependencies from the selected
     // packages, so it would recompile those dependencies whenever the selection changed.
     let programs = all_programs();
-    let directory = build(architecture, profile, &programs)?;
+    let directory = build_static(architecture, profile, &programs)?;
     for program in programs {
         let path = directory.join(program);
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
@@ -70,7 +70,7 @@ fn programs_for(architecture: Architecture, profile: &str, more: &[&str]) -> Res
         );
     }
     // Build `more` separately, so that the products do not get its test and benchmark features.
-    if more.is_empty() { Ok(directory) } else { build(architecture, profile, more) }
+    if more.is_empty() { Ok(directory) } else { build_static(architecture, profile, more) }
 }
 
 fn all_programs() -> Vec<&'static str> {
@@ -133,7 +133,7 @@ impl Product {
 }
 
 /// Compiles programs for [`Architecture::rust_target`] and returns the directory they are in.
-fn build(architecture: Architecture, profile: &str, programs: &[&str]) -> Result<PathBuf> {
+pub(crate) fn build_static(architecture: Architecture, profile: &str, programs: &[&str]) -> Result<PathBuf> {
     let mut build = checkout::cargo(["build", "--locked", "--profile", profile]);
     architecture.make_static(&mut build)?;
     for program in programs {

@@ -99,10 +99,9 @@ mod tests {
                 std::fs::read_to_string(checkout::root().join(".github/workflows").join(name)).unwrap();
             let commands: Vec<&str> =
                 text.lines().filter_map(|line| Some(line.split_once(" run: ")?.1)).collect();
-            assert!(
-                !commands.is_empty() && commands.iter().all(|it| it.contains("cargo xtask ")),
-                "{commands:?}"
-            );
+            // xtask compiles only on Linux.
+            let is_allowed = |it: &&str| it.contains("cargo xtask ") || it.contains("-apple-darwin");
+            assert!(!commands.is_empty() && commands.iter().all(is_allowed), "{commands:?}");
         }
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::LastDataLoss;
-use api::names::labels;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::ListParams;
@@ -20,6 +19,7 @@ use crate::client::{ClientOptions, ClientPod, list};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::{self, Fault};
 use crate::judge;
+use crate::plugin::PluginUser;
 use crate::scenarios::failover::{leader_change, wait_for_next_epoch};
 use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::wait;
@@ -65,10 +65,14 @@ pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
     ensure!(data_loss(&during).is_none(), "a loss is reported before there was one: {during}");
 
     let asked = during.epoch().context("there is no record")?;
-    let request = json!({"member": kept.name, "epoch": asked, "allowDataLoss": true}).to_string();
-    cluster.patch(world, &json!({"metadata": {"annotations": {labels::PROMOTE: request}}})).await?;
-    let (forced, took) =
-        wait::timed("the last member leads, and the loss is reported", PROMOTION_TIMEOUT, async || {
+    let user = PluginUser::new(world, &namespace, "edit").await?;
+    let lacking = format!("Bring back {}, or {},", before.leader_pod()?.name, given_up.name);
+    world.say(user.expect_words(3, "explain", &lacking).await?);
+    world.say(user.expect_words(3, "status", "no answer").await?);
+    let promote = format!("promote {} --allow-data-loss --yes", kept.name);
+    world.say(user.expect_words(0, &promote, "is the leader and accepts writes").await?);
+    let forced =
+        wait::until("the last member leads, and the loss is reported", PROMOTION_TIMEOUT, async || {
             let seen = cluster.snapshot(world).await?;
             Ok(match (seen.disagreement(), data_loss(&seen)) {
                 (None, Some(_)) if seen.leader() == Some(&kept.name) => Ok(seen),
@@ -76,7 +80,6 @@ pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
             })
         })
         .await?;
-    world.say(format!("{} leads {:.1} s after it was asked for", kept.name, took.as_secs_f64()));
     let reported = data_loss(&forced).context("no loss is reported")?;
     ensure!(
         reported.member == kept.name

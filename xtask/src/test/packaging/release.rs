@@ -13,7 +13,7 @@ use super::{empty_rig, kubectl, run_cluster};
 use crate::cache::Cache;
 use crate::deploy::{DeployTarget, RELEASE};
 use crate::images::Architecture;
-use crate::release::{NAMESPACE, VERSION};
+use crate::release::{NAMESPACE, PLUGIN, VERSION};
 use crate::{checkout, command, packages};
 
 pub(super) fn run(cache: &Cache) -> Result<()> {
@@ -47,6 +47,10 @@ pub(super) fn run(cache: &Cache) -> Result<()> {
     command::run("make a release", release()?)?;
     command::run("repeat it", release()?)?;
     command::output(command::command("sha256sum", ["--check", "--strict", "SHA256SUMS"]).current_dir(&out))?;
+    let plugin = format!("{PLUGIN}-{VERSION}-linux-{}.tar.gz", Architecture::HOST.name());
+    command::output(command::command("tar", ["-xzf", &plugin]).current_dir(&out))?;
+    let version = command::output(Command::new(out.join(PLUGIN)).arg("--version"))?;
+    ensure!(version.contains(VERSION), "the plugin's version is {version}");
     let image = format!("docker://{registry}/matriarch:{VERSION}");
     for name in Architecture::ALL.map(Architecture::name) {
         let inspect = ["--override-arch", name, "inspect", "--config", "--tls-verify=false", &image];
