@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent::reporting::http::{RequestOutcome, StatusHandle, Verb, serve};
+use agent::reporting::http::{RequestOutcome, StatisticsHandle, StatusHandle, Verb, serve};
 use ha::{
     Boot, Decision, Epoch, Incarnation, MemberId, MemberName, Postgres, Promise, Reason, RecordView, Route,
     Settings, View,
@@ -40,7 +40,9 @@ fn view() -> View {
 async fn start_server(status: StatusHandle) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let at = listener.local_addr().expect("an address");
-    tokio::spawn(serve(listener, status));
+    let nowhere = std::path::Path::new("/nonexistent");
+    let statistics = StatisticsHandle::spawn(postgres::Layout::new(nowhere).with_socket(nowhere, 5432));
+    tokio::spawn(serve(listener, status, statistics));
     at
 }
 
@@ -92,9 +94,11 @@ async fn readyz_status_and_metrics_show_what_was_published() {
         "matriarch_agent_api_requests_total{verb=\"Get\",kind=\"Lease\",outcome=\"Conflict\"} 1",
         "matriarch_agent_decisions_total{acted=\"false\"} 33",
         "matriarch_agent_is_leader 0",
+        "pg_up 0",
     ] {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
     }
+    assert!(!get("/metrics?only=agent").await.contains("pg_up"));
 }
 
 /// Any pod can open idle connections. They must not delay the kubelet, which waits only one second (K7).

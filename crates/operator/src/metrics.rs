@@ -1,7 +1,10 @@
-//! The metrics of the operator. To keep their cardinality low, labels never contain cluster names.
+//! The metrics of the operator. To keep their cardinality low, only the status of clusters has their names.
+
+mod clusters;
 
 use std::time::Duration;
 
+use kube::runtime::reflector::Store;
 use kubernetes::client::{ApiRequest, RequestObserver};
 use prometheus_client::metrics::{
     counter::Counter,
@@ -10,6 +13,9 @@ use prometheus_client::metrics::{
     histogram::Histogram,
 };
 use telemetry::metrics::MetricsRegistry;
+
+use self::clusters::ClusterGauge;
+use crate::watches::Root;
 
 /// Creates the histograms of durations, whose last bucket is the timeout of a reconciliation.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +35,8 @@ pub struct ReconcileMetrics {
     leading: Gauge,
     requests: Family<Vec<(&'static str, String)>, Counter>,
     refused: Gauge,
+    conditions: ClusterGauge,
+    phases: ClusterGauge,
     restore_drills: Family<Vec<(&'static str, &'static str)>, Counter>,
 }
 
@@ -47,9 +55,22 @@ impl ReconcileMetrics {
             restore_drills: all
                 .counter("restore_drills", "restore drills that have ended, by result: passed or failed"),
             refused: all.gauge("identity_refused", "1 while the API server refuses this replica's identity"),
+            conditions: all.gauge(
+                "cluster_condition",
+                "1 for each condition of a cluster, by namespace, postgres_cluster, type, status and reason",
+            ),
+            phases: all.gauge(
+                "cluster_phase",
+                "1 for the phase of a cluster, by namespace, postgres_cluster and phase",
+            ),
             leading: all.gauge("leading", "1 while this replica leads"),
         };
         (metrics, all)
+    }
+
+    pub fn export_clusters(&self, cache: &Store<Root>) {
+        self.conditions.add(cache.clone(), clusters::conditions);
+        self.phases.add(cache.clone(), clusters::phase);
     }
 
     pub fn count_reconciliation(&self) {

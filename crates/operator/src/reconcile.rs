@@ -137,7 +137,9 @@ impl Reconciler for ReconcileContext {
     type Error = Error;
 
     fn watch(self: &Arc<Self>, client: &Client, namespace: Option<&str>) -> Controller<Root> {
-        build_controller(client, namespace)
+        let controller = build_controller(client, namespace);
+        self.metrics.export_clusters(&controller.store());
+        controller
     }
 
     fn reconcile<'a>(&'a self, cluster: &'a Root) -> BoxFuture<'a, Result<Action, Error>> {

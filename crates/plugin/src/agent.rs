@@ -109,7 +109,7 @@ async fn ask(api: &Api<Pod>, pod: &str) -> Result<AgentReport> {
     let (mut sender, connection) = http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     let document = serde_json::from_slice(&get(&mut sender, "/status").await?)?;
-    let metrics = get(&mut sender, "/metrics").await?;
+    let metrics = get(&mut sender, &format!("/metrics?{}", ports::ONLY_AGENT_METRICS)).await?;
     Ok(AgentReport::new(document, String::from_utf8_lossy(&metrics).into_owned()))
 }
 

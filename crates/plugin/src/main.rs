@@ -30,7 +30,7 @@ use crate::outcome::Outcome;
 async fn main() -> ExitCode {
     let result = match completion::requested_words() {
         Some(words) => terminal::print(&completion::answer(&words)).map(|()| Outcome::Success),
-        None => run_command(Cli::parse()).await,
+        None => Box::pin(run_command(Cli::parse())).await,
     };
     result.unwrap_or_else(|error| outcome::report(&error)).into()
 }

@@ -55,6 +55,7 @@ pub mod session;
 pub mod settings;
 pub mod stall;
 pub mod standby_mode;
+pub mod statistics;
 pub mod steps;
 pub mod subtransactions;
 pub mod tablespaces;

@@ -85,6 +85,8 @@ pub struct Session {
 #[derive(Debug, Clone)]
 pub(crate) struct SessionOptions<'a> {
     pub(crate) database: &'a str,
+    /// The role whose rights the session has; `none` is the superuser.
+    pub(crate) role: &'static str,
     pub(crate) synchronous_commit: &'static str,
     /// `statement_timeout`; zero means none.
     pub(crate) statement_timeout: Duration,
@@ -97,6 +99,7 @@ impl Default for SessionOptions<'_> {
     fn default() -> Self {
         Self {
             database: SUPERUSER,
+            role: "none",
             synchronous_commit: "local",
             statement_timeout: Duration::from_secs(60),
             lock_timeout: Duration::ZERO,
@@ -158,12 +161,13 @@ impl Session {
                  -c default_transaction_read_only=off -c standard_conforming_strings=on -c lock_timeout={} \
                  -c row_security=off -c client_min_messages=error -c log_statement=none \
                  -c log_min_duration_statement=-1 -c log_min_error_statement=panic \
-                 -c pg_stat_statements.track=none -c role=none -c local_preload_libraries= \
+                 -c pg_stat_statements.track=none -c role={} -c local_preload_libraries= \
                  -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0 \
                  -c default_transaction_isolation=read\\ committed{}",
                 options.statement_timeout.as_millis(),
                 options.synchronous_commit,
                 options.lock_timeout.as_millis(),
+                options.role,
                 if options.disables_transaction_timeout { " -c transaction_timeout=0" } else { "" },
             ));
         let connected = tokio::time::timeout(timeout, config.connect(NoTls))

@@ -1,7 +1,7 @@
 //! Holds a process's metrics and renders them as text for `/metrics`.
 //!
 //! Metric names have the form `matriarch_<noun>_<unit>[_total]`. To keep the number of series small, each
-//! label has a fixed set of values, such as reasons or kinds. Object names are never label values.
+//! label has a fixed set of values, such as reasons or kinds. Only the names of clusters are label values, too.
 //!
 //! `cargo xtask crd` copies names and descriptions from the source into the manual, so both must be literals.
 

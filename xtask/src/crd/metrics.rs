@@ -9,12 +9,12 @@ use crate::checkout;
 
 /// Each component, the file in `crates` that registers its metrics, and who serves them.
 const COMPONENTS: [(&str, &str, &str); 4] = [
-    ("agent", "agent/src/reporting/http/metrics.rs", "Each [member](../operations.md#monitor-the-members)."),
     (
-        "operator",
-        "operator/src/metrics.rs",
-        "Each replica of the [operator](../operations.md#monitor-the-operator).",
+        "agent",
+        "agent/src/reporting/http/metrics.rs",
+        "Each member, which also exports [PostgreSQL's metrics](../monitoring.md#postgresqls-metrics).",
     ),
+    ("operator", "operator/src/metrics.rs", "Each replica of the [operator](../monitoring.md#the-operator)."),
     ("proxy", "proxy/src/metrics.rs", "Each [session proxy](../proxy.md#metrics)."),
     ("elector", "elector/src/sidecar/metrics.rs", "Each [elector](../elector.md)."),
 ];

@@ -34,7 +34,7 @@ async fn serve(config: AgentConfig, api_server: Origin) -> anyhow::Result<()> {
     let status = StatusHandle::default();
     let listener = listener::bind(config.http_listen)
         .with_context(|| format!("cannot listen on {}", config.http_listen))?;
-    tokio::spawn(http::serve(listener, status.clone()));
+    tokio::spawn(http::serve(listener, status.clone(), http::StatisticsHandle::spawn(config.layout())));
     let options = peers::ChannelOptions {
         listen: config.peer_listen,
         member: config.member(),

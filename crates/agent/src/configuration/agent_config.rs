@@ -106,6 +106,11 @@ impl AgentConfig {
         self.pool_role.is_some_and(api::PoolRole::is_passive)
     }
 
+    pub fn layout(&self) -> postgres::Layout {
+        postgres::Layout::new(&self.places.volume)
+            .with_socket(&self.places.socket, api::names::ports::POSTGRES)
+    }
+
     /// The field of the spec that sets the size of this member's volume, for messages.
     pub fn size_field(&self) -> String {
         match &self.pool {

@@ -12,7 +12,6 @@ use kubernetes::Calls;
 use kubernetes::client::{Clients, Origin};
 use kubernetes::record::RecordStore;
 use kubernetes::watch::Watch;
-use postgres::Layout;
 
 use super::Driver;
 use super::decision_log::DecisionLog;
@@ -112,8 +111,7 @@ async fn open_context(
     watches: &kube::Client,
 ) -> anyhow::Result<Context> {
     let config = Arc::new(config);
-    let layout =
-        Layout::new(&config.places.volume).with_socket(&config.places.socket, api::names::ports::POSTGRES);
+    let layout = config.layout();
     let promise = PromiseStore::open(&layout, &config.cluster_uid).await?;
     let lease = api::names::lease(&config.cluster);
     let record = RecordClient::new(RecordStore::new(calls.clone(), &config.namespace, &lease));

@@ -9,10 +9,12 @@ mod metrics;
 mod missing_stream;
 mod readiness;
 mod server;
+mod statistics;
 mod status;
 
 pub use findings::{DivergedWal, Findings};
 pub use metrics::{AgentMetrics, RequestOutcome, Verb};
 pub use readiness::{Readiness, readiness};
 pub use server::serve;
+pub use statistics::StatisticsHandle;
 pub use status::StatusHandle;

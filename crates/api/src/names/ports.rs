@@ -13,6 +13,8 @@ pub const LIVE_NAME: &str = "live";
 pub const HTTP: u16 = 8008;
 /// The name of [`HTTP`].
 pub const HTTP_NAME: &str = "http";
+/// The query string with which a member's `/metrics` leaves out PostgreSQL's statistics, and so never waits for them.
+pub const ONLY_AGENT_METRICS: &str = "only=agent";
 /// The channel between agents, with mutual TLS.
 pub const PEER: u16 = 8009;
 /// The name of [`PEER`].

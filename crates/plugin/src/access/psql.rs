@@ -23,7 +23,7 @@ pub(crate) async fn open(connection: &Connection, arguments: &cli::Psql) -> Resu
     let cluster = connection.cluster(&arguments.cluster).await?;
     match arguments.role.as_deref() {
         None | Some(SUPERUSER) => open_in_pod(&connection.flags, &cluster, arguments).await,
-        Some(role) => open_locally(cluster, role, arguments).await,
+        Some(role) => Box::pin(open_locally(cluster, role, arguments)).await,
     }
 }
 

@@ -118,9 +118,9 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
         }
         if text != shown {
             if bar.is_hidden() {
-                terminal::note(&text)
+                terminal::note(&text);
             } else {
-                bar.set_message(terminal::plain(&text))
+                bar.set_message(terminal::plain(&text));
             }
             shown = text;
         }

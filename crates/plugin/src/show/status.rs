@@ -66,7 +66,7 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
     match (arguments.output, all.as_slice()) {
         // As in kubectl, the form of the JSON depends on the command line alone.
         (Format::Json, [one]) if arguments.cluster.name.is_some() && !connection.flags.all_namespaces => {
-            terminal::print_json(one)?
+            terminal::print_json(one)?;
         }
         (Format::Json, _) => terminal::print_json(&serde_json::json!({"items": all}))?,
         (Format::Text, [one]) => terminal::print(&text::of_one(one))?,

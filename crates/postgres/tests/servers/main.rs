@@ -31,5 +31,6 @@ mod slots;
 mod slow;
 mod spool;
 mod standby_names;
+mod statistics;
 mod stock;
 mod tablespaces;

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use api::names::ports;
-use axum::extract::{ConnectInfo, State};
+use axum::extract::{ConnectInfo, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -15,21 +15,27 @@ use axum::{Json, Router};
 use tokio::net::TcpListener;
 
 use super::readiness::Readiness;
+use super::statistics::StatisticsHandle;
 use super::status::StatusHandle;
 
 /// Applies separately to idle and to busy connections. Enough for the kubelet, monitoring and users.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.
-pub async fn serve(listener: TcpListener, status: StatusHandle) -> Infallible {
-    listener::http::serve(listener, router(status), MAX_CONNECTIONS).await
+pub async fn serve(listener: TcpListener, status: StatusHandle, statistics: StatisticsHandle) -> Infallible {
+    listener::http::serve(listener, router(status, Some(statistics)), MAX_CONNECTIONS).await
 }
 
-fn router(status: StatusHandle) -> Router {
+fn router(status: StatusHandle, statistics: Option<StatisticsHandle>) -> Router {
     Router::new()
         .route("/readyz", get(readyz))
         .route("/status", get(document))
-        .route("/metrics", get(metrics))
+        .route(
+            "/metrics",
+            get(|State(status), RawQuery(query)| {
+                metrics(status, statistics.filter(|_| query.as_deref() != Some(ports::ONLY_AGENT_METRICS)))
+            }),
+        )
         .with_state(status)
 }
 
@@ -54,9 +60,17 @@ async fn document(
     (StatusCode::FORBIDDEN, why).into_response()
 }
 
-async fn metrics(State(status): State<StatusHandle>) -> impl IntoResponse {
+async fn metrics(status: StatusHandle, statistics: Option<StatisticsHandle>) -> Response {
+    let of_postgres = match statistics {
+        Some(statistics) => statistics.text().await,
+        None => "".into(),
+    };
     match status.metrics().text() {
-        Ok(text) => ([(header::CONTENT_TYPE, telemetry::metrics::CONTENT_TYPE)], text).into_response(),
+        // The agent's own metrics come last, because they end with the format's end marker.
+        Ok(own) => {
+            ([(header::CONTENT_TYPE, telemetry::metrics::CONTENT_TYPE)], format!("{of_postgres}{own}"))
+                .into_response()
+        }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
@@ -72,7 +86,7 @@ mod tests {
     async fn get_from(from: &str, path: &str) -> (StatusCode, String) {
         let from = ConnectInfo::<SocketAddr>(from.parse().unwrap());
         let request = Request::get(path).extension(from).body(Body::empty()).unwrap();
-        let answer = router(StatusHandle::default()).oneshot(request).await.unwrap();
+        let answer = router(StatusHandle::default(), None).oneshot(request).await.unwrap();
         let code = answer.status();
         let body = to_bytes(answer.into_body(), 1 << 20).await.unwrap();
         (code, String::from_utf8(body.to_vec()).unwrap())
