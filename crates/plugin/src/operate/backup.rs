@@ -16,6 +16,7 @@ use crate::terminal;
 pub(crate) async fn make(connection: &Connection, arguments: &cli::Backup) -> Result<Outcome> {
     let cluster = connection.cluster(&arguments.operation.cluster).await?;
     ensure_repository(&cluster.object, arguments.repository.as_deref())?;
+    super::ensure_operated(&cluster.object)?;
     let spec = PostgresBackupSpec {
         cluster: BackedUpCluster { name: cluster.name() },
         kind: match arguments.kind {

@@ -7,6 +7,7 @@ use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use super::ensure_operated;
 use super::follow::{Progress, follow};
 use crate::cli::{self, Waiting};
 use crate::connection::{Cluster, Connection, ensure_known};
@@ -20,6 +21,13 @@ pub(crate) async fn switch_over(connection: &Connection, arguments: &cli::Switch
     if let Some(to) = &arguments.to {
         ensure_known("member", to, &members::names(&cluster.object))?;
     }
+    let may_lead =
+        |name: &&String| !members::pool_role(&cluster.object, name).is_some_and(api::PoolRole::is_passive);
+    ensure!(
+        members::names(&cluster.object).iter().filter(may_lead).count() > 1,
+        "{} has no standby that could take over; raise spec.instances first",
+        cluster.name()
+    );
     let request = Switchover { epoch, to: arguments.to.clone() };
     run_request(&cluster, "the switchover", &request, arguments.operation.waiting, |it| new_leader(it, epoch))
         .await
@@ -36,6 +44,7 @@ pub(crate) async fn restart(connection: &Connection, arguments: &cli::Operation)
 pub(crate) async fn reclone(connection: &Connection, arguments: &cli::MemberOperation) -> Result<Outcome> {
     let member = &arguments.name;
     let cluster = connection.cluster_of_member(member).await?;
+    ensure_operated(&cluster.object)?;
     let name = names::data_claim(member);
     let claim =
         Right("get persistentvolumeclaims").call(cluster.api::<PersistentVolumeClaim>().get(&name)).await?;
@@ -67,7 +76,7 @@ pub(crate) async fn promote(connection: &Connection, arguments: &cli::MemberOper
 
 fn current_epoch(cluster: &PostgresCluster) -> Result<u64> {
     let name = cluster.name_any();
-    ensure!(cluster.spec.instances > 0, "{name} is stopped; start it with `kubectl matriarch start {name}`");
+    ensure_operated(cluster)?;
     let epoch = cluster.status.as_ref().and_then(|status| u64::try_from(status.epoch?).ok());
     epoch.with_context(|| format!("{name} has had no leader yet; `kubectl matriarch status {name}` says why"))
 }

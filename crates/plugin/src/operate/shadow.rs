@@ -28,6 +28,7 @@ pub(crate) async fn set_replay(connection: &Connection, arguments: &cli::Shadow)
     )?;
     let pool = pools.filter(|pool| pool.name == arguments.pool);
     let shadows: Vec<String> = pool.flat_map(|pool| members::of_pool(&cluster.object, pool)).collect();
+    super::ensure_not_paused(&cluster.object)?;
     let annotation = labels::replay_annotation(&arguments.pool);
     cluster.patch(json!({"metadata": {"annotations": {&annotation: value}}})).await?;
     ensure!(

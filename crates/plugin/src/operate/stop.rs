@@ -1,12 +1,13 @@
 //! `stop` and `start`, which set `spec.instances`.
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::conditions::{reasons, types};
 use api::names::labels::INSTANCES_BEFORE_STOP;
 use api::{Phase, PostgresCluster};
 use kube::ResourceExt as _;
 use serde_json::json;
 
+use super::ensure_not_paused;
 use super::follow::{Progress, follow};
 use crate::connection::Connection;
 use crate::outcome::Outcome;
@@ -14,6 +15,7 @@ use crate::{cli, members};
 
 pub(crate) async fn stop(connection: &Connection, arguments: &cli::Operation) -> Result<Outcome> {
     let cluster = connection.cluster(&arguments.cluster).await?;
+    ensure_not_paused(&cluster.object)?;
     let instances = cluster.object.spec.instances;
     if instances > 0 {
         let annotations = json!({INSTANCES_BEFORE_STOP: instances.to_string()});
@@ -34,6 +36,7 @@ pub(crate) async fn stop(connection: &Connection, arguments: &cli::Operation) ->
 
 pub(crate) async fn start(connection: &Connection, arguments: &cli::Start) -> Result<Outcome> {
     let cluster = connection.cluster(&arguments.operation.cluster).await?;
+    ensure_not_paused(&cluster.object)?;
     let (name, running) = (cluster.name(), cluster.object.spec.instances);
     let instances = arguments.instances.or_else(|| usual_instances(&cluster.object));
     let instances =
@@ -57,9 +60,7 @@ pub(crate) async fn start(connection: &Connection, arguments: &cli::Start) -> Re
                 Progress::of_condition(&now, types::PROGRESSING)
             }
             None => match members::condition(&now, types::DEGRADED).filter(|it| it.status == "True") {
-                Some(it) if it.reason == api::conditions::reasons::MEMBERS_MISSING => {
-                    Progress::Running(it.message.clone())
-                }
+                Some(it) if it.reason == reasons::MEMBERS_MISSING => Progress::Running(it.message.clone()),
                 Some(it) => Progress::Doubtful(format!("{name} accepts writes, but {}", it.message)),
                 None => Progress::Done(format!("{name} accepts writes, and all members are ready")),
             },
@@ -81,5 +82,8 @@ fn obstacle(cluster: &PostgresCluster, wanted: i32) -> Option<Progress> {
             "somebody, such as a GitOps tool, has set spec.instances to {instances}"
         )));
     }
-    Progress::of_obstacle(cluster)
+    let needs_correction = [reasons::CANNOT_INITIALISE, reasons::RESTORE_SKIPPED];
+    let stuck = members::condition(cluster, types::READY)
+        .filter(|it| wanted > 0 && needs_correction.contains(&it.reason.as_str()));
+    Progress::of_obstacle(cluster).or_else(|| stuck.map(|it| Progress::Failed(it.message.clone())))
 }

@@ -199,6 +199,12 @@ pub(crate) async fn steer_shadow(world: &E2eWorld) -> Result<()> {
         Ok(Ok(user.expect_words(0, "status", "shadow").await?))
     })
     .await?;
+    user.expect_words(1, "switchover", "has no standby that could take over").await?;
+    cluster.patch(world, &json!({"spec": {"paused": true}})).await?;
+    for command in ["restart", "stop", "shadow late hold"] {
+        user.expect_words(1, command, "is paused, so nothing was changed").await?;
+    }
+    cluster.patch(world, &json!({"spec": {"paused": false}})).await?;
     let early = leader_time(world, &cluster).await?;
     sql(world, &cluster, "CREATE TABLE kept AS SELECT 42").await?;
     let moment = sql(world, &cluster, "SELECT clock_timestamp()").await?;

@@ -114,7 +114,11 @@ pub(super) fn redact_line(mut line: Line) -> Line {
         line.fields.get("target").and_then(Value::as_str).filter(|_| !line.fields.contains_key("logger"));
     let is_constant = target.is_some_and(|target| target == "agent" || target.starts_with("agent::"));
     for (key, value) in &mut line.fields {
-        if key != "message" {
+        if key == "because" && is_constant {
+            // The agent logs the reasons of a decision as JSON within a string.
+            *value = value.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+            redact(value);
+        } else if key != "message" {
             redact_under(key, value);
         } else if !is_constant {
             *value = json!(REMOVED);
@@ -149,6 +153,7 @@ mod tests {
             (r#"{"logger":"postgres","sqlstate":"23505","message":"SECRET"}"#, "23505"),
             (r#"{"target":"agent::acts","message":"cannot start","error":"SECRET"}"#, "cannot start"),
             (r#"{"target":"tokio_postgres::connection","level":"INFO","message":"SECRET"}"#, "INFO"),
+            (r#"{"target":"agent::x","because":"[{\"reason\":\"leading\",\"why\":\"SECRET\"}]"}"#, "leading"),
             ("SECRET", "pg-0"),
         ] {
             let text =
