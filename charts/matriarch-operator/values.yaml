@@ -101,6 +101,23 @@ podMonitor:
   # Needs the CRDs of the Prometheus operator.
   enabled: false
   labels: {}
+  # Also scrape the members and the session proxies, which the alerts and the dashboard need.
+  clusters: true
+
+prometheusRule:
+  # The alerts of docs/alerts.md. Needs podMonitor.enabled.
+  enabled: false
+  labels: {}
+  # Names of alerts to leave out.
+  without: []
+  # Where a browser finds the files of this project, ending with a slash. The alerts link to the manual below it.
+  sourceUrl: ""
+
+dashboard:
+  # A ConfigMap with a dashboard for Grafana. Needs podMonitor.enabled.
+  enabled: false
+  # The labels that Grafana's side-car looks for. If empty, grafana_dashboard: "1".
+  labels: {}
 
 podAnnotations: {}
 podLabels: {}

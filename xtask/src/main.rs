@@ -16,6 +16,7 @@ mod fuzz;
 mod golang;
 mod images;
 mod packages;
+mod prometheus;
 mod release;
 mod rig;
 mod rights;

@@ -14,6 +14,8 @@ rbac: {create: false}
 admissionPolicy: {enabled: false}
 podTemplate: {allowHostAccess: true}
 podMonitor: {enabled: true, labels: {release: prometheus}}
+prometheusRule: {enabled: true, without: [MatriarchDegraded], sourceUrl: "https://code.example/matriarch/"}
+dashboard: {enabled: true}
 podSecurityContext: {runAsNonRoot: true}
 affinity:
   nodeAffinity:

@@ -17,6 +17,7 @@ mod forced;
 mod full;
 mod input;
 mod lifecycle;
+mod metrics;
 mod migration;
 mod modes;
 mod namespaces;
@@ -104,6 +105,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| plugin::steer_shadow(world)),
     scenario!(long "plugin-backups", "the plugin makes a backup, and restores the moment before a dropped table", rig: true,
         |world| backup::use_plugin(world)),
+    scenario!(long "monitoring-alerts", "Prometheus fires the chart's alerts for real faults only, and has data for each panel", rig: true,
+        |world| backup::fire_alerts(world)),
+    scenario!(long "monitoring-metrics", "the members' metrics beside postgres_exporter's, and their cost with 100 databases", rig: true,
+        |world| metrics::compare(world)),
     scenario!("proxy", "a session proxy comes and goes; its sessions outlive a switchover and a killed primary", rig: false,
         |world| proxy::comes_and_goes(world)),
     scenario!(long "sessions-pgbench", "pgbench in each query mode through the proxy: three switchovers, then all members replaced", rig: false,

@@ -47,6 +47,33 @@ const DEFAULTS: [(&str, &str, &[&str]); 8] = [
 /// The strings that a `ValidatingAdmissionPolicyBinding` must contain for its policy to have an effect.
 const BINDING_PIECES: &[&str] = &["policyName: ", "validationActions:", "Deny"];
 
+/// Checks what `custom-values.yaml` asks for, and that each alert has a test.
+pub(super) fn missing_monitoring(rendered: &str) -> Vec<String> {
+    let wanted = [
+        "-members",
+        "-proxies",
+        "https://code.example/matriarch/docs/",
+        "grafana_dashboard",
+        "matriarch-cluster",
+    ];
+    let monitoring =
+        objects(rendered).filter(|(kind, _)| ["PodMonitor", "PrometheusRule", "ConfigMap"].contains(kind));
+    let text: String = monitoring.map(|(_, text)| text).collect();
+    let mut wrong: Vec<String> =
+        wanted.iter().filter(|it| !text.contains(*it)).map(|it| format!("no {it}")).collect();
+    let tests = include_str!("../../../tests/alerts/tests.yaml");
+    let rules = include_str!("../../../charts/matriarch-operator/files/alerts.yaml");
+    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        if text.contains(alert) == (alert == "MatriarchDegraded") {
+            wrong.push(format!("prometheusRule.without is not obeyed for {alert}"));
+        }
+        if !tests.contains(&format!("alertname=\"{alert}\"")) {
+            wrong.push(format!("{alert} has no test"));
+        }
+    }
+    wrong
+}
+
 pub(super) fn missing_parts(rendered: &str) -> Vec<String> {
     let mut lacking = Vec::new();
     for (kind, name, pieces) in DEFAULTS {

@@ -271,6 +271,9 @@ pub(super) fn chart() -> Result<Counts> {
                         "as it is" if chart == "matriarch-operator" => super::chart::missing_parts(&text),
                         "namespaced-values.yaml" => super::chart::cluster_wide_rights(&text),
                         "openshift-values.yaml" => super::chart::unfit_for_openshift(&text),
+                        "custom-values.yaml" if chart == "matriarch-operator" => {
+                            super::chart::missing_monitoring(&text)
+                        }
                         "digest-values.yaml" => super::chart::images_without_digest(&text),
                         _ => Vec::new(),
                     };
@@ -284,6 +287,9 @@ pub(super) fn chart() -> Result<Counts> {
             };
         }
     }
+    let mut promtool = command::command(crate::prometheus::programs()?.join("promtool"), ["test", "rules"]);
+    promtool.arg(checkout::root().join("tests/alerts/tests.yaml"));
+    counts += check("the tests of the alerts", promtool);
     counts += check("the rights in docs/security.md", checkout::xtask(["rights", "--check"])?);
     for (value, why) in super::chart::REFUSED {
         let mut template = DeployTarget::Rig.helm(["template", "test", "--set", value])?;
@@ -305,6 +311,9 @@ pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result
     let mut tests = end_to_end::prepare()?;
     if is_any_chosen(&["upgrade"], names, all) {
         tests.env("MATRIARCH_EARLIER_TREE", images::earlier::load(from)?);
+    }
+    if is_any_chosen(&["monitoring-alerts", "monitoring-metrics"], names, all) {
+        tests.env("MATRIARCH_PROMETHEUS", crate::prometheus::programs()?);
     }
     for (image, scenarios) in RARE_IMAGES {
         if is_any_chosen(scenarios, names, all) {

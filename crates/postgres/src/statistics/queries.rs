@@ -25,7 +25,7 @@ pub(super) const COMMON: [Query; 9] = [
     gauges(
         "pg",
         "SELECT current_setting('max_connections')::float8 AS settings_max_connections,
-                floor(extract(epoch FROM pg_postmaster_start_time()))::float8 AS postmaster_start_time_seconds,
+                extract(epoch FROM pg_postmaster_start_time())::float8 AS postmaster_start_time_seconds,
                 pg_is_in_recovery()::int::float8 AS replication_is_replica,
                 CASE WHEN NOT pg_is_in_recovery() THEN 0
                      WHEN NOT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') THEN NULL

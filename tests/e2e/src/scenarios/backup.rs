@@ -1,5 +1,6 @@
 //! The scenario `backup-failover`, and the steps that all backup scenarios share.
 
+mod alerts;
 mod broken_archive;
 mod clones;
 mod continuity;
@@ -39,6 +40,7 @@ use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, merge};
 use crate::steps::{expect_condition, leader_time, sql};
 use crate::wait;
 use crate::world::E2eWorld;
+pub(crate) use alerts::fire_alerts;
 pub(crate) use broken_archive::restore_after_archive_broke;
 pub(crate) use clones::spare_leader;
 pub(crate) use continuity::continue_archive;

@@ -55,7 +55,13 @@ async fn check_pages(world: &E2eWorld, namespace: &str, pod: &str) -> Result<()>
     let page =
         |page: &str| format!("/api/v1/namespaces/{namespace}/pods/{pod}:{}/proxy/{page}", names::ports::HTTP);
     let metrics = world.get(&page("metrics")).await?;
-    for name in ["matriarch_agent_epoch", "matriarch_agent_is_leader", "matriarch_agent_streaming"] {
+    for name in [
+        "matriarch_agent_epoch",
+        "matriarch_agent_is_leader",
+        "matriarch_agent_streaming",
+        "pg_up 1",
+        "pg_stat_database_xact_commit",
+    ] {
         ensure!(metrics.lines().any(|line| line.starts_with(name)), "{pod} /metrics has no {name}");
     }
     let starts = metrics.lines().find_map(|line| line.strip_prefix("matriarch_agent_postgres_starts_total "));

@@ -1,0 +1,120 @@
+# The rules of the chart's PrometheusRule. Prometheus can also load this file as it is.
+groups:
+  - name: matriarch
+    rules:
+      - alert: MatriarchNoLeader
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status="False", reason=~"NoMaster|RoutePending|RecordLost|CannotInitialise"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} accepts no writes"
+          runbook_url: docs/alerts.md#matriarchnoleader
+      - alert: MatriarchNoQuorum
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="QuorumAvailable", status="False", reason="NoQuorum"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} has too few standbys, so commits wait or have no second copy"
+          runbook_url: docs/alerts.md#matriarchnoquorum
+      - alert: MatriarchDegraded
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Degraded", status="True"})
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} has a member that is missing or reports a problem"
+          runbook_url: docs/alerts.md#matriarchdegraded
+      - alert: MatriarchSpecNotApplied
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="SpecValid", status="False"})
+          or max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="RollOutHalted", status="True"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} does not run as its spec says"
+          runbook_url: docs/alerts.md#matriarchspecnotapplied
+      - alert: MatriarchReplicationLag
+        expr: >-
+          max by (namespace, postgres_cluster, pod) (matriarch_agent_lag_bytes) > 128 * 2^20
+          unless on (namespace, pod) matriarch_agent_replay_delay_seconds
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} has over 128 MiB of WAL to replay, or as the leader to send"
+          runbook_url: docs/alerts.md#matriarchreplicationlag
+      - alert: MatriarchVolumeFilling
+        expr: >-
+          min by (namespace, postgres_cluster, pod) (matriarch_agent_volume_free_bytes / (matriarch_agent_volume_size_bytes > 0)) < 0.15
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The volume of {{ $labels.namespace }}/{{ $labels.pod }} is over 85 % full"
+          runbook_url: docs/alerts.md#matriarchvolumefilling
+      - alert: MatriarchConnectionsNearLimit
+        expr: >-
+          sum by (namespace, postgres_cluster, pod) (pg_stat_database_numbackends{postgres_cluster!=""})
+          / max by (namespace, postgres_cluster, pod) (pg_settings_max_connections) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} uses over 90 % of max_connections"
+          runbook_url: docs/alerts.md#matriarchconnectionsnearlimit
+      - alert: MatriarchTransactionIdAge
+        expr: >-
+          max by (namespace, postgres_cluster) ({__name__=~"pg_database_wraparound_age_dat(frozenxid|minmxid)_seconds", postgres_cluster!=""}) > 1e9
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} has used half of the transaction ids that it may use before writes stop"
+          runbook_url: docs/alerts.md#matriarchtransactionidage
+      - alert: MatriarchBackupFailing
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="BackupHealthy", status="False", reason!~"FirstBackup|Stopped"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups or the WAL archive of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} fail"
+          runbook_url: docs/alerts.md#matriarchbackupfailing
+      - alert: MatriarchArchiveIncomplete
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_agent_archive_lag_seconds) > 900
+          or max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="ArchiveGap", status="True"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The latest writes of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} could not be restored"
+          runbook_url: docs/alerts.md#matriarcharchiveincomplete
+      - alert: MatriarchRestoreDrillFailed
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="RestoreDrillPassed", status="False", reason="RestoreDrillFailed"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last restore drill of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} has failed"
+          runbook_url: docs/alerts.md#matriarchrestoredrillfailed
+      - alert: MatriarchCertificatesInvalid
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="CertificatesValid", status="False"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} is missing, expired or unusable"
+          runbook_url: docs/alerts.md#matriarchcertificatesinvalid
+      - alert: MatriarchProxyNotReady
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="ProxyReady", status="False", reason!~"Draining|Stopped"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} has fewer session proxies than its spec asks for"
+          runbook_url: docs/alerts.md#matriarchproxynotready
+      - alert: MatriarchOperatorDown
+        expr: >-
+          absent(matriarch_operator_leading == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No operator leads, so most other alerts of Matriarch cannot fire"
+          runbook_url: docs/alerts.md#matriarchoperatordown

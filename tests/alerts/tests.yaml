@@ -1,0 +1,194 @@
+# Tests of the chart's alerts, for `promtool test rules`. Each alert is silent just before its wait is over, and then fires alone.
+rule_files: [../../charts/matriarch-operator/files/alerts.yaml]
+evaluation_interval: 30s
+tests:
+  - name: what needs no person fires nothing
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Ready",status="False",reason="Stopped"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Ready",status="False",reason="Initialising"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Degraded",status="False",reason="AllHealthy"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="BackupHealthy",status="False",reason="FirstBackup"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="ProxyReady",status="False",reason="Draining"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="CertificatesValid",status="True",reason="Rotating"}', values: 1x60}
+      - {series: 'matriarch_agent_lag_bytes{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 900000000x60}
+      - {series: 'matriarch_agent_replay_delay_seconds{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 3600x60}
+      - {series: 'matriarch_agent_volume_free_bytes{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 0x60}
+      - {series: 'matriarch_agent_volume_size_bytes{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 0x60}
+      - {series: 'pg_database_wraparound_age_datfrozenxid_seconds{job="another-exporter"}', values: 1200000000x60}
+    promql_expr_test:
+      - expr: &firing count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples: []
+  - name: MatriarchNoLeader
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Ready",status="False",reason="NoMaster"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MatriarchNoLeader"}', value: 1}]
+  - name: MatriarchNoQuorum
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="QuorumAvailable",status="False",reason="NoQuorum"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchNoQuorum"}', value: 1}]
+  - name: MatriarchDegraded
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Degraded",status="True",reason="MembersMissing"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1770s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="MatriarchDegraded"}', value: 1}]
+  - name: MatriarchSpecNotApplied
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="RollOutHalted",status="True",reason="FirstMemberUnhealthy"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 570s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MatriarchSpecNotApplied"}', value: 1}]
+  - name: MatriarchReplicationLag
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_agent_lag_bytes{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 200000000x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 570s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MatriarchReplicationLag"}', value: 1}]
+  - name: MatriarchVolumeFilling
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_agent_volume_free_bytes{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 10x60}
+      - {series: 'matriarch_agent_volume_size_bytes{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 100x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchVolumeFilling"}', value: 1}]
+  - name: MatriarchConnectionsNearLimit
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'pg_stat_database_numbackends{namespace="a",postgres_cluster="pg",pod="pg-0",datname="a"}', values: 50x60}
+      - {series: 'pg_stat_database_numbackends{namespace="a",postgres_cluster="pg",pod="pg-0",datname="b"}', values: 45x60}
+      - {series: 'pg_settings_max_connections{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 100x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchConnectionsNearLimit"}', value: 1}]
+  - name: MatriarchTransactionIdAge
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'pg_database_wraparound_age_datfrozenxid_seconds{namespace="a",postgres_cluster="pg",pod="pg-0",datname="a"}', values: 1200000000x60}
+      - {series: 'pg_database_wraparound_age_datminmxid_seconds{namespace="a",postgres_cluster="pg",pod="pg-0",datname="a"}', values: 5x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 870s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="MatriarchTransactionIdAge"}', value: 1}]
+  - name: MatriarchBackupFailing
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="BackupHealthy",status="False",reason="BackupFails"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 870s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="MatriarchBackupFailing"}', value: 1}]
+  - name: MatriarchArchiveIncomplete
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_agent_archive_lag_seconds{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 1000x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchArchiveIncomplete"}', value: 1}]
+  - name: MatriarchRestoreDrillFailed
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="RestoreDrillPassed",status="False",reason="RestoreDrillFailed"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchRestoreDrillFailed"}', value: 1}]
+  - name: MatriarchCertificatesInvalid
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="CertificatesValid",status="False",reason="CertificateRefused"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchCertificatesInvalid"}', value: 1}]
+  - name: MatriarchProxyNotReady
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="ProxyReady",status="False",reason="ProxiesMissing"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 570s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MatriarchProxyNotReady"}', value: 1}]
+  - name: MatriarchOperatorDown
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 0x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchOperatorDown"}', value: 1}]
