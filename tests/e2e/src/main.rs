@@ -13,7 +13,6 @@ mod faults;
 mod judge;
 mod object_history;
 mod plugin;
-mod prometheus;
 mod runner;
 mod scenarios;
 mod snapshot;

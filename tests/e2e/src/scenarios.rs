@@ -27,6 +27,7 @@ mod parameters;
 mod passwords;
 mod plugin;
 mod pools;
+mod prometheus;
 mod proxy;
 mod quiet;
 mod record;

@@ -12,9 +12,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::faults::exec;
 use crate::plugin::PluginUser;
+use crate::scenarios::prometheus;
 use crate::steps::sql;
+use crate::wait;
 use crate::world::E2eWorld;
-use crate::{prometheus, wait};
 
 const SCRAPES: usize = 11;
 

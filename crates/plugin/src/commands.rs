@@ -1,0 +1,32 @@
+//! Leads from each command to the function that carries it out.
+
+use anyhow::Result;
+
+use crate::cli::{Cli, Command};
+use crate::connection::Connection;
+use crate::operate::{backup, requests, restore, shadow, stop};
+use crate::outcome::Outcome;
+use crate::{access, show};
+
+pub(crate) async fn run_command(cli: Cli) -> Result<Outcome> {
+    let connection = &Connection::open(cli.connection).await?;
+    match cli.command {
+        Command::Status(arguments) => show::status::print(connection, &arguments).await,
+        Command::Explain(arguments) => show::explain::print(connection, &arguments).await,
+        Command::Psql(arguments) => access::psql::open(connection, &arguments).await,
+        Command::Forward(arguments) => access::forward::listen(connection, &arguments).await,
+        Command::Switchover(arguments) => requests::switch_over(connection, &arguments).await,
+        Command::Restart(arguments) => requests::restart(connection, &arguments).await,
+        Command::Stop(arguments) => stop::stop(connection, &arguments).await,
+        Command::Start(arguments) => stop::start(connection, &arguments).await,
+        Command::Reclone(arguments) => requests::reclone(connection, &arguments).await,
+        Command::Promote(arguments) => requests::promote(connection, &arguments.member).await,
+        Command::Backup(arguments) => backup::make(connection, &arguments).await,
+        Command::Backups(arguments) => show::backups::print(connection, &arguments).await,
+        Command::Restore(arguments) => restore::create_copy(connection, &arguments).await,
+        Command::Shadow(arguments) => shadow::set_replay(connection, &arguments).await,
+        Command::Logs(arguments) => show::logs::print(connection, &arguments).await,
+        Command::Top(arguments) => show::top::show(connection, &arguments).await,
+        Command::Report(arguments) => show::report::write(connection, &arguments).await,
+    }
+}
