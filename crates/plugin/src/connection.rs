@@ -84,6 +84,14 @@ impl Connection {
         );
         if let Some(name) = &wanted.name {
             let names: Vec<String> = found.iter().map(PostgresCluster::name_any).collect();
+            if !names.contains(name)
+                && let Some(cluster) = found.iter().find(|it| members::names(it).contains(name))
+            {
+                bail!(
+                    "{name} is a member; name its cluster, {}, and see --help for options that take a member",
+                    cluster.name_any()
+                );
+            }
             ensure_known("PostgresCluster", name, &names)?;
             found.retain(|cluster| cluster.name_any() == *name);
         } else {
@@ -102,6 +110,7 @@ impl Connection {
     pub(crate) async fn cluster_of_member(&self, member: &str) -> Result<Cluster> {
         let mut clusters = self.clusters(&ClusterName { name: None }).await?;
         let all: Vec<String> = clusters.iter().flat_map(|cluster| members::names(&cluster.object)).collect();
+        ensure!(!all.is_empty(), "there is no member {member}, because every cluster here is stopped");
         ensure_known("member", member, &all)?;
         clusters.retain(|cluster| members::names(&cluster.object).iter().any(|name| name == member));
         only(clusters)
@@ -125,6 +134,10 @@ pub(crate) fn ensure_known(kind: &str, name: &str, known: &[String]) -> Result<(
     );
     Ok(())
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0} was deleted")]
+pub(crate) struct Deleted(String);
 
 /// A PostgresCluster as it was last read, and the way to its namespace.
 #[derive(Clone)]
@@ -163,9 +176,7 @@ impl Cluster {
     pub(crate) async fn reread(&self) -> Result<PostgresCluster> {
         let found =
             Right("get postgresclusters").call(self.api::<PostgresCluster>().get_opt(&self.name())).await?;
-        found
-            .filter(|it| it.uid() == self.object.uid())
-            .with_context(|| format!("{} was deleted", self.name()))
+        found.filter(|it| it.uid() == self.object.uid()).ok_or_else(|| Deleted(self.name()).into())
     }
 
     /// Applies a merge patch to this very object, and returns the result.

@@ -59,6 +59,25 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
         && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
 }
 
+/// Why the pod does not run yet, in the words of the scheduler or the kubelet. `None` once it has run.
+pub(crate) fn why_pending(pod: &Pod) -> Option<String> {
+    let status = pod.status.as_ref().filter(|it| it.phase.as_deref() == Some("Pending"))?;
+    let scheduling =
+        status.conditions.iter().flatten().find(|it| it.type_ == "PodScheduled" && it.status == "False");
+    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    let waiting = containers.find_map(|it| it.state.as_ref()?.waiting.as_ref()?.message.clone());
+    let name = pod.name_any();
+    let why = scheduling
+        .and_then(|it| it.message.clone())
+        .or(waiting)
+        .map(|it| format!(": {}", it.trim_end_matches('.')));
+    Some(format!(
+        "its pod is pending{}; `kubectl describe pod/{name} pvc/{}` says more",
+        why.unwrap_or_default(),
+        names::data_claim(&name)
+    ))
+}
+
 pub(crate) fn has_role(pod: &Pod, role: &str) -> bool {
     pod.labels().get(labels::ROLE).is_some_and(|it| it == role)
 }

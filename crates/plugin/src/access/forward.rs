@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::target::{self, Target};
-use crate::connection::{Cluster, Connection};
+use crate::connection::{Cluster, Connection, Deleted};
 use crate::outcome::Outcome;
 use crate::rights::CallError;
 use crate::{agent, cli, terminal};
@@ -79,6 +79,7 @@ async fn follow_target(
         let current = sender.borrow().clone();
         let (next, news) = match target::find(cluster, read, current.as_ref()).await {
             Ok(next) => (Some(next.clone()), format!("new connections lead to {}", next.pod)),
+            Err(error) if error.is::<Deleted>() => return error,
             Err(error) => match error.downcast_ref::<CallError>() {
                 Some(call) if call.is_definite() => return error,
                 // The API server's silence says nothing about the member, so its sessions go on.

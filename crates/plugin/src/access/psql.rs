@@ -18,42 +18,81 @@ use crate::outcome::Outcome;
 use crate::rights::Right;
 
 const SUPERUSER: &str = "postgres";
+const END_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
 pub(crate) async fn open(connection: &Connection, arguments: &cli::Psql) -> Result<Outcome> {
     let cluster = connection.cluster(&arguments.cluster).await?;
     match arguments.role.as_deref() {
-        None | Some(SUPERUSER) => open_in_pod(&connection.flags, &cluster, arguments).await,
+        None | Some(SUPERUSER) => Box::pin(open_in_pod(&connection.flags, &cluster, arguments)).await,
         Some(role) => Box::pin(open_locally(cluster, role, arguments)).await,
     }
 }
 
-/// Replaces this process by `kubectl exec`, which handles the terminal, its size and signals.
+/// Ends the other sessions that have this one's `application_name`.
+const END_SCRIPT: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
+    WHERE application_name = pg_catalog.current_setting('application_name') AND pid <> pg_catalog.pg_backend_pid()";
+
 async fn open_in_pod(flags: &ConnectionFlags, cluster: &Cluster, arguments: &cli::Psql) -> Result<Outcome> {
     let target = target::find(cluster, arguments.read, None).await?;
-    let mut kubectl = std::process::Command::new("kubectl");
-    if let Some(file) = &flags.kubeconfig {
-        kubectl.arg("--kubeconfig").arg(file);
-    }
-    if let Some(context) = &flags.context {
-        kubectl.args(["--context", context]);
-    }
-    kubectl.args([
-        "exec",
-        "--namespace",
-        &cluster.namespace(),
-        &target.pod,
-        "--container",
-        names::CONTAINER,
-        "--stdin",
-    ]);
+    let application = format!("kubectl-matriarch-{:x}", jiff::Timestamp::now().as_nanosecond());
+    let psql_with = |exec_flags: &[&str]| {
+        let mut kubectl = tokio::process::Command::new("kubectl");
+        if let Some(file) = &flags.kubeconfig {
+            kubectl.arg("--kubeconfig").arg(file);
+        }
+        if let Some(context) = &flags.context {
+            kubectl.args(["--context", context]);
+        }
+        kubectl.args([
+            "exec",
+            "--namespace",
+            &cluster.namespace(),
+            &target.pod,
+            "--container",
+            names::CONTAINER,
+        ]);
+        // Variables are only defaults, so psql's arguments may name another database in any of its ways.
+        let database = &cluster.object.spec.bootstrap.init.database;
+        kubectl.args(exec_flags).args([
+            "--",
+            "env",
+            &format!("PGUSER={SUPERUSER}"),
+            &format!("PGDATABASE={database}"),
+        ]);
+        kubectl.args([&format!("PGAPPNAME={application}"), "PSQL_HISTORY=/dev/null", "psql"]);
+        kubectl
+    };
     if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
-        kubectl.arg("--tty");
+        // kubectl takes this process's place, and passes keys and the terminal's size on.
+        let error = psql_with(&["--stdin", "--tty"]).args(&arguments.arguments).as_std_mut().exec();
+        return Err(error).context("cannot start kubectl");
     }
-    // Variables are only defaults, so psql's arguments may name another database in any of its ways.
-    let database = &cluster.object.spec.bootstrap.init.database;
-    kubectl.args(["--", "env", &format!("PGUSER={SUPERUSER}"), &format!("PGDATABASE={database}")]);
-    kubectl.args(["PSQL_HISTORY=/dev/null", "psql"]).args(&arguments.arguments);
-    Err(kubectl.exec()).context("cannot start kubectl")
+    // Without a terminal, a signal ends only kubectl, and the script would run on in the pod.
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut script = psql_with(&["--stdin"]);
+    let mut script =
+        script.args(&arguments.arguments).kill_on_drop(true).spawn().context("cannot start kubectl")?;
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+        status = script.wait() => {
+            // kubectl may have died of the same Ctrl-C before this process has seen it.
+            if let Some(code) = status?.code() {
+                return Ok(u8::try_from(code).map_or(Outcome::Failed, Outcome::Passed));
+            }
+        }
+    }
+    let mut end = psql_with(&[]);
+    let ended = end.args(["-X", "--dbname=postgres", "--command", END_SCRIPT]).kill_on_drop(true).output();
+    if tokio::time::timeout(END_TIMEOUT, ended).await.is_ok_and(|it| it.is_ok_and(|it| it.status.success())) {
+        return Ok(Outcome::Interrupted);
+    }
+    crate::terminal::note(&format!(
+        "the script may still run on {}, with the application_name {application}",
+        target.pod
+    ));
+    Ok(Outcome::Unknown)
 }
 
 async fn open_locally(cluster: Cluster, role: &str, arguments: &cli::Psql) -> Result<Outcome> {

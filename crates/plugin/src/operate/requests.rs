@@ -20,6 +20,8 @@ pub(crate) async fn switch_over(connection: &Connection, arguments: &cli::Switch
     let epoch = current_epoch(&cluster.object)?;
     if let Some(to) = &arguments.to {
         ensure_known("member", to, &members::names(&cluster.object))?;
+        let leader = cluster.object.status.as_ref().and_then(|status| status.master.as_ref());
+        ensure!(leader != Some(to), "{to} is the leader already; name a standby, or leave out --to");
     }
     let may_lead =
         |name: &&String| !members::pool_role(&cluster.object, name).is_some_and(api::PoolRole::is_passive);

@@ -82,8 +82,10 @@ fn manifest(
 fn progress(copy: &PostgresCluster) -> Progress {
     let name = copy.name_any();
     let stays = |why: &str| Progress::Failed(format!("{why}; {name} stays, so correct it or delete it"));
-    if let Some(obstacle) = Progress::of_obstacle(copy) {
-        return obstacle;
+    match Progress::of_obstacle(copy) {
+        Some(Progress::Failed(why)) => return stays(&why),
+        Some(obstacle) => return obstacle,
+        None => {}
     }
     if let Some(taken) = members::condition(copy, types::SPEC_VALID).filter(|it| it.status == "False") {
         return stays(&taken.message);

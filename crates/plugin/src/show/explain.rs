@@ -9,6 +9,7 @@ use api::{PoolRole, PostgresCluster};
 use console::style;
 use ha::{Postgres, Record};
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
@@ -51,8 +52,7 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
     let lease =
         Right("get leases").call(cluster.api::<Lease>().get_opt(&names::lease(&cluster.name()))).await?;
     let record = lease.and_then(|lease| serde_json::from_str(lease.annotations().get(labels::RECORD)?).ok());
-    let with_pod: Vec<String> = pods.iter().map(kube::ResourceExt::name_any).collect();
-    let explanation = explain(&cluster.object, record.as_ref(), &with_pod, &agents);
+    let explanation = explain(&cluster.object, record.as_ref(), &pods, &agents);
     match arguments.output {
         Format::Json => terminal::print_json(&explanation)?,
         Format::Text => terminal::print(&text(&explanation))?,
@@ -60,12 +60,7 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
     Ok(if explanation.leader.is_some() { Outcome::Success } else { Outcome::NeedsAttention })
 }
 
-fn explain(
-    cluster: &PostgresCluster,
-    record: Option<&Record>,
-    with_pod: &[String],
-    agents: &Agents,
-) -> Explanation {
+fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], agents: &Agents) -> Explanation {
     let situation = record.and_then(|record| situation(cluster, record, agents));
     let serves = |name: &String| {
         let is_open =
@@ -88,10 +83,13 @@ fn explain(
     let member = |name: String| MemberExplanation {
         now: match agents.reports.get(&name) {
             Some(report) => describe(report),
-            None if with_pod.contains(&name) => {
-                "its agent does not answer, so it counts as missing here".to_owned()
+            None => {
+                pods.iter().find(|pod| pod.name_any() == name).map_or("it has no pod".to_owned(), |pod| {
+                    members::why_pending(pod).unwrap_or_else(|| {
+                        "its agent does not answer, so it counts as missing here".to_owned()
+                    })
+                })
             }
-            None => "it has no pod".to_owned(),
         },
         reasons: agents.reports.get(&name).map(|it| it.reasons.clone()).unwrap_or_default(),
         if_lost: situation.as_ref().filter(|_| leader.is_some()).map(|situation| {

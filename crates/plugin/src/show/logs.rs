@@ -45,6 +45,11 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Logs) -> Res
     for (pod, answer) in pods.iter().zip(futures::future::join_all(reads).await) {
         newest.insert(pod.name_any(), answer.iter().flatten().map(|line| line.time).max().unwrap_or(start));
         match answer {
+            // For a pod without a node, Kubernetes answers with an empty log.
+            Ok(read) if read.is_empty() && crate::members::why_pending(pod).is_some() => {
+                terminal::note(&format!("{} has no log yet, because its pod is pending", pod.name_any()));
+                outcome = Outcome::NeedsAttention;
+            }
             Ok(read) => lines.extend(read),
             Err(error @ CallError::Forbidden(..)) => return Err(error.into()),
             Err(error) => {

@@ -69,7 +69,10 @@ async fn collect(cluster: &Cluster) -> Result<Contents> {
     }
     match Right("list events").call(cluster.api::<Event>().list(&ListParams::default())).await {
         Ok(mut events) => {
-            let own = [members::names(&cluster.object), vec![cluster.name()]].concat();
+            let members = members::names(&cluster.object);
+            let own =
+                [members.iter().map(|it| names::data_claim(it)).collect(), members, vec![cluster.name()]]
+                    .concat();
             events
                 .items
                 .retain(|event| event.involved_object.name.as_ref().is_some_and(|it| own.contains(it)));

@@ -101,7 +101,7 @@ impl Overview {
             name: cluster.name_any(),
             namespace: cluster.namespace().unwrap_or_default(),
             phase: status.phase,
-            findings: findings::find(cluster, &members, agents),
+            findings: findings::find(cluster, &members, pods, agents),
             leader,
             members,
             repositories: repositories.collect(),

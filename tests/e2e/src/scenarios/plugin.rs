@@ -73,6 +73,7 @@ pub(crate) async fn operate(world: &E2eWorld) -> Result<()> {
     let offered = user.command("kubectl").args(["__complete", "matriarch", "swi"]).output().await?;
     ensure!(offered.stdout.starts_with(b"switchover\n"), "{offered:?}");
 
+    interrupt_script(world, &cluster, &user).await?;
     watch_in_terminal(world, &cluster, &user).await?;
     follow_a_failover(world, &cluster, &user).await?;
     restart_and_reclone(world, &cluster, &user).await?;
@@ -81,8 +82,31 @@ pub(crate) async fn operate(world: &E2eWorld) -> Result<()> {
     ensure!(cluster.snapshot(world).await?.leader_pod().is_err());
     user.expect_words(1, "psql", "kubectl matriarch start").await?;
     user.expect_words(0, "start", "all members are ready").await?;
-    ensure!(user.json("status").await?["members"].as_array().map(Vec::len) == Some(3));
+    cluster.wait_until_whole(world, 3, Duration::from_secs(10)).await?;
+    let forward = user.start(&["forward", "--port", "0"])?;
+    forward.wait_for(" leads to ").await?;
+    cluster.delete(world).await?;
+    forward.wait_for("error: pg was deleted").await?;
     world.remove_namespace(&namespace).await
+}
+
+/// After Ctrl-C, the rest of a script must not run in the pod.
+async fn interrupt_script(world: &E2eWorld, cluster: &Cluster, user: &PluginUser) -> Result<()> {
+    let mut script = user.start(&[
+        "psql",
+        "--",
+        "-c",
+        "SELECT 'begun'",
+        "-c",
+        "SELECT pg_sleep(5)",
+        "-c",
+        "CREATE TABLE late ()",
+    ])?;
+    script.wait_for("begun").await?;
+    ensure!(script.interrupt().await? == Some(130));
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    ensure!(sql(world, cluster, "SELECT to_regclass('late') IS NULL").await? == "t", "the script has run on");
+    Ok(())
 }
 
 /// `top` in tmux shows who blocks whom, and gives the terminal back.

@@ -82,7 +82,8 @@ impl Situation {
                 } else {
                     ""
                 };
-                format!("A commit waits for {} of {}.{now}", last.acks, list(&last.members, "and"))
+                let some = if last.members.len() > 1 { format!("{} of ", last.acks) } else { String::new() };
+                format!("A commit waits for {some}{}.{now}", list(&last.members, "and"))
             }
             _ => "It commits alone, so new commits are on its volume only.".to_owned(),
         };

@@ -11,7 +11,13 @@ const REMOVED: &str = "<removed>";
 
 /// Keys whose text is a name or a code.
 const HARMLESS: &[&str] = &[
-    "action",
+    "act",
+    "actions",
+    "claimName",
+    "do",
+    "member",
+    "peer",
+    "purpose",
     "agentImage",
     "apiVersion",
     "backend",
@@ -114,10 +120,10 @@ pub(super) fn redact_line(mut line: Line) -> Line {
         line.fields.get("target").and_then(Value::as_str).filter(|_| !line.fields.contains_key("logger"));
     let is_constant = target.is_some_and(|target| target == "agent" || target.starts_with("agent::"));
     for (key, value) in &mut line.fields {
-        if key == "because" && is_constant {
-            // The agent logs the reasons of a decision as JSON within a string.
+        if (key == "because" || key == "actions") && is_constant {
+            // The agent logs the reasons and actions of a decision as JSON within a string.
             *value = value.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-            redact(value);
+            redact_under(key, value);
         } else if key != "message" {
             redact_under(key, value);
         } else if !is_constant {

@@ -3,7 +3,9 @@
 use api::PostgresCluster;
 use api::conditions::{reasons, types};
 use api::requests::RequestState;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
 use serde::Serialize;
 
 use super::Member;
@@ -41,7 +43,12 @@ pub(super) struct Finding {
     pub(super) needs_attention: bool,
 }
 
-pub(super) fn find(cluster: &PostgresCluster, shown: &[Member], agents: &Agents) -> Vec<Finding> {
+pub(super) fn find(
+    cluster: &PostgresCluster,
+    shown: &[Member],
+    pods: &[Pod],
+    agents: &Agents,
+) -> Vec<Finding> {
     let mut found: Vec<Finding> =
         cluster.status.iter().flat_map(|it| &it.conditions).filter_map(of_condition).collect();
     let mut add = |subject: &str, message: String, needs_attention| {
@@ -68,6 +75,9 @@ pub(super) fn find(cluster: &PostgresCluster, shown: &[Member], agents: &Agents)
         for member in shown.iter().filter(|member| !member.ready) {
             add(&member.name, format!("{}, which the operator has not reported yet", member.state), true);
         }
+    }
+    for (pod, why) in pods.iter().filter_map(|pod| Some((pod, members::why_pending(pod)?))) {
+        add(&pod.name_any(), why, false);
     }
     if let Some(error) = &agents.forbidden {
         add("Rights", format!("lag and volumes are unknown, because {error}"), false);
