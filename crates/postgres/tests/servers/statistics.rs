@@ -22,8 +22,8 @@ fn value(all: &[Series], name: &str, labels: &[&str]) -> Option<f64> {
 each_major!(statistics_show_what_clients_do_and_lag_only_with_a_backlog, async |lab| {
     let (primary, standby) = PgMember::pair(&lab).await;
     let client = primary.client().await;
-    primary.sql("CREATE TABLE t ()").await;
-    client.batch_execute("BEGIN; LOCK t IN SHARE MODE").await.unwrap();
+    primary.sql("CREATE TABLE public.t ()").await;
+    client.batch_execute("BEGIN; LOCK public.t IN SHARE MODE").await.unwrap();
     let all = read(&primary).await;
     assert_eq!(value(&all, "pg_locks_count", &["postgres", "sharelock"]), Some(1.0));
     assert_eq!(value(&all, "pg_stat_activity_count", &["postgres", "idle in transaction"]), Some(1.0));
@@ -34,6 +34,6 @@ each_major!(statistics_show_what_clients_do_and_lag_only_with_a_backlog, async |
     let lag = async || value(&read(&standby).await, "pg_replication_lag_seconds", &[]);
     wait_until("an idle standby has no lag", async || lag().await == Some(0.0)).await;
     standby.session().await.sql("SELECT pg_wal_replay_pause()").await;
-    primary.sql("CREATE TABLE u ()").await;
+    primary.sql("CREATE TABLE public.u ()").await;
     wait_until("the standby lags", async || lag().await > Some(0.0)).await;
 });
