@@ -70,6 +70,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| basics::ready(world)),
     scenario!("members", "member host names; a deleted replica returns with its data, uncloned", rig: false,
         |world| basics::members(world)),
+    // Before the faults, which leave diverged WAL in the shared cluster that `status` rightly reports.
+    scenario!("plugin", "status, explain, psql and switchover with the plugin, for the roles edit and view", rig: true,
+        |world| plugin::see_and_switch(world)),
     scenario!(long "at-rest", "a minute of rest: writes to the API, resident memory", rig: true,
         |world| quiet::at_rest(world)),
     scenario!("postmaster-killed", "kill -9 of the primary's postmaster", rig: false,
@@ -98,8 +101,6 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| requests::switchover(world)),
     scenario!(long "switchover-waits", "a switchover waits for a lagging standby, and can be withdrawn", rig: false,
         |world| requests::switchover_waits(world)),
-    scenario!("plugin", "status, explain, psql and switchover with the plugin, for the roles edit and view", rig: true,
-        |world| plugin::see_and_switch(world)),
     scenario!(long "plugin-operations", "the plugin's top in a terminal, forward, logs, report, restart, reclone, stop and start", rig: true,
         |world| plugin::operate(world)),
     scenario!(long "plugin-shadow", "the plugin holds a shadow, and replays it up to a dropped table", rig: true,
