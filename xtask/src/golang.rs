@@ -80,6 +80,7 @@ fn cluster_files() -> Vec<(&'static str, String)> {
         "go.sum",
         "kube/main.go",
         "kube/provisioner.go",
+        "kube/disk.go",
         "etcd/main.go",
         "coredns/main.go"
     )

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use crate::cache::{Cache, Key};
 use crate::command;
 
-pub(crate) const NEEDED: [&str; 13] = [
+pub(crate) const NEEDED: [&str; 15] = [
     "ca-certificates",
     "conntrack",
     "containernetworking-plugins",
@@ -21,8 +21,10 @@ pub(crate) const NEEDED: [&str; 13] = [
     "libc6-dev",
     "mmdebstrap",
     "nftables",
+    "procps",
     "runc",
     "util-linux",
+    "xfsprogs",
 ];
 
 pub(crate) fn ensure_installed() -> Result<()> {

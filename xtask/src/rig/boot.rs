@@ -17,7 +17,7 @@ use rustix::process::WaitOptions;
 
 use super::layout::{RigLayout, RigNode, VOLUMES_IN_NODE, host_cgroup};
 use super::{cgroup, process};
-use crate::command::wait_until;
+use crate::command::{self, wait_until};
 
 const SOCKET: &str = "/run/containerd/containerd.sock";
 /// How long containerd may take to listen. After the node was killed, containerd has to clean up first.
@@ -34,6 +34,7 @@ pub(crate) fn run(
     // `join` writes the PID to `cgroup.procs`, where 0 means the calling process, in any PID namespace.
     cgroup::join(&host_cgroup(), 0)?;
     mount_file_systems(layout, node)?;
+    mount_disks()?;
     rustix::system::sethostname(node.name().as_bytes()).context("naming the node")?;
 
     let home = layout.node(node);
@@ -131,4 +132,17 @@ fn mount_file_systems(layout: &RigLayout, node: RigNode) -> Result<()> {
     // Make the mounts shared, because containers must see what the kubelet mounts. No mount propagates to the
     // host, because `PRIVATE` above has disconnected this namespace from the host's mounts.
     rustix::mount::mount_change("/", MountPropagationFlags::SHARED | all).context("sharing the node's mounts")
+}
+
+/// Mounts the volumes of the storage class `sized` again, which the provisioner has made.
+fn mount_disks() -> Result<()> {
+    for entry in fs::read_dir(VOLUMES_IN_NODE).context("listing the volumes")? {
+        let image = entry.context("listing the volumes")?.path();
+        if image.extension().is_some_and(|extension| extension == "xfs") {
+            command::output(
+                command::command("mount", ["-o", "loop"]).arg(&image).arg(image.with_extension("")),
+            )?;
+        }
+    }
+    Ok(())
 }

@@ -234,7 +234,7 @@ fn provisioner(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {
 }
 
 /// Returns the objects that a Kubernetes installer would create: kube-proxy's role binding, the DNS Service,
-/// and the default storage class.
+/// the default storage class, and the class `sized`, whose volumes have a real size and can be expanded.
 fn objects(family: &Family) -> Value {
     let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
     json!({"apiVersion": "v1", "kind": "List", "items": [
@@ -248,6 +248,9 @@ fn objects(family: &Family) -> Value {
          "ports": ports, "endpoints": [{"addresses": [family.dns], "conditions": {"ready": true}}]},
         {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "rig.test/local-path",
          "metadata": {"name": "local-path", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+         "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Delete"},
+        {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "rig.test/local-path",
+         "metadata": {"name": "sized"}, "parameters": {"fileSystem": "xfs"}, "allowVolumeExpansion": true,
          "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Delete"},
     ]})
 }

@@ -101,7 +101,11 @@ func (p *provisioner) handle(ctx context.Context, item string) error {
 		if object, found, err := p.claims.GetByKey(key); err != nil || !found {
 			return err
 		} else {
-			return p.provision(ctx, object.(*corev1.PersistentVolumeClaim))
+			claim := object.(*corev1.PersistentVolumeClaim)
+			if claim.Status.Phase == corev1.ClaimBound {
+				return p.expand(ctx, claim)
+			}
+			return p.provision(ctx, claim)
 		}
 	}
 	if key, ok := cutPrefix(item, "volume:"); ok {
@@ -117,7 +121,7 @@ func (p *provisioner) handle(ctx context.Context, item string) error {
 // provision makes the volume of a claim that waits for one on a chosen node. The name is the claim's UID, so
 // doing it twice makes one volume.
 func (p *provisioner) provision(ctx context.Context, claim *corev1.PersistentVolumeClaim) error {
-	if claim.Spec.VolumeName != "" || claim.Status.Phase == corev1.ClaimBound || claim.DeletionTimestamp != nil || claim.Spec.StorageClassName == nil {
+	if claim.Spec.VolumeName != "" || claim.DeletionTimestamp != nil || claim.Spec.StorageClassName == nil {
 		return nil
 	}
 	object, found, err := p.classes.GetByKey(*claim.Spec.StorageClassName)
@@ -144,6 +148,11 @@ func (p *provisioner) provision(ctx context.Context, claim *corev1.PersistentVol
 	// Usable by any user even without an fsGroup; MkdirAll's mode is cut by the umask.
 	if err := os.Chmod(directory, 0o777); err != nil {
 		return err
+	}
+	if class.Parameters["fileSystem"] == "xfs" {
+		if err := (disk{p, node, name}).create(size.Value()); err != nil {
+			return err
+		}
 	}
 	reclaim := corev1.PersistentVolumeReclaimDelete
 	if class.ReclaimPolicy != nil {
@@ -180,6 +189,11 @@ func (p *provisioner) provision(ctx context.Context, claim *corev1.PersistentVol
 func (p *provisioner) reclaim(ctx context.Context, volume *corev1.PersistentVolume) error {
 	if volume.Annotations[provisionedBy] != provisionerName || volume.Status.Phase != corev1.VolumeReleased || volume.Spec.PersistentVolumeReclaimPolicy != corev1.PersistentVolumeReclaimDelete {
 		return nil
+	}
+	if disk, found := p.findDisk(volume.Name); found {
+		if err := disk.remove(); err != nil {
+			return err
+		}
 	}
 	matches, err := filepath.Glob(filepath.Join(p.state, "*", "volumes", volume.Name))
 	if err != nil {
