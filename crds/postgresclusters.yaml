@@ -921,6 +921,31 @@ spec:
                 maximum: 16.0
                 minimum: 0.0
                 type: integer
+              monitoring:
+                description: Metrics of your own, beside PostgreSQL's statistics that every member exports.
+                properties:
+                  queries:
+                    description: The ConfigMaps that hold queries in the format of `postgres_exporter`. A change restarts nothing.
+                    items:
+                      description: A ConfigMap with queries, in the cluster's namespace.
+                      properties:
+                        key:
+                          description: The key that holds the queries. When left out, all keys are read.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                        name:
+                          description: Name of the ConfigMap.
+                          maxLength: 253
+                          minLength: 1
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    maxItems: 8
+                    type: array
+                type: object
               networkPolicy:
                 default:
                   enabled: true
@@ -1619,9 +1644,23 @@ spec:
                       type: object
                     storage:
                       description: |-
-                        Replaces `spec.storage` for these members. The size must not be smaller. Without `storageClass`, the
-                        cluster's class is used. A changed class applies only to new volumes.
+                        Replaces `spec.storage` for these members. The size must not be smaller. Without `storageClass` or
+                        `autoGrow`, the cluster's is used. A changed class applies only to new volumes.
                       properties:
+                        autoGrow:
+                          description: Expands the volumes by half whenever one is 80 % full. The storage class must allow volume expansion.
+                          properties:
+                            limit:
+                              description: The largest size that the operator asks for.
+                              maxLength: 24
+                              minLength: 1
+                              type: string
+                              x-kubernetes-validations:
+                              - message: 'storage.autoGrow.limit: write a size of 256Mi or more, such as 200Gi'
+                                rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
+                          required:
+                          - limit
+                          type: object
                         size:
                           description: |-
                             Size of each volume. Volumes grow if the storage class allows volume expansion. A smaller size shrinks
@@ -1641,6 +1680,9 @@ spec:
                       required:
                       - size
                       type: object
+                      x-kubernetes-validations:
+                      - message: 'storage.autoGrow.limit: is the size that volumes may grow to; write at least storage.size'
+                        rule: '!has(self.autoGrow) || !isQuantity(self.size) || !isQuantity(self.autoGrow.limit) || !quantity(self.autoGrow.limit).isLessThan(quantity(self.size))'
                   required:
                   - name
                   - role
@@ -3143,6 +3185,20 @@ spec:
               storage:
                 description: Volumes of the members.
                 properties:
+                  autoGrow:
+                    description: Expands the volumes by half whenever one is 80 % full. The storage class must allow volume expansion.
+                    properties:
+                      limit:
+                        description: The largest size that the operator asks for.
+                        maxLength: 24
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'storage.autoGrow.limit: write a size of 256Mi or more, such as 200Gi'
+                          rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
+                    required:
+                    - limit
+                    type: object
                   size:
                     description: |-
                       Size of each volume. Volumes grow if the storage class allows volume expansion. A smaller size shrinks
@@ -3162,6 +3218,9 @@ spec:
                 required:
                 - size
                 type: object
+                x-kubernetes-validations:
+                - message: 'storage.autoGrow.limit: is the size that volumes may grow to; write at least storage.size'
+                  rule: '!has(self.autoGrow) || !isQuantity(self.size) || !isQuantity(self.autoGrow.limit) || !quantity(self.autoGrow.limit).isLessThan(quantity(self.size))'
               tls:
                 description: |-
                   The certificate that PostgreSQL presents to clients. By default, it is issued by the cluster's own
@@ -3693,6 +3752,10 @@ spec:
                       type: string
                     observedGeneration:
                       description: The generation of the PostgresCluster whose parameters the member has applied or refused.
+                      format: int64
+                      type: integer
+                    outgrown:
+                      description: 'With `storage.autoGrow`: the size of the member''s volume in bytes, while the member needs 80 % of it.'
                       format: int64
                       type: integer
                     parametersRefused:

@@ -57,6 +57,19 @@ tests:
       - expr: *firing
         eval_time: 30m
         exp_samples: [{labels: '{alertname="MatriarchDegraded"}', value: 1}]
+  - name: MatriarchStorageLow
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="StorageLow",status="True",reason="LimitReached"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="b",postgres_cluster="pg",type="StorageLow",status="False",reason="Expanding"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 270s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchStorageLow"}', value: 1}]
   - name: MatriarchSpecNotApplied
     interval: 1m
     input_series:

@@ -52,6 +52,14 @@ groups:
         annotations:
           summary: "The volume of {{ $labels.namespace }}/{{ $labels.pod }} is over 85 % full"
           runbook_url: docs/alerts.md#matriarchvolumefilling
+      - alert: MatriarchStorageLow
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="StorageLow", status="True"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A volume of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} is 80 % full and does not grow"
+          runbook_url: docs/alerts.md#matriarchstoragelow
       - alert: MatriarchConnectionsNearLimit
         expr: >-
           sum by (namespace, postgres_cluster, pod) (pg_stat_database_numbackends{postgres_cluster!=""})

@@ -12,4 +12,6 @@ pub(crate) mod leaderless_status;
 mod long_recovery;
 pub(crate) mod member_problem;
 pub(crate) mod reporter;
+mod space_need;
+pub(crate) mod user_queries;
 pub(crate) mod volume_monitor;

@@ -3,7 +3,7 @@
 mod act_counters;
 pub(crate) mod crash_loop;
 pub(crate) mod local_server;
-mod measured_volume;
+pub(crate) mod measured_volume;
 pub(crate) mod planted_history;
 pub(crate) mod postgres_probe;
 pub mod postmaster;

@@ -135,6 +135,8 @@ capabilities! {
     Switchover: 2, Awaited, "switch over on request", [];
     Proxy: 2, Replaced, "serve session proxies", ["proxy"];
     Pools: 2, Replaced, "work with reporting members, spares and shadows", ["pools"];
+    AutoGrow: 2, Reported, "ask for a larger volume", ["storage.autoGrow"];
+    MonitoringQueries: 2, Reported, "run your queries for metrics", ["monitoring"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -14,6 +14,7 @@ mod backup_store;
 mod bootstrap;
 mod codes;
 mod durability;
+mod monitoring;
 mod network;
 mod pools;
 mod postgres;
@@ -37,6 +38,7 @@ pub use backup_store::{
 pub use bootstrap::{Bootstrap, Init, LocaleProvider, ObjectKey, SqlFile};
 pub use codes::{FailoverCode, ProblemCode, RefusalCode};
 pub use durability::{Durability, DurabilityMode, Failover, WhenShort};
+pub use monitoring::{Monitoring, QuerySource};
 pub use network::MemberNetworkPolicy;
 pub use pools::{Pool, PoolRole, ReplayStatus, UnknownPoolRole};
 pub use postgres::{HbaSecret, Postgres, SuperuserLogin};
@@ -48,7 +50,7 @@ pub use scheduling::{Resources, Scheduling, SecurityContext};
 pub use service_account::MemberAccount;
 pub use services::{IpFamilyPolicy, ReadService, ServiceType, Services, WriteService};
 pub use status::{FixedField, Pinned, PostgresClusterStatus};
-pub use storage::Storage;
+pub use storage::{AutoGrow, Storage};
 pub use tls::{SecretReference, Tls, keys as tls_keys};
 pub use update::{Update, UpdateStrategy};
 
@@ -227,6 +229,10 @@ pub struct PostgresClusterSpec {
     #[schemars(length(max = 65))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["namespace".into()]))]
     pub database_assignments: Vec<crate::databases::Assignment>,
+
+    /// Metrics of your own, beside PostgreSQL's statistics that every member exports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitoring: Option<Monitoring>,
 
     /// When members are updated after the operator's default PostgreSQL image has changed.
     #[serde(default)]

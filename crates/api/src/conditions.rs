@@ -28,6 +28,8 @@ pub mod types {
     pub const PENDING_RESTART: &str = "PendingRestart";
     /// True while a member keeps diverged WAL, which is WAL that the leader's history lacks (§4 step 10).
     pub const DIVERGED_MEMBER: &str = "DivergedMember";
+    /// With `storage.autoGrow`: true while a volume is 80 % full and does not grow.
+    pub const STORAGE_LOW: &str = "StorageLow";
     /// True while the password in one of the cluster's Secrets fails, because the role was changed with SQL.
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
     /// True while a password in a Secret has characters that its user has probably not meant.
@@ -85,6 +87,14 @@ pub mod reasons {
     pub const DIVERGED_WAL_KEPT: &str = "DivergedWalKept";
     /// No member keeps diverged WAL.
     pub const NOTHING_KEPT: &str = "NothingKept";
+    /// No member reports that its volume is 80 % full.
+    pub const ENOUGH_SPACE: &str = "EnoughSpace";
+    /// Volumes are being expanded.
+    pub const EXPANDING: &str = "Expanding";
+    /// A volume is 80 % full and has reached `storage.autoGrow.limit`.
+    pub const LIMIT_REACHED: &str = "LimitReached";
+    /// A volume is 80 % full, and its expansion has failed, makes no progress, or cannot be asked for.
+    pub const NOT_EXPANDING: &str = "NotExpanding";
     /// Someone changed a role, its password or its expiry with SQL. The operator does not revert the change.
     pub const CHANGED_BY_SQL: &str = "ChangedBySql";
     /// An access that the spec does not ask for stays, because existing clients may depend on it: the

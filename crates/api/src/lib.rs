@@ -41,6 +41,7 @@ pub use cluster::{
     },
     tls_keys,
 };
+pub use cluster::{AutoGrow, Monitoring, QuerySource};
 pub use cluster::{AzureIdentity, GcsIdentity, MemberAccount, S3Identity};
 pub use cluster::{FailoverCode, ProblemCode, RefusalCode};
 pub use cluster::{Pool, PoolRole, ReplayStatus};

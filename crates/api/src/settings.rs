@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AgentRevision, Backup, DurabilityMode, Duration, Init, Restore, Size, SuperuserLogin, WalSwitch,
-    WhenShort,
+    AgentRevision, Backup, DurabilityMode, Duration, Init, QuerySource, Restore, Size, SuperuserLogin,
+    WalSwitch, WhenShort,
 };
 
 mod pools;
@@ -96,6 +96,9 @@ pub struct MemberSettings {
     /// The pools of `spec.pools`, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: BTreeMap<String, PoolSettings>,
+    /// `spec.monitoring.queries`. Members have permission to read these ConfigMaps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queries: Vec<QuerySource>,
 }
 
 /// What members need to know about the session proxy.
@@ -180,6 +183,10 @@ pub struct MemberPlan {
     /// The zone of the member's node, shown in the status. `None` if the operator may not read Nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    /// Set only if the member's volume grows by itself: the size that it has now, in bytes. Replaces
+    /// [`MemberSettings::storage_bytes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_bytes: Option<u64>,
 }
 
 /// Settings of PostgreSQL.

@@ -43,6 +43,10 @@ impl Size {
         Self(mebibytes << 20)
     }
 
+    pub const fn from_bytes(bytes: u64) -> Self {
+        Self(bytes)
+    }
+
     pub const fn as_bytes(self) -> u64 {
         self.0
     }

@@ -92,6 +92,8 @@ pub struct Changes {
     pub deleted_pod: Option<(String, String)>,
     /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
+    /// The members' claims that ask for another size now.
+    pub resized_claims: Vec<(String, api::Size)>,
     /// The first error from growing a volume claim, or from the objects of a pool or the backup server. Such an
     /// error does not stop the remaining writes, so that the operator still manages the members.
     deferred_error: Option<ApplyError>,
@@ -287,9 +289,10 @@ async fn write_objects(
     {
         changes.deferred_error.get_or_insert(error);
     }
-    for (claim, size, field) in resized_claims {
-        if let Err(error) = storage::resize_claim(calls, claim, *size, field).await {
-            changes.deferred_error.get_or_insert(error);
+    for (claim, size, source) in resized_claims {
+        match storage::resize_claim(calls, claim, *size, *source).await {
+            Ok(()) => changes.resized_claims.push((claim.name_any(), *size)),
+            Err(error) => _ = changes.deferred_error.get_or_insert(error),
         }
     }
     Box::pin(write_members(applier, cluster, &observed.objects, members, &mut changes)).await?;

@@ -43,7 +43,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// - an admission policy that refused a write,
 /// - an object of another owner that has the name of a pool,
 /// - the PostgresCluster or PostgresBackup that a refused restore names,
-/// - the user's certificate in `spec.tls`, or
+/// - the user's certificate in `spec.tls`,
+/// - a storage driver that may leave a request for a larger volume unanswered, or
 /// - the ConfigMaps and Secrets named by a pod template that was rolled back.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
 /// The requeue interval of a cluster that matches its spec. These reconciliations renew certificates and
@@ -98,8 +99,11 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     let is_restore_refused = results.refusal.is_some()
         && results.observed.cluster.spec.bootstrap.restore.is_some()
         && !results.observed.has_data();
-    let is_unwatched =
-        is_refused_by_kubernetes || results.halted.is_some() || names_certificate || is_restore_refused;
+    let is_unwatched = is_refused_by_kubernetes
+        || results.halted.is_some()
+        || names_certificate
+        || is_restore_refused
+        || results.has_outgrown_member();
     let pause = match (is_changing, is_unwatched) {
         (true, _) => PROGRESS_INTERVAL,
         (false, true) => UNWATCHED_INTERVAL,

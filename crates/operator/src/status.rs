@@ -36,6 +36,7 @@ mod requests;
 mod restore;
 mod restore_drill;
 mod restore_skipped;
+mod storage_low;
 
 pub use inputs::StatusInputs;
 

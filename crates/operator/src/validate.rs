@@ -26,6 +26,7 @@ mod backup;
 pub mod choices;
 pub mod cluster;
 mod fixed_fields;
+pub mod growth;
 pub mod image_update;
 pub mod maintenance_windows;
 pub mod memory;
@@ -38,8 +39,8 @@ mod restore_source;
 
 use choices::EarlierChoices;
 use cluster::ValidatedCluster;
+use growth::Growth;
 use image_update::ImageReport;
-use pool::ValidatedPool;
 use refusal::{SpecRefusal, SpecRefusals};
 
 #[derive(Debug)]
@@ -60,20 +61,14 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let cluster = taken
         .map_or_else(|| check_storage_class(observed), Err)
         .and_then(|()| validate_or_keep_template(observed, defaults, &earlier));
-    let volume_size = observed.new_volume_size();
-    let with_volume_size = |pool: &ValidatedPool| ValidatedPool {
-        volume_size: observed.new_volume_size_in(&pool.id, pool.volume_size.max(volume_size)),
-        ..pool.clone()
-    };
     let ready = observed.facts.members.values().filter(|it| it.pool == PoolId::Default && it.ready);
-    let cluster = cluster.map(|cluster| ValidatedCluster {
-        volume_size,
-        pools: cluster.pools.iter().map(with_volume_size).collect(),
-        observed_pools: observed.facts.pools.clone(),
-        has_proxy: cluster.has_proxy || proxy::is_draining(observed),
-        has_ready_standby: ready.count() > 1,
-        ..cluster
-    });
+    let cluster =
+        cluster.map(|cluster| with_volume_sizes(observed, cluster)).map(|cluster| ValidatedCluster {
+            observed_pools: observed.facts.pools.clone(),
+            has_proxy: cluster.has_proxy || proxy::is_draining(observed),
+            has_ready_standby: ready.count() > 1,
+            ..cluster
+        });
     let choices = cluster.as_ref().map_or(earlier.choices.as_ref(), |cluster| Some(&cluster.choices));
     let image =
         choices.map(|choices| ImageReport::new(&observed.cluster, choices, &earlier.update, defaults));
@@ -84,6 +79,17 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
             && observed.cluster.spec.postgres.superuser_login.is_none(),
         cluster,
     }
+}
+
+fn with_volume_sizes(observed: &ObservedCluster, mut cluster: ValidatedCluster) -> ValidatedCluster {
+    let growth = Growth::decide(observed, [&cluster.default_pool()].into_iter().chain(&cluster.pools));
+    cluster.volume_size = growth.at_least(&PoolId::Default, observed.new_volume_size());
+    for pool in &mut cluster.pools {
+        let least = growth.at_least(&pool.id, pool.volume_size.max(cluster.volume_size));
+        pool.volume_size = observed.new_volume_size_in(&pool.id, least);
+    }
+    cluster.choices.grown_sizes.clone_from(&growth.grown_sizes);
+    ValidatedCluster { growth, ..cluster }
 }
 
 /// Refuses the spec's storage class if a bound claim has a different class, because a volume cannot change
@@ -167,6 +173,7 @@ pub fn validate_spec(
         rotate_ca_without: parse_rotate_ca_without(cluster),
         platform: defaults.platform.clone(),
         volume_size: spec.storage.size,
+        growth: Growth::default(),
         pools: spec.pools.iter().map(|it| pool::validate(spec, it)).collect(),
         observed_pools: Vec::new(),
         has_proxy: spec.proxy.is_some(),

@@ -18,7 +18,7 @@ use crate::passwords::{self, Account, MARKER_ROLES, StoredPassword};
 use crate::quoting::{IdentifierError, quote_identifier};
 use crate::replication::slots::Dropped;
 use crate::session::{Session, SqlError, column};
-use crate::settings::{MEMBER_GROUP, SUPERUSER};
+use crate::settings::{MEMBER_GROUP, MONITOR_ROLE, SUPERUSER};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RolesError {
@@ -88,6 +88,20 @@ pub async fn ensure_member_roles(
         made.insert(*member);
     }
     Ok(made)
+}
+
+/// Creates the role for users' queries, if this is the primary. Returns whether the role exists.
+pub async fn ensure_monitor_role(session: &Session) -> Result<bool, RolesError> {
+    if role_exists(session, MONITOR_ROLE).await? {
+        return Ok(true);
+    }
+    if session.value("ask whether this is a standby", "SELECT pg_is_in_recovery()", &[]).await? {
+        return Ok(false);
+    }
+    let create =
+        format!("CREATE ROLE {} LOGIN PASSWORD NULL IN ROLE pg_monitor", quote_identifier(MONITOR_ROLE)?);
+    session.batch("create the role for metrics", &create).await?;
+    Ok(true)
 }
 
 pub async fn member_roles(session: &Session) -> Result<BTreeSet<Incarnation>, RolesError> {
@@ -188,6 +202,7 @@ async fn is_owned_by_superuser(session: &Session, database: &str) -> Result<bool
 fn is_reserved_role(name: &str) -> bool {
     name == SUPERUSER
         || name == MEMBER_GROUP
+        || name == MONITOR_ROLE
         || MARKER_ROLES.contains(&name)
         || name == REGISTRY_ROLE
         || name.starts_with("pg_")

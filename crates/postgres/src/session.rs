@@ -248,6 +248,15 @@ impl Session {
         Ok(statement)
     }
 
+    /// The columns that `sql` would return. Does not run it.
+    pub(crate) async fn describe(
+        &self,
+        what: &'static str,
+        sql: &'static str,
+    ) -> Result<Statement, SqlError> {
+        self.run_with_timeout(what, self.client.prepare(sql)).await
+    }
+
     /// The first column of exactly one row.
     pub async fn value<T>(
         &self,

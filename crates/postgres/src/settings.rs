@@ -21,7 +21,8 @@ use crate::layout::Layout;
 pub(crate) use initdb_choices::keep as keep_initdb_choices;
 
 pub use hba::{
-    GateState, Hba, HbaLine, HbaLineError, MEMBER_GROUP, MEMBER_MAP, OS_USER, Reference, SUPERUSER,
+    GateState, Hba, HbaLine, HbaLineError, MEMBER_GROUP, MEMBER_MAP, MONITOR_ROLE, OS_USER, Reference,
+    SUPERUSER,
 };
 pub use protocol::{ArchiveMode, Protocol, ServerTls, WalLevel, floors};
 pub use refused::{ParameterRefusal, refused};

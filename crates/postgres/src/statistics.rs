@@ -4,7 +4,9 @@
 //! not depend on the number of tables, except for [`Statistics::sizes`].
 
 mod queries;
+pub mod user_query;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio_postgres::types::Type;
@@ -42,13 +44,28 @@ impl Statistics {
 
     /// Calls `visit` with the metrics of one query after the other, so that not all are in memory at once.
     pub async fn read(&self, mut visit: impl FnMut(Series)) -> Result<(), SqlError> {
-        let version: i32 =
-            self.0.value(WHAT, "SELECT current_setting('server_version_num')::int", &[]).await?;
-        let checkpoints = if version >= 170_000 { &queries::CHECKPOINTER } else { &queries::BGWRITER };
-        for query in queries::COMMON.iter().chain([checkpoints]) {
+        for query in self.queries().await? {
             self.run_query(query).await?.into_iter().for_each(&mut visit);
         }
         Ok(())
+    }
+
+    /// The names of all metrics, also of those that have no value now.
+    pub async fn names(&self) -> Result<BTreeSet<String>, SqlError> {
+        let mut names = BTreeSet::new();
+        for query in self.queries().await?.chain([&queries::SIZES]) {
+            let statement = self.0.describe(WHAT, query.sql).await?;
+            let values = statement.columns().iter().filter(|it| *it.type_() == Type::FLOAT8);
+            names.extend(values.map(|value| query.metric_name(value.name())));
+        }
+        Ok(names)
+    }
+
+    async fn queries(&self) -> Result<impl Iterator<Item = &'static Query>, SqlError> {
+        let version: i32 =
+            self.0.value(WHAT, "SELECT current_setting('server_version_num')::int", &[]).await?;
+        let checkpoints = if version >= 170_000 { &queries::CHECKPOINTER } else { &queries::BGWRITER };
+        Ok(queries::COMMON.iter().chain([checkpoints]))
     }
 
     /// The size of each database. Empty on a standby, where a long query could hold up replay.
@@ -75,7 +92,7 @@ impl Statistics {
                 ));
             }
             all.push(Series {
-                name: format!("{}_{}", query.prefix, value.name()),
+                name: query.metric_name(value.name()),
                 is_counter: query.counts && value.name() != queries::BACKENDS,
                 label_names: labels.iter().map(|(_, it)| it.name().to_owned()).collect(),
                 samples,

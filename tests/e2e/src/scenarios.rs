@@ -15,6 +15,7 @@ pub(crate) mod failover;
 mod first_primary;
 mod forced;
 mod full;
+mod growth;
 mod input;
 mod lifecycle;
 mod metrics;
@@ -39,6 +40,7 @@ mod rights;
 mod rollout;
 mod teams;
 mod upgrade;
+mod user_queries;
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
@@ -111,6 +113,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::fire_alerts(world)),
     scenario!(long "monitoring-metrics", "the members' metrics beside postgres_exporter's, and their cost with 100 databases", rig: true,
         |world| metrics::compare(world)),
+    scenario!(long "monitoring-queries", "the manual's query gives metrics, while wrong ones beside it are reported", rig: false,
+        |world| user_queries::run(world)),
     scenario!("proxy", "a session proxy comes and goes; its sessions outlive a switchover and a killed primary", rig: false,
         |world| proxy::comes_and_goes(world)),
     scenario!(long "sessions-pgbench", "pgbench in each query mode through the proxy: three switchovers, then all members replaced", rig: false,
@@ -181,6 +185,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| blackout::in_every_order(world)),
     scenario!(long "volume-full", "the primary's volume full, its standbys' not; free again after the failover", rig: true,
         |world| full::volume_full(world)),
+    scenario!(long "volume-growth", "a database outgrows its first volume under load, reaches the limit, and is created again", rig: true,
+        |world| growth::under_load(world)),
+    scenario!(long "restore-growth", "a backup that is larger than the manifest's volume is restored with autoGrow", rig: true,
+        |world| backup::restore_into_growing_volume(world)),
     scenario!(long "replay", "the agents' decision logs give the same decisions again", rig: true,
         |world| replay::decisions(world)),
     scenario!("single", "a single member restarted: never a stale address in pgwrite", rig: false,

@@ -42,7 +42,7 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The newest usable configuration.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ClusterConfig {
-    /// The parameters and the size of the volume are those of this member's pool.
+    /// The parameters and the size of the volume are those of this member.
     pub(crate) settings: Option<Arc<MemberSettings>>,
     /// A digest of the roles and databases that the agent must manage. `None` if the cluster has none.
     pub(crate) databases: Option<String>,
@@ -77,6 +77,7 @@ pub(crate) struct ClusterConfigWatch {
     known: watch::Sender<ClusterConfig>,
     places: ConfigPaths,
     pool: Option<OwnPool>,
+    pod: String,
 }
 
 #[derive(Debug, Clone)]
@@ -105,8 +106,12 @@ impl ClusterConfigWatch {
             std::fs::create_dir_all(directory)
                 .with_context(|| format!("making the directory {}", directory.display()))?;
         }
-        let watcher =
-            Self { known: watch::Sender::new(ClusterConfig::default()), places, pool: OwnPool::of(config) };
+        let watcher = Self {
+            known: watch::Sender::new(ClusterConfig::default()),
+            places,
+            pool: OwnPool::of(config),
+            pod: config.pod_name.clone(),
+        };
         watcher.load_copies(&channel).await;
         let (cluster, namespace) = (&config.cluster, &config.namespace);
         let name = names::settings(cluster);
@@ -186,6 +191,8 @@ impl ClusterConfigWatch {
                 if let Some(pool) = &self.pool {
                     pool.apply_to(&mut settings);
                 }
+                let own = settings.member(&self.pod).and_then(|plan| plan.storage_bytes);
+                settings.storage_bytes = own.or(settings.storage_bytes);
                 Arc::new(settings)
             }
             Err(error) => {

@@ -40,6 +40,7 @@ use crate::reporting::event_sender::EventSender;
 use crate::reporting::findings::SharedFindings;
 use crate::reporting::http::StatusHandle;
 use crate::reporting::reporter::Reporter;
+use crate::reporting::user_queries::UserQueries;
 use crate::reporting::volume_monitor;
 use crate::routes::RoutePublisher;
 use crate::routes::member_pods::MemberPods;
@@ -77,6 +78,14 @@ impl Driver {
         tokio::spawn(context.record.clone().read_periodically());
         let probe = PostgresProbe::start(Arc::clone(server));
         volume_monitor::start(Arc::clone(server), context.findings.clone());
+        let user_queries = UserQueries {
+            server: Arc::clone(server),
+            cluster_config: context.cluster_config.clone(),
+            watches: clients.watches.clone(),
+            status: status.clone(),
+            findings: context.findings.clone(),
+        };
+        tokio::spawn(user_queries.run());
         context.proxies.listen_while_wanted(config, &context.cluster_config, &context.findings);
         backups::start(&context.backups);
         shadow::start(&context).await?;

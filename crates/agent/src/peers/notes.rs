@@ -26,6 +26,9 @@ pub struct MemberNotes {
     /// The member has been unready for at least a minute, but its replay, rewind or clone makes progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
+    /// The size of the member's volume, while the member needs a larger one and the volume can grow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outgrown: Option<i64>,
     /// A shadow only: whether it is held, and at which moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<api::ReplayStatus>,

@@ -85,6 +85,7 @@ pub(crate) fn leader_status(
                     .filter(|_| own)
                     .and_then(|findings| findings.passwords_differ.clone()),
                 diverged_wal: findings.map(|findings| findings.diverged_wal.clone()).unwrap_or_default(),
+                outgrown: findings.and_then(|findings| findings.outgrown),
                 node: if own {
                     Some(view.node.clone())
                 } else {

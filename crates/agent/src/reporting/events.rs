@@ -68,6 +68,9 @@ impl ReportedEvents {
         {
             event_sender.send_warning(cluster_uid, "ProxyPortUnavailable", why);
         }
+        for why in found.failed_queries.iter().filter(|why| !self.findings.failed_queries.contains(why)) {
+            event_sender.send_warning(cluster_uid, "MonitoringQueryFailed", why);
+        }
         self.findings = found;
     }
 

@@ -27,6 +27,8 @@ impl SharedFindings {
                     passwords_differ = findings.passwords_differ,
                     diverged_wal = ?findings.diverged_wal,
                     volume = findings.volume,
+                    outgrown = findings.outgrown,
+                    failed_queries = ?findings.failed_queries,
                     proxy_port = findings.proxy_port,
                     many_savepoints = ?findings.many_savepoints,
                     "the warnings about this member have changed"

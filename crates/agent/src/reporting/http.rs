@@ -17,4 +17,5 @@ pub use metrics::{AgentMetrics, RequestOutcome, Verb};
 pub use readiness::{Readiness, readiness};
 pub use server::serve;
 pub use statistics::StatisticsHandle;
+pub(super) use statistics::write_series;
 pub use status::StatusHandle;

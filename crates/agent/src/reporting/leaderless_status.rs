@@ -1,5 +1,5 @@
 //! Writes the members' problems to the status while there is no leader to do so. These are the fields
-//! `problem`, `progress`, `parametersRefused` and `recovering` of each member, with their codes (K19).
+//! `problem`, `progress`, `parametersRefused`, `recovering` and `outgrown` of each member, with their codes (K19).
 //!
 //! One member writes for all: the one with the lowest name among those that were heard recently. The rest of
 //! the status stays as the last leader wrote it.
@@ -30,6 +30,7 @@ pub(crate) struct ReportedProblem {
     parameters_refused: Option<String>,
     parameters_refused_code: Option<api::RefusalCode>,
     recovering: bool,
+    outgrown: Option<i64>,
 }
 
 impl ReportedProblem {
@@ -41,6 +42,7 @@ impl ReportedProblem {
             parameters_refused: cluster_status::refusal(announced),
             parameters_refused_code: notes.parameters_refused_code,
             recovering: notes.recovering,
+            outgrown: notes.outgrown,
         }
     }
 
@@ -51,6 +53,7 @@ impl ReportedProblem {
         member.parameters_refused = self.parameters_refused;
         member.parameters_refused_code = self.parameters_refused_code;
         member.recovering = self.recovering;
+        member.outgrown = self.outgrown;
     }
 }
 

@@ -9,21 +9,31 @@ use std::time::Duration;
 use postgres::volume::{VolumeSpace, VolumeUsage};
 
 use super::findings::SharedFindings;
+use super::space_need::SpaceNeed;
 use crate::server::local_server::LocalServer;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+/// For a volume that grows by itself, where every second counts while the last fifth fills.
+const GROWTH_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) fn start(server: Arc<LocalServer>, findings: SharedFindings) {
     tokio::spawn(async move {
-        let mut warned = None;
+        let (mut warned, mut need) = (None, SpaceNeed::default());
         loop {
+            // Read before the measurement, so that a new size is never judged by the old file system.
+            let growing_size = server.growing_size();
             let measuring = Arc::clone(&server);
             // Ignore a panic in the measurement. It is already printed, and a release build aborts on it.
             let _ = tokio::task::spawn_blocking(move || measuring.volume.measure(&measuring.layout)).await;
             if let Some(space) = server.volume.space() {
                 warned = update_warning(&server, &findings, space, warned).await;
+                let outgrown = match growing_size {
+                    Some(size) => need.has_outgrown(&server, size, space).await.then_some(size),
+                    None => None,
+                };
+                findings.update(|findings| findings.outgrown = outgrown);
             }
-            tokio::time::sleep(MEASURE_INTERVAL).await;
+            tokio::time::sleep(growing_size.map_or(MEASURE_INTERVAL, |_| GROWTH_INTERVAL)).await;
         }
     });
 }

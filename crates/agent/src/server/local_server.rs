@@ -145,6 +145,11 @@ impl LocalServer {
         asked_for.map_or(measured, |asked_for| asked_for.min(measured))
     }
 
+    /// The size that Kubernetes reports for the volume. `None` unless the volume grows by itself.
+    pub(crate) fn growing_size(&self) -> Option<u64> {
+        self.cluster_config.settings().ok()?.member(&self.config.pod_name)?.storage_bytes
+    }
+
     pub(crate) fn size_field(&self) -> String {
         self.config.size_field()
     }

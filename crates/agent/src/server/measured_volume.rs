@@ -1,5 +1,6 @@
 //! Holds the last measured size and free space of the member's volume.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use postgres::Layout;
@@ -24,7 +25,19 @@ impl VolumeSizes {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct MeasuredVolume(Mutex<Option<(VolumeSpace, VolumeSizes)>>);
+pub(crate) struct MeasuredVolume {
+    known: Mutex<Option<(VolumeSpace, VolumeSizes)>>,
+    expected: AtomicU64,
+}
+
+/// While this exists, the volume counts as holding data that has not arrived yet.
+pub(crate) struct ExpectedData<'a>(&'a AtomicU64);
+
+impl Drop for ExpectedData<'_> {
+    fn drop(&mut self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+}
 
 impl MeasuredVolume {
     /// Measures once, for the first start of PostgreSQL.
@@ -43,8 +56,17 @@ impl MeasuredVolume {
         self.get().map(|(space, _)| space)
     }
 
+    pub(crate) fn expect_data(&self, bytes: u64) -> ExpectedData<'_> {
+        self.expected.store(bytes, Ordering::Relaxed);
+        ExpectedData(&self.expected)
+    }
+
+    pub(crate) fn expected_bytes(&self) -> u64 {
+        self.expected.load(Ordering::Relaxed)
+    }
+
     fn get(&self) -> Option<(VolumeSpace, VolumeSizes)> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// After an error, the last values stay.
@@ -61,7 +83,7 @@ impl MeasuredVolume {
 
     fn store(&self, space: VolumeSpace, wal: u64) {
         let volume = VolumeSizes { size: space.size, room: space.free.saturating_add(wal) };
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         *known = Some((space, known.map_or(volume, |(_, known)| volume.without_small_changes(known))));
     }
 }

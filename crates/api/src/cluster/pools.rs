@@ -53,8 +53,8 @@ pub struct Pool {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduling: Option<Scheduling>,
 
-    /// Replaces `spec.storage` for these members. The size must not be smaller. Without `storageClass`, the
-    /// cluster's class is used. A changed class applies only to new volumes.
+    /// Replaces `spec.storage` for these members. The size must not be smaller. Without `storageClass` or
+    /// `autoGrow`, the cluster's is used. A changed class applies only to new volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 }

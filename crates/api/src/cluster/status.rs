@@ -277,6 +277,9 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub diverged_wal: Vec<KeptWal>,
+    /// With `storage.autoGrow`: the size of the member's volume in bytes, while the member needs 80 % of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outgrown: Option<i64>,
     /// Node of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]

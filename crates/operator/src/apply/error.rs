@@ -40,6 +40,10 @@ pub enum ApplyError {
     )]
     Grow { field: &'static str, claim: String, present: api::Size, source: CallError },
     #[error(
+        "storage.autoGrow: volume claim {claim} cannot grow; allow it in its storage class (allowVolumeExpansion: true) and in the namespace's quota, or remove the field"
+    )]
+    AutoGrow { claim: String, source: CallError },
+    #[error(
         "backup.repositories.volume.storageClass: the volume of {claim} was made in the class {class} and stays there; write {class} again, or remove the field"
     )]
     BackupVolumeClass { claim: String, class: String },
@@ -60,7 +64,8 @@ impl ApplyError {
             | Self::DryRun { source }
             | Self::Object { source, .. }
             | Self::Request { source, .. }
-            | Self::Grow { source, .. } => Some(source),
+            | Self::Grow { source, .. }
+            | Self::AutoGrow { source, .. } => Some(source),
             Self::Certificates { .. }
             | Self::NameTaken { .. }
             | Self::Leaving { .. }
@@ -79,7 +84,9 @@ impl ApplyError {
             Self::NameTaken { .. } => reasons::NAME_TAKEN,
             Self::Certificates { .. } | Self::BackupVolumeClass { .. } => reasons::OBJECT_REFUSED,
             Self::StaleSlice { .. } | Self::DryRun { .. } => return None,
-            Self::Grow { .. } if class == Some(ErrorClass::Denied) => reasons::OBJECT_REFUSED,
+            Self::Grow { .. } | Self::AutoGrow { .. } if class == Some(ErrorClass::Denied) => {
+                reasons::OBJECT_REFUSED
+            }
             _ if class == Some(ErrorClass::Invalid) => reasons::OBJECT_REFUSED,
             _ => return None,
         };
@@ -92,7 +99,7 @@ impl ApplyError {
     }
 
     /// The error with the API server's answer, for a condition.
-    pub(super) fn message(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         self.call().map_or_else(|| self.to_string(), |call| format!("{self}: {}", call.message()))
     }
 

@@ -48,7 +48,13 @@ pub(super) async fn apply(
     storage::apply_stateful_set(applier, cluster, existing.as_ref(), &stateful_set).await?;
     let Some(claim) = claim.filter(is_bound) else { return Ok(()) };
     if let Some(size) = resize::new_request(&claim, *size) {
-        storage::resize_claim(calls, &claim, size, "backup.repositories.volume.size").await?;
+        storage::resize_claim(
+            calls,
+            &claim,
+            size,
+            resize::SizeSource::Field("backup.repositories.volume.size"),
+        )
+        .await?;
     }
     match claims::storage_class(&claim).zip(storage_class.as_ref()) {
         Some((class, wanted)) if class != wanted => {

@@ -6,7 +6,8 @@ use kubernetes::{Calls, delete::Deletion};
 
 use super::{applier::Applier, error::ApplyError};
 use crate::{
-    dereference::claims, ownership::is_owned_by, validate::cluster::ValidatedCluster, writes::merge_patch,
+    build::resize::SizeSource, dereference::claims, ownership::is_owned_by,
+    validate::cluster::ValidatedCluster, writes::merge_patch,
 };
 
 /// Kubernetes does not allow changing a claim template. So if the template is outdated, this deletes the
@@ -27,12 +28,11 @@ pub(super) async fn apply_stateful_set(
     applier.apply(cluster, wanted).await.map(|_| true)
 }
 
-/// `field` is the field of the spec that holds the size.
 pub(super) async fn resize_claim(
     calls: &Calls,
     claim: &PersistentVolumeClaim,
     size: api::Size,
-    field: &'static str,
+    asked_by: SizeSource,
 ) -> Result<(), ApplyError> {
     let patch = serde_json::json!({
         "metadata": {"uid": claim.metadata.uid},
@@ -40,7 +40,11 @@ pub(super) async fn resize_claim(
     });
     let resized = merge_patch(calls, "resize claim", claim, &patch).await;
     let present = claims::request(claim).unwrap_or_default();
-    resized.map_err(|source| ApplyError::Grow { field, claim: claim.name_any(), present, source })
+    let claim = claim.name_any();
+    resized.map_err(|source| match asked_by {
+        SizeSource::Field(field) => ApplyError::Grow { field, claim, present, source },
+        SizeSource::AutoGrow => ApplyError::AutoGrow { claim, source },
+    })
 }
 
 fn claim_template_differs(existing: &StatefulSet, wanted: &StatefulSet) -> bool {

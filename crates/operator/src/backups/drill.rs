@@ -100,6 +100,8 @@ async fn create_temporary(
     let volumes = calls.list::<PersistentVolumeClaim>(&namespace, &of_members).await?;
     temporary.spec.storage.size =
         volumes.iter().filter_map(capacity).fold(cluster.spec.storage.size, Ord::max);
+    // The volumes may be larger than the limit, which the API server would refuse.
+    temporary.spec.storage.auto_grow.take_if(|it| it.limit < temporary.spec.storage.size);
     match writes::create(calls, &temporary).await {
         Ok(_) => Ok(DrillState::Running),
         // The next reconciliation checks whether the existing cluster of that name belongs to this drill.

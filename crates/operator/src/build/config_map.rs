@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::{backup, metadata, plan::actions::MemberInstructions};
 use crate::{
-    dereference::pool_facts::PoolFacts,
+    dereference::{pool_facts::PoolFacts, pool_id::PoolId},
     validate::{cluster::ValidatedCluster, pool::own_parameters},
 };
 
@@ -27,7 +27,9 @@ pub fn member_settings(
     let spec = &cluster.spec;
     let member_plan = |pod: &String| {
         let pool = cluster.observed_pools.iter().find(|pool| pool.ordinal(pod).is_some());
+        let request = cluster.growth.requests.get(pool.map_or(&PoolId::Default, |pool| &pool.id));
         MemberPlan {
+            storage_bytes: cluster.growth.capacities.get(pod).or(request).map(|size| size.as_bytes()),
             pool: pool.map_or(names::DEFAULT_POOL, |pool| pool.id.name()).to_owned(),
             electable: !instructions.unelectable.contains(pod) && !pool.is_some_and(PoolFacts::is_passive),
             serves_reads: pool.is_none(),
@@ -85,6 +87,7 @@ pub fn member_settings(
         switchover: instructions.switchover.clone(),
         proxy: cluster.has_proxy.then(|| ProxySettings { service: names::proxy(&cluster.name) }),
         pools: cluster.observed_pools.iter().filter_map(|pool| pool_settings(cluster, pool)).collect(),
+        queries: spec.monitoring.clone().unwrap_or_default().queries,
     }
 }
 

@@ -17,10 +17,11 @@ use super::{
     proxy::{self, DesiredProxy},
     rbac,
     repository::{self, VolumeRepository},
-    resize, routes, secrets, services, volume_note,
+    resize::{self, SizeSource},
+    routes, secrets, services, volume_note,
 };
 use crate::{
-    dereference::{ObservedCluster, pool_id::PoolId, volume_note::VolumeNote},
+    dereference::{ObservedCluster, volume_note::VolumeNote},
     validate::cluster::ValidatedCluster,
 };
 
@@ -44,8 +45,8 @@ pub struct DesiredObjects {
     pub network_policy: Option<NetworkPolicy>,
     pub proxy: Option<DesiredProxy>,
     pub repository: Option<VolumeRepository>,
-    /// The existing claims that should ask for another size, each with that size and its field in the spec.
-    pub resized_claims: Vec<(PersistentVolumeClaim, api::Size, &'static str)>,
+    /// The existing claims that should ask for another size, each with that size and its cause.
+    pub resized_claims: Vec<(PersistentVolumeClaim, api::Size, SizeSource)>,
     pub volume_note: VolumeNote,
     pub create_record: bool,
 }
@@ -65,16 +66,6 @@ pub fn build_objects(
     }
     backup::allow_secrets(&mut role, cluster);
     let has_policy = cluster.spec.network_policy.enabled;
-    let resized = |claim: &PersistentVolumeClaim| {
-        let own = match PoolId::of_claim(&cluster.name, claim).unwrap_or_default() {
-            PoolId::Default => None,
-            // The claims of a removed pool stay as they are.
-            PoolId::Named(name) => cluster.spec.pools.iter().find(|pool| pool.name == name)?.storage.as_ref(),
-        };
-        let field = if own.is_some() { "pools.storage.size" } else { "storage.size" };
-        resize::new_request(claim, own.unwrap_or(&cluster.spec.storage).size)
-            .map(|size| (claim.clone(), size, field))
-    };
     Ok(DesiredObjects {
         service_account: rbac::service_account(cluster),
         role,
@@ -91,7 +82,11 @@ pub fn build_objects(
         network_policy: has_policy.then(|| network_policy::build(cluster, operator_pods)),
         proxy: proxy::build(cluster, existing),
         repository: repository::build(cluster, observed).map_err(CertificateError::Authority)?,
-        resized_claims: existing.claims.iter().filter_map(resized).collect(),
+        resized_claims: existing
+            .claims
+            .iter()
+            .filter_map(|claim| resize::of_member(cluster, claim))
+            .collect(),
         volume_note: volume_note::build(cluster, observed),
         create_record: existing.is_new_cluster(),
     })

@@ -57,9 +57,10 @@ pub fn role(cluster: &ValidatedCluster, pods: &BTreeSet<String>) -> Role {
         .chain(cluster.has_proxy.then(|| names::proxy(name)))
         .flat_map(|service| [IpFamily::V4, IpFamily::V6].map(|family| slice_name(&service, family)))
         .collect();
+    let queries = cluster.spec.monitoring.iter().flat_map(|it| &it.queries).map(|it| it.name.clone());
     let mut rules = vec![
         rule("coordination.k8s.io", "leases", &[&READ[..], &["update"]].concat(), [names::lease(name)]),
-        rule("", "configmaps", &READ, [names::settings(name)]),
+        rule("", "configmaps", &READ, [names::settings(name)].into_iter().chain(queries)),
         rule("", "secrets", &READ, secrets),
         rule("", "pods", &[&READ[..], &["patch"]].concat(), pods.iter().cloned()),
         rule("discovery.k8s.io", "endpointslices", &[&READ[..], &["update"]].concat(), slices),

@@ -3,7 +3,40 @@
 use api::Size;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use crate::dereference::claims::{capacity, fails_to_grow, request};
+use crate::{
+    dereference::{
+        claims::{capacity, fails_to_grow, request},
+        pool_id::PoolId,
+    },
+    validate::cluster::ValidatedCluster,
+};
+
+/// What asks for a size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SizeSource {
+    /// This field of the spec.
+    Field(&'static str),
+    AutoGrow,
+}
+
+/// Returns `None` if a member's claim stays as it is.
+pub(super) fn of_member(
+    cluster: &ValidatedCluster,
+    claim: &PersistentVolumeClaim,
+) -> Option<(PersistentVolumeClaim, Size, SizeSource)> {
+    let id = PoolId::of_claim(&cluster.name, claim).unwrap_or_default();
+    let own = match &id {
+        PoolId::Default => None,
+        // The claims of a removed pool stay as they are.
+        PoolId::Named(name) => cluster.spec.pools.iter().find(|pool| pool.name == *name)?.storage.as_ref(),
+    };
+    let written = own.unwrap_or(&cluster.spec.storage).size;
+    let (wanted, source) = match cluster.growth.requests.get(&id) {
+        Some(grown) if *grown > written => (*grown, SizeSource::AutoGrow),
+        _ => (written, SizeSource::Field(if own.is_some() { "pools.storage.size" } else { "storage.size" })),
+    };
+    new_request(claim, wanted).map(|size| (claim.clone(), size, source))
+}
 
 /// Returns the claim's new request, or `None` if it stays as it is.
 ///

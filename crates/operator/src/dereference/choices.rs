@@ -5,7 +5,9 @@
 //! reports the choices. It cannot be their source, because members may patch the status: a compromised member
 //! could then choose the images of the next roll-out.
 
-use api::{AgentRevision, Pinned, SuperuserLogin};
+use std::collections::BTreeMap;
+
+use api::{AgentRevision, Pinned, Size, SuperuserLogin};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +40,9 @@ pub struct Choices {
     /// This choice never changes once there is data, because PostgreSQL must own its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub assigned_user: bool,
+    /// The size to which `storage.autoGrow` has raised the volumes, by pool.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub grown_sizes: BTreeMap<String, Size>,
 }
 
 impl Choices {

@@ -18,6 +18,11 @@ impl ObservedCluster {
     }
 }
 
+/// The name of the pod that a member's claim is for.
+pub fn pod_of(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.metadata.name.as_deref()?.strip_prefix(&api::names::data_claim(""))
+}
+
 /// The size that the claim asks for.
 pub fn request(claim: &PersistentVolumeClaim) -> Option<Size> {
     claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.parse().ok()

@@ -38,7 +38,7 @@ impl PoolId {
     }
 
     pub fn of_claim(cluster: &str, claim: &PersistentVolumeClaim) -> Option<Self> {
-        Self::of_pod(cluster, claim.metadata.name.as_deref()?.strip_prefix(&names::data_claim(""))?)
+        Self::of_pod(cluster, super::claims::pod_of(claim)?)
     }
 
     /// The value of the label `matriarch.dev/pool`.

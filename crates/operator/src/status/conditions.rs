@@ -10,7 +10,7 @@ use kubernetes::{conditions::WantedCondition, nodes::NodeLookup, record::RecordR
 
 use super::{
     agent_revision, backup, image_conditions, inputs::StatusInputs, pools, proxy, restore, restore_drill,
-    restore_skipped,
+    restore_skipped, storage_low,
 };
 use crate::{
     build::{
@@ -41,6 +41,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(passwords(inputs));
     all.extend(suspicious_passwords(inputs));
     all.extend(proxy::proxy_ready(inputs));
+    all.extend(storage_low::storage_low(inputs));
     all.extend(restore_skipped::restore_skipped(inputs.observed));
     all.extend(backup::conditions(&inputs.observed.cluster));
     all.extend(restore_drill::passed(inputs));
@@ -310,6 +311,9 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
 
 /// Warns if the spec asks for less than a member's claim did when it got its volume.
 fn size_warning(observed: &ObservedCluster) -> Option<String> {
+    if observed.cluster.spec.storage.auto_grow.is_some() {
+        return None;
+    }
     let (wanted, new) = (observed.cluster.spec.storage.size, observed.new_volume_size());
     let is_larger = |claim| claims::request(claim).min(claims::capacity(claim)) > Some(wanted);
     (new > wanted && observed.objects.claims_of(&observed.facts.cluster, &PoolId::Default).any(is_larger))

@@ -42,6 +42,11 @@ pub(super) async fn send_events(
         );
         events.publish(cluster, Severity::Warning, reasons::SELECTOR, "PutRight", &note).await;
     }
+    if !applied.changes.resized_claims.is_empty() {
+        let each = applied.changes.resized_claims.iter().map(|(claim, size)| format!("{size} for {claim}"));
+        let note = format!("the volume claims now ask for {}", each.collect::<Vec<_>>().join(", "));
+        events.publish(cluster, Severity::Normal, reasons::EXPANDING, "Resize", &note).await;
+    }
     if let Some((pod, why)) = deleted_pod {
         tracing::info!(cluster = %cluster.name_any(), pod, why, "deleted a pod");
         let note = format!("{pod} is replaced: {why}");
@@ -51,6 +56,7 @@ pub(super) async fn send_events(
         (types::SPEC_VALID, "False"),
         (types::ROLL_OUT_HALTED, "True"),
         (types::READY, "False"),
+        (types::STORAGE_LOW, "True"),
         (types::RESTORED, "Unknown"),
         (types::RESTORE_SKIPPED, "True"),
         (types::PASSWORD_SUSPICIOUS, "True"),

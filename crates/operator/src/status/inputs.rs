@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use api::{FixedField, MemberStatus, conditions::reasons, requests::RequestStatus};
 
 use crate::{
-    apply::ApplyOutcome,
+    apply::{ApplyError, ApplyOutcome},
     build::{DesiredCluster, plan::actions::Progress},
     dereference::{ObservedCluster, choices::Choices},
     validate::{Validation, image_update::ImageReport, refusal::SpecRefusal},
@@ -36,6 +36,8 @@ pub struct StatusInputs<'a> {
     pub rotation: Option<String>,
     /// Why an object of the session proxy cannot be written.
     pub proxy_problem: Option<String>,
+    /// Why this reconciliation may not have asked for larger volumes.
+    pub resize_obstacle: Option<String>,
     /// The fields that a user may correct although there is data.
     pub correctable: Vec<FixedField>,
     /// Whether the superuser is kept off the network from now on, because nothing says how that was before.
@@ -58,6 +60,7 @@ impl<'a> StatusInputs<'a> {
             superuser: None,
             rotation: None,
             proxy_problem: None,
+            resize_obstacle: None,
             correctable: Vec::new(),
             is_login_assumed: false,
             requests: BTreeMap::new(),
@@ -75,6 +78,13 @@ impl<'a> StatusInputs<'a> {
             image: validation.image.clone(),
             correctable: validation.correctable.clone(),
             lost_record,
+            resize_obstacle: match desired {
+                None => Some("the spec is refused; correct what the condition SpecValid names".to_owned()),
+                Some(desired) if desired.cluster.spec.paused => {
+                    Some("spec.paused is set; remove it".to_owned())
+                }
+                Some(_) => applied.error.as_ref().filter(|it| !it.is_conflict()).map(ApplyError::message),
+            },
             requests: super::requests::all(observed, desired, applied),
             ..Self::of_observed(observed)
         };
@@ -111,6 +121,10 @@ impl<'a> StatusInputs<'a> {
     /// Names the fields of the spec that have no effect until a user replaces the members.
     pub(super) fn ignored_fields(&self) -> Option<String> {
         super::agent_revision::find_ignored(&self.observed.cluster, self.choices.as_ref()?)
+    }
+
+    pub(crate) fn has_outgrown_member(&self) -> bool {
+        self.reported_members().iter().any(|member| member.outgrown.is_some())
     }
 
     pub(crate) fn is_proxy_unsettled(&self) -> bool {

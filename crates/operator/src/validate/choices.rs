@@ -5,6 +5,8 @@
 //! from the StatefulSet, the members' settings and the note on their volume claims. These sources are safe,
 //! because a compromised member cannot write them.
 
+use std::collections::BTreeMap;
+
 use api::{AgentRevision, OlderMembers, PostgresCluster, SuperuserLogin, names};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
@@ -122,6 +124,8 @@ pub fn choose(
         agent_revision,
         former_agent_revision,
         assigned_user,
+        // `super::growth` decides these.
+        grown_sizes: BTreeMap::new(),
     };
     Ok((choices, active_image))
 }
@@ -166,6 +170,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
         agent_image: agent_image.unwrap_or_else(|| defaults.agent_image.clone()),
         assigned_user: note.map_or(is_user_assigned, |note| note.assigned_user),
         superuser_login: earlier_login(observed).unwrap_or(SuperuserLogin::Local),
+        grown_sizes: BTreeMap::new(),
     }
 }
 

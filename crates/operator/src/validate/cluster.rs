@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{Capability, PostgresClusterSpec, Size, SuperuserLogin, conditions::reasons};
 use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
 
-use super::pool::ValidatedPool;
+use super::{growth::Growth, pool::ValidatedPool};
 use crate::{
     config::Platform,
     dereference::{choices::Choices, pool_facts::PoolFacts},
@@ -30,6 +30,7 @@ pub struct ValidatedCluster {
     pub image: String,
     /// The size of a new member's volume: `spec.storage.size`, or more if an existing volume is larger.
     pub volume_size: Size,
+    pub growth: Growth,
     pub parameters: BTreeMap<String, String>,
     /// The pools of `spec.pools`.
     pub pools: Vec<ValidatedPool>,

@@ -84,7 +84,11 @@ pub(super) fn validate(spec: &PostgresClusterSpec, pool: &Pool) -> ValidatedPool
         role: Some(pool.role),
         resources: pool.resources.as_ref().or(spec.resources.as_ref()).cloned(),
         scheduling: pool.scheduling.as_ref().or(spec.scheduling.as_ref()).cloned(),
-        storage: Storage { size: own.size, storage_class },
+        storage: Storage {
+            size: own.size,
+            storage_class,
+            auto_grow: own.auto_grow.or(spec.storage.auto_grow),
+        },
         volume_size: own.size,
         parameters,
     }

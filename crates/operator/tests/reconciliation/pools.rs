@@ -20,6 +20,7 @@ use crate::{
     status::write_route,
 };
 
+mod growth;
 mod life_cycle;
 mod objects;
 mod refusals;

@@ -22,6 +22,8 @@ pub const SUPERUSER: &str = "postgres";
 pub const OS_USER: &str = "postgres";
 /// The group of the members' replication roles (`m_…`), and the common name in their client certificate.
 pub const MEMBER_GROUP: &str = "matriarch_replication";
+/// The role that users' queries for metrics run as. It has no password; the agent logs in over the Unix socket.
+pub const MONITOR_ROLE: &str = "matriarch_monitor";
 /// The `pg_ident.conf` map from the members' client certificate to their replication roles.
 pub const MEMBER_MAP: &str = "matriarch_members";
 /// The `pg_ident.conf` map from the operating system user to the superuser.
@@ -143,6 +145,7 @@ impl Hba {
                 add("host all all all reject");
             }
             GateState::Open => {
+                add(&format!("local all {MONITOR_ROLE} peer map={AGENT_MAP}"));
                 if !self.superuser_over_network {
                     add(&format!("host all {SUPERUSER} all reject"));
                 }
@@ -163,6 +166,7 @@ impl Hba {
         let mut out = String::from("# Rendered by the agent; edits are lost.\n");
         // Writing to a String cannot fail.
         let _ = writeln!(out, "{AGENT_MAP} {} {SUPERUSER}", quote(&self.os_user));
+        let _ = writeln!(out, "{AGENT_MAP} {} {MONITOR_ROLE}", quote(&self.os_user));
         if let Some((_, role)) = &self.checked {
             let _ = writeln!(out, "{AGENT_MAP} {} {}", quote(&self.os_user), quote(role));
         }
@@ -219,7 +223,7 @@ mod tests {
         let ident = hba.render_ident();
         assert!(ident.contains("matriarch \"postgres\" postgres\n"));
         assert!(ident.contains("matriarch_members \"matriarch_replication\" m_0000000000000001\n"));
-        assert_eq!(ident.lines().count(), 4);
+        assert_eq!(ident.lines().count(), 5);
         hba.os_user = "/^.*$".into();
         assert!(hba.render_ident().contains("matriarch \"\" postgres"));
     }

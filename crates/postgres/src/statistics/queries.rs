@@ -10,6 +10,12 @@ pub(super) struct Query {
     pub(super) sql: &'static str,
 }
 
+impl Query {
+    pub(super) fn metric_name(&self, column: &str) -> String {
+        format!("{}_{column}", self.prefix)
+    }
+}
+
 pub(super) const BACKENDS: &str = "numbackends";
 
 const fn gauges(prefix: &'static str, sql: &'static str) -> Query {

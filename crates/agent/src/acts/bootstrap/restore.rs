@@ -11,6 +11,7 @@ mod fit;
 mod original;
 mod plan;
 mod recovery;
+mod room;
 mod selection;
 mod source;
 mod wal_fetch;
@@ -92,7 +93,8 @@ async fn restore_and_verify(
     let info = source.repository.info().await.context(CORRECT_SOURCE)?;
     fit::ensure_same_version(source.repository.major_version().await?, binaries.major())?;
     // Report a mistake in the target before waiting for the original.
-    RestorePlan::new(&info, restore, Timestamp::now()).context(CORRECT_SOURCE)?;
+    let size = RestorePlan::new(&info, restore, Timestamp::now()).context(CORRECT_SOURCE)?.backup.info.size;
+    let _expected = room::wait_for_room(&context.server, &context.act_progress, size).await?;
     let original = original::await_report(context, restore, &source.repository).await?;
     let info = source.repository.info().await.context(CORRECT_SOURCE)?;
 

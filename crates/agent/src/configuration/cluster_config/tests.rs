@@ -33,7 +33,12 @@ fn kept_directories() -> Vec<PathBuf> {
 }
 
 async fn load_copies(places: &ConfigPaths) -> ClusterConfig {
-    let watcher = ClusterConfigWatch { known: watch::Sender::default(), places: places.clone(), pool: None };
+    let watcher = ClusterConfigWatch {
+        known: watch::Sender::default(),
+        places: places.clone(),
+        pool: None,
+        pod: "pg-0".to_owned(),
+    };
     watcher.load_copies(&channel()).await;
     watcher.get()
 }

@@ -25,6 +25,12 @@ pub struct Findings {
     pub diverged_wal: Vec<DivergedWal>,
     /// Set while the volume is nearly full: a message that says what uses the space and what to do.
     pub volume: Option<String>,
+    /// With `storage.autoGrow`: the size of the volume in bytes, while the member needs a larger one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outgrown: Option<u64>,
+    /// A message for each of the user's queries, or files of queries, that gives no metrics.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_queries: Vec<String>,
     /// Why the agent cannot listen for session proxies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_port: Option<String>,
@@ -42,6 +48,7 @@ impl Findings {
             problem_code: problem.as_ref().map(|problem| problem.code),
             problem: problem.map(|problem| problem.text),
             passwords_differ: self.passwords_differ.clone(),
+            outgrown: self.outgrown.and_then(|bytes| i64::try_from(bytes).ok()),
             ..MemberNotes::default()
         }
     }

@@ -83,6 +83,7 @@ pub struct AgentMetrics {
     lowered: Gauge,
     foreign: Gauge,
     diverged: Gauge,
+    failed_queries: Gauge,
     volume_size: Gauge,
     volume_free: Gauge,
     refused: Gauge,
@@ -125,6 +126,8 @@ impl Default for AgentMetrics {
                 "diverged_wal_bytes",
                 "diverged WAL that is kept aside until its directory is deleted",
             ),
+            failed_queries: metrics
+                .gauge("failed_queries", "queries and files of spec.monitoring.queries that give no metrics"),
             volume_size: metrics.gauge("volume_size_bytes", "size of the member's volume; 0 when unknown"),
             volume_free: metrics.gauge("volume_free_bytes", "free space on the member's volume"),
             refused: metrics.gauge("identity_refused", "1 while the API server refuses this pod's identity"),
@@ -243,6 +246,7 @@ impl AgentMetrics {
 
     pub(super) fn observe_findings(&self, findings: &Findings) {
         self.lowered.set(signed(findings.lowered_durability.len()));
+        self.failed_queries.set(signed(findings.failed_queries.len()));
         self.foreign.set(signed(findings.foreign_settings.len()));
         self.diverged.set(signed(findings.diverged_wal.iter().map(|kept| kept.bytes).sum::<u64>()));
     }

@@ -23,17 +23,20 @@ const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.
 pub async fn serve(listener: TcpListener, status: StatusHandle, statistics: StatisticsHandle) -> Infallible {
-    listener::http::serve(listener, router(status, Some(statistics)), MAX_CONNECTIONS).await
+    listener::http::serve(listener, router(status, statistics), MAX_CONNECTIONS).await
 }
 
-fn router(status: StatusHandle, statistics: Option<StatisticsHandle>) -> Router {
+fn router(status: StatusHandle, statistics: StatisticsHandle) -> Router {
     Router::new()
         .route("/readyz", get(readyz))
         .route("/status", get(document))
         .route(
             "/metrics",
             get(|State(status), RawQuery(query)| {
-                metrics(status, statistics.filter(|_| query.as_deref() != Some(ports::ONLY_AGENT_METRICS)))
+                metrics(
+                    status,
+                    Some(statistics).filter(|_| query.as_deref() != Some(ports::ONLY_AGENT_METRICS)),
+                )
             }),
         )
         .with_state(status)
@@ -62,8 +65,8 @@ async fn document(
 
 async fn metrics(status: StatusHandle, statistics: Option<StatisticsHandle>) -> Response {
     let of_postgres = match statistics {
-        Some(statistics) => statistics.text().await,
-        None => "".into(),
+        Some(statistics) => format!("{}{}", statistics.text().await, status.user_metrics()),
+        None => String::new(),
     };
     match status.metrics().text() {
         // The agent's own metrics come last, because they end with the format's end marker.
@@ -86,7 +89,10 @@ mod tests {
     async fn get_from(from: &str, path: &str) -> (StatusCode, String) {
         let from = ConnectInfo::<SocketAddr>(from.parse().unwrap());
         let request = Request::get(path).extension(from).body(Body::empty()).unwrap();
-        let answer = router(StatusHandle::default(), None).oneshot(request).await.unwrap();
+        let empty = tempfile::tempdir().unwrap();
+        let statistics =
+            StatisticsHandle::spawn(postgres::Layout::new(empty.path()).with_socket(empty.path(), 5432));
+        let answer = router(StatusHandle::default(), statistics).oneshot(request).await.unwrap();
         let code = answer.status();
         let body = to_bytes(answer.into_body(), 1 << 20).await.unwrap();
         (code, String::from_utf8(body.to_vec()).unwrap())

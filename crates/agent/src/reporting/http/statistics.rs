@@ -86,7 +86,7 @@ fn log_failure(error: &postgres::session::SqlError) {
 }
 
 /// `prometheus_client` would append `_total` to every counter, and would not escape the names of databases.
-fn write_series(text: &mut String, series: &Series) {
+pub(crate) fn write_series(text: &mut String, series: &Series) {
     let name = &series.name;
     let _ = match name.strip_suffix("_total") {
         _ if !series.is_counter => writeln!(text, "# TYPE {name} gauge"),

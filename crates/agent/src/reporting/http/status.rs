@@ -42,6 +42,7 @@ struct ShownState {
     progress: Option<String>,
     problem: Option<(String, api::ProblemCode)>,
     identity_refused: bool,
+    user_metrics: Arc<str>,
 }
 
 /// A handle to the state that the driver publishes for users. Cheap to clone. The state starts as not ready.
@@ -95,6 +96,15 @@ impl StatusHandle {
     pub fn set_findings(&self, findings: &Findings) {
         self.metrics.observe_findings(findings);
         self.lock().findings.clone_from(findings);
+    }
+
+    /// Sets the metrics from the user's queries, in the text format.
+    pub(crate) fn set_user_metrics(&self, text: Arc<str>) {
+        self.lock().user_metrics = text;
+    }
+
+    pub(super) fn user_metrics(&self) -> Arc<str> {
+        Arc::clone(&self.lock().user_metrics)
     }
 
     /// Sets the progress of a long action, such as `cloning: 3.2 of 41 GiB`.

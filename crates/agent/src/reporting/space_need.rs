@@ -1,0 +1,60 @@
+//! Decides whether the member has outgrown a volume that grows by itself.
+
+use std::time::Duration;
+
+use postgres::volume::{VolumeSpace, VolumeUsage};
+use tokio::time::Instant;
+
+use crate::server::local_server::LocalServer;
+
+/// How often the sizes of all files are added up, which only a shared file system needs.
+const COUNT_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(super) struct SpaceNeed {
+    counted: Option<(Instant, u64)>,
+}
+
+impl SpaceNeed {
+    /// `size` is what Kubernetes reports for the volume, and `space` a later measurement.
+    pub(super) async fn has_outgrown(&mut self, server: &LocalServer, size: u64, space: VolumeSpace) -> bool {
+        let expected = server.volume.expected_bytes();
+        let is_outgrown_by = |used: u64| is_outgrown(size, space.size, used.max(expected));
+        // A volume that is a plain directory measures as the whole disk, with what others have stored there.
+        let is_shared = space.size > size;
+        is_outgrown_by(space.size.saturating_sub(space.free))
+            && (!is_shared || is_outgrown_by(self.count_files(server).await))
+    }
+
+    /// After an error, the last result stays.
+    async fn count_files(&mut self, server: &LocalServer) -> u64 {
+        let known = self.counted.map_or(0, |(_, bytes)| bytes);
+        if self.counted.is_some_and(|(at, _)| at.elapsed() < COUNT_INTERVAL) {
+            return known;
+        }
+        let usage = VolumeUsage::of(&server.layout).await.inspect_err(|error| {
+            tracing::warn!(error = telemetry::report(error), "the usage of the volume could not be measured");
+        });
+        let bytes = usage.map_or(known, |usage| usage.data + usage.wal + usage.diverged);
+        self.counted = Some((Instant::now(), bytes));
+        bytes
+    }
+}
+
+/// A file system is a little smaller than its disk. One that is much smaller has not followed the last expansion,
+/// so a further one would only cost money.
+fn is_outgrown(size: u64, file_system: u64, used: u64) -> bool {
+    file_system >= size / 10 * 7 && used >= size.min(file_system) / 5 * 4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_outgrown_at_four_fifths_unless_its_file_system_lags_behind() {
+        assert!(!is_outgrown(1000, 900, 719) && is_outgrown(1000, 900, 720));
+        assert!(!is_outgrown(1000, 50_000, 799) && is_outgrown(1000, 50_000, 800));
+        assert!(!is_outgrown(1500, 1000, 1000));
+    }
+}

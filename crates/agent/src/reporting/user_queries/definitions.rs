@@ -1,0 +1,148 @@
+//! Reads the queries of `spec.monitoring.queries`, which have the format of `postgres_exporter`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use api::QuerySource;
+use k8s_openapi::api::core::v1::ConfigMap;
+use postgres::statistics::user_query::{Usage, UserQuery};
+use serde::Deserialize;
+
+const MAX_FILE_KIB: usize = 64;
+const MAX_DATABASES: usize = 16;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Definition {
+    pub(super) query: UserQuery,
+    pub(super) is_for_primary: bool,
+    /// How long a result is used.
+    pub(super) lifetime: Duration,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    query: String,
+    metrics: Vec<BTreeMap<String, WrittenColumn>>,
+    /// In `postgres_exporter` this means "only in the first database", which is the default here.
+    #[serde(default, rename = "master")]
+    _master: bool,
+    #[serde(default)]
+    primary: bool,
+    #[serde(default)]
+    cache_seconds: u32,
+    #[serde(default)]
+    target_databases: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct WrittenColumn {
+    usage: Usage,
+}
+
+/// A mistake in one query or file leaves the others usable. `database` is the default for a query.
+pub(super) fn read(source: &QuerySource, map: &ConfigMap, database: &str) -> Vec<anyhow::Result<Definition>> {
+    let name = &source.name;
+    let is_wanted = |key: &String| source.key.as_ref().is_none_or(|wanted| wanted == key);
+    let mut all = Vec::new();
+    for key in map.binary_data.iter().flat_map(BTreeMap::keys).filter(|key| is_wanted(key)) {
+        all.push(Err(anyhow::anyhow!("the ConfigMap {name}, key {key}: it is no text in UTF-8")));
+    }
+    let mut files = map.data.iter().flatten().filter(|(key, _)| is_wanted(key)).peekable();
+    if let Some(key) = source.key.as_ref().filter(|_| all.is_empty() && files.peek().is_none()) {
+        all.push(Err(anyhow::anyhow!(
+            "the ConfigMap {name} has no key {key}, which spec.monitoring.queries names"
+        )));
+    }
+    for (key, text) in files {
+        match parse_file(text) {
+            Ok(queries) => all.extend(queries.into_iter().map(|(query, written)| {
+                define(&query, written, database)
+                    .with_context(|| format!("the query {query} in the ConfigMap {name}"))
+            })),
+            Err(error) => all.push(Err(error.context(format!("the ConfigMap {name}, key {key}")))),
+        }
+    }
+    all
+}
+
+fn parse_file(text: &str) -> anyhow::Result<BTreeMap<String, serde_yaml::Value>> {
+    ensure!(text.len() <= MAX_FILE_KIB << 10, "it has over {MAX_FILE_KIB} KiB; split it");
+    // A `Value` refuses a repeated name, where a map would keep the last.
+    let file: serde_yaml::Value = serde_yaml::from_str(text.trim_start_matches('\u{feff}'))?;
+    Ok(serde_yaml::from_value::<Option<_>>(file)?.unwrap_or_default())
+}
+
+fn define(name: &str, written: serde_yaml::Value, database: &str) -> anyhow::Result<Definition> {
+    let Written { query, metrics, primary, cache_seconds, mut target_databases, .. } =
+        serde_yaml::from_value(written)?;
+    let columns: Vec<_> = metrics.into_iter().flatten().map(|(column, it)| (column, it.usage)).collect();
+    let mut seen = BTreeSet::new();
+    check_name(name)?;
+    for (column, _) in columns.iter().filter(|(_, usage)| *usage != Usage::Discard) {
+        check_name(column)?;
+        ensure!(seen.insert(column), "metrics has the column {column} twice; remove one");
+    }
+    ensure!(target_databases.len() <= MAX_DATABASES, "write at most {MAX_DATABASES} target_databases");
+    if target_databases.is_empty() {
+        target_databases.push(database.to_owned());
+    }
+    let query = UserQuery { name: name.to_owned(), sql: query, columns, databases: target_databases };
+    ensure!(query.metrics().next().is_some(), "metrics needs a column with usage: GAUGE or COUNTER");
+    Ok(Definition { query, is_for_primary: primary, lifetime: Duration::from_secs(cache_seconds.into()) })
+}
+
+fn check_name(name: &str) -> anyhow::Result<()> {
+    ensure!(
+        name.len() <= 63
+            && name.starts_with(|first: char| first.is_ascii_alphabetic())
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_'),
+        "{name:?} is no name for Prometheus; write up to 63 letters, digits and underscores, beginning with a letter"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOOD: &str = "orders:\n  query: SELECT 1 AS n\n  master: true\n  metrics:\n    - n: {usage: GAUGE, description: x}\n";
+
+    fn outcomes(key: Option<&str>, text: &str) -> Vec<String> {
+        let map =
+            ConfigMap { data: Some([("a".to_owned(), text.to_owned())].into()), ..ConfigMap::default() };
+        let source = QuerySource { name: "q".to_owned(), key: key.map(str::to_owned) };
+        let show = |it: Definition| format!("{} in {}", it.query.name, it.query.databases.concat());
+        read(&source, &map, "app")
+            .into_iter()
+            .map(|it| it.map_or_else(|why| format!("{why:#}"), show))
+            .collect()
+    }
+
+    #[test]
+    fn a_file_is_read_as_editors_save_it() {
+        assert_eq!(outcomes(None, &format!("\u{feff}{}", GOOD.replace('\n', "\r\n"))), ["orders in app"]);
+        assert_eq!(outcomes(Some("a"), "# none yet\n"), [""; 0]);
+    }
+
+    #[test]
+    fn a_mistake_is_named_and_leaves_other_queries_usable() {
+        for (from, to, words) in [
+            ("GAUGE", "HISTOGRAM", "expected one of `LABEL`"),
+            ("GAUGE", "LABEL", "needs a column with usage"),
+            ("master", "mastr", "unknown field `mastr`"),
+            ("- n:", "- 'n} 1':", "no name for Prometheus"),
+        ] {
+            let all = outcomes(None, &format!("{GOOD}{}", GOOD.replace("orders", "wrong").replace(from, to)));
+            assert_eq!(all[0], "orders in app");
+            assert!(
+                all[1].starts_with("the query wrong in the ConfigMap q: ") && all[1].contains(words),
+                "{all:?}"
+            );
+        }
+        assert!(outcomes(Some("b"), GOOD)[0].contains("has no key b"));
+        assert!(outcomes(None, &GOOD.repeat(2))[0].contains("duplicate"));
+        assert!(outcomes(None, &"#".repeat(70_000))[0].contains("over 64 KiB"));
+    }
+}
