@@ -20,6 +20,7 @@ const SHOWN_TO_BE_WIDER: &[&str] = &[
     // A released rule, relaxed to accept 0 instances. It also counts spares, which no release had.
     "self.durability.mode != 'quorum' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0)",
     // These rules concern only fields that no released version had.
+    "!has(self.autoGrow) || !isQuantity(self.size) || !isQuantity(self.autoGrow.limit) || !quantity(self.autoGrow.limit).isLessThan(quantity(self.size))",
     "!has(self.localeProvider) || has(self.locale)",
     "!has(self.optional) || !self.optional || !(has(self.target) || has(self.backup) || has(self.clusterUid) || has(self.cluster))",
     "!has(self.bootstrap.restore) || !has(self.bootstrap.restore.optional) || !self.bootstrap.restore.optional || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.readOnly) || !it.readOnly)",

@@ -85,7 +85,10 @@ impl Driver {
             status: status.clone(),
             findings: context.findings.clone(),
         };
-        tokio::spawn(user_queries.run());
+        // A shadow gets the role and its grants only after its delay.
+        if !shadow::is_shadow(&context) {
+            tokio::spawn(user_queries.run());
+        }
         context.proxies.listen_while_wanted(config, &context.cluster_config, &context.findings);
         backups::start(&context.backups);
         shadow::start(&context).await?;

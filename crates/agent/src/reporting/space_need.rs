@@ -17,13 +17,20 @@ pub(super) struct SpaceNeed {
 
 impl SpaceNeed {
     /// `size` is what Kubernetes reports for the volume, and `space` a later measurement.
-    pub(super) async fn has_outgrown(&mut self, server: &LocalServer, size: u64, space: VolumeSpace) -> bool {
+    /// Returns the size that is too small.
+    pub(super) async fn outgrown(
+        &mut self,
+        server: &LocalServer,
+        size: u64,
+        space: VolumeSpace,
+    ) -> Option<u64> {
         let expected = server.volume.expected_bytes();
-        let is_outgrown_by = |used: u64| is_outgrown(size, space.size, used.max(expected));
+        let is_outgrown_by = |used: u64| used.max(expected) >= size.min(space.size) / 5 * 4;
         // A volume that is a plain directory measures as the whole disk, with what others have stored there.
         let is_shared = space.size > size;
-        is_outgrown_by(space.size.saturating_sub(space.free))
-            && (!is_shared || is_outgrown_by(self.count_files(server).await))
+        let is_outgrown = is_outgrown_by(space.size.saturating_sub(space.free))
+            && (!is_shared || is_outgrown_by(self.count_files(server).await));
+        is_outgrown.then_some(size_in_effect(size, space.size))
     }
 
     /// After an error, the last result stays.
@@ -43,8 +50,8 @@ impl SpaceNeed {
 
 /// A file system is a little smaller than its disk. One that is much smaller has not followed the last expansion,
 /// so a further one would only cost money.
-fn is_outgrown(size: u64, file_system: u64, used: u64) -> bool {
-    file_system >= size / 10 * 7 && used >= size.min(file_system) / 5 * 4
+fn size_in_effect(size: u64, file_system: u64) -> u64 {
+    if file_system >= size / 10 * 7 { size } else { file_system }
 }
 
 #[cfg(test)]
@@ -52,9 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_is_outgrown_at_four_fifths_unless_its_file_system_lags_behind() {
-        assert!(!is_outgrown(1000, 900, 719) && is_outgrown(1000, 900, 720));
-        assert!(!is_outgrown(1000, 50_000, 799) && is_outgrown(1000, 50_000, 800));
-        assert!(!is_outgrown(1500, 1000, 1000));
+    fn a_file_system_that_lags_behind_reports_its_own_size() {
+        assert_eq!(
+            [900, 50_000, 666].map(|file_system| size_in_effect(1000, file_system)),
+            [1000, 1000, 666]
+        );
     }
 }

@@ -24,6 +24,8 @@ use crate::server::local_server::LocalServer;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A query that fails after this long is a load on the server, so `cache_seconds` applies to its failure too.
+const COSTLY: Duration = Duration::from_secs(1);
 const MAX_QUERIES: usize = 64;
 const MAX_TEXT_KIB: usize = 1024;
 const OWN_PREFIXES: [&str; 2] = ["matriarch_", "pg_exporter_"];
@@ -40,20 +42,33 @@ pub(crate) struct UserQueries {
 struct Answer {
     of: Definition,
     at: Instant,
+    text: Result<String, String>,
+    may_be_kept: bool,
+}
+
+struct Failure {
+    /// The same in each round, although the reason may change.
+    subject: String,
     text: String,
+}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self { subject: error.to_string(), text: format!("{error:#}").chars().take(400).collect() }
+    }
 }
 
 #[derive(Default)]
 struct Round {
     answers: Vec<Answer>,
-    failures: Vec<String>,
+    failures: Vec<Failure>,
 }
 
 impl UserQueries {
     pub(crate) async fn run(self) {
         let (mut maps, mut last) = (BTreeMap::new(), Round::default());
         loop {
-            let had_failed = !last.failures.is_empty();
+            let had_failed: BTreeSet<String> = last.failures.into_iter().map(|it| it.subject).collect();
             let settings = self.cluster_config.settings().ok().filter(|it| !it.queries.is_empty());
             let wanted =
                 settings.iter().flat_map(|it| it.queries.iter().map(move |source| (it, &source.name)));
@@ -67,15 +82,17 @@ impl UserQueries {
                 Some(settings) => {
                     let round =
                         run_round(&self.server.layout, read_definitions(&settings, &maps), last.answers);
-                    let failed = |error| Round { answers: Vec::new(), failures: vec![format!("{error:#}")] };
+                    let failed = |error| Round { answers: Vec::new(), failures: vec![Failure::from(error)] };
                     Box::pin(round).await.unwrap_or_else(failed)
                 }
                 None => Round::default(),
             };
-            self.status
-                .set_user_metrics(last.answers.iter().map(|it| it.text.as_str()).collect::<String>().into());
+            self.status.set_user_metrics(
+                last.answers.iter().filter_map(|it| it.text.as_deref().ok()).collect::<String>().into(),
+            );
             // One round may fail because of a restart, or because a ConfigMap or the role has not arrived yet.
-            let lasting = if had_failed { last.failures.clone() } else { Vec::new() };
+            let lasting = last.failures.iter().filter(|it| had_failed.contains(&it.subject));
+            let lasting = lasting.map(|it| it.text.clone()).collect();
             self.findings.update(|findings| findings.failed_queries = lasting);
             tokio::time::sleep(INTERVAL).await;
         }
@@ -88,6 +105,9 @@ fn read_definitions(
 ) -> Vec<anyhow::Result<Definition>> {
     let mut all = Vec::new();
     for source in &settings.queries {
+        if all.len() > MAX_QUERIES {
+            break;
+        }
         let name = &source.name;
         match maps.get(name).map(|watch| watch.state().lookup(name)) {
             Some(Lookup::Known(map)) => all.extend(definitions::read(source, &map, &settings.init.database)),
@@ -132,18 +152,26 @@ async fn run_round(
                 return Ok(None);
             }
             let name = definition.query.name.clone();
-            let kept = earlier.iter().position(|it| it.of == definition && it.at.elapsed() < it.of.lifetime);
+            let kept = earlier
+                .iter()
+                .position(|it| it.of == definition && it.may_be_kept && it.at.elapsed() < it.of.lifetime);
             let kept = kept.map(|index| earlier.swap_remove(index));
             let answer = answer(layout, definition, kept, &mut names, bytes_left).await;
             answer.map(Some).with_context(|| format!("the query {name}"))
         };
         match answer.await {
             Ok(Some(answer)) => {
-                bytes_left = bytes_left.saturating_sub(answer.text.len());
+                match &answer.text {
+                    Ok(text) => bytes_left = bytes_left.saturating_sub(text.len()),
+                    Err(why) => {
+                        let error = anyhow!("{why}").context(format!("the query {}", answer.of.query.name));
+                        round.failures.push(error.into());
+                    }
+                }
                 round.answers.push(answer);
             }
             Ok(None) => {}
-            Err(error) => round.failures.push(format!("{error:#}").chars().take(400).collect()),
+            Err(error) => round.failures.push(error.into()),
         }
     }
     Ok(round)
@@ -173,10 +201,14 @@ async fn answer(
             write_series(&mut text, &series);
         }
     };
-    definition.query.run(layout, write).await?;
-    ensure!(
-        text.len() <= bytes_left,
-        "the metrics of all queries have over {MAX_TEXT_KIB} KiB; return fewer rows"
-    );
-    Ok(Answer { of: definition, at: Instant::now(), text })
+    let began = Instant::now();
+    let text = match definition.query.run(layout, write).await {
+        Err(error) => Err(format!("{:#}", anyhow::Error::from(error))),
+        Ok(()) if text.len() > bytes_left => {
+            Err(format!("the metrics of all queries have over {MAX_TEXT_KIB} KiB; return fewer rows"))
+        }
+        Ok(()) => Ok(text),
+    };
+    let may_be_kept = text.is_ok() || began.elapsed() >= COSTLY;
+    Ok(Answer { of: definition, at: Instant::now(), text, may_be_kept })
 }

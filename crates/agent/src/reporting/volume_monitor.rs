@@ -28,7 +28,7 @@ pub(crate) fn start(server: Arc<LocalServer>, findings: SharedFindings) {
             if let Some(space) = server.volume.space() {
                 warned = update_warning(&server, &findings, space, warned).await;
                 let outgrown = match growing_size {
-                    Some(size) => need.has_outgrown(&server, size, space).await.then_some(size),
+                    Some(size) => need.outgrown(&server, size, space).await,
                     None => None,
                 };
                 findings.update(|findings| findings.outgrown = outgrown);

@@ -25,10 +25,12 @@ pub(super) fn storage_low(inputs: &StatusInputs<'_>) -> Option<WantedCondition> 
     of_pools.chain([&spec.storage]).find_map(|storage| storage.auto_grow)?;
     let verdicts = observed.objects.claims.iter().filter_map(|claim| {
         let (pod, size) = (claims::pod_of(claim)?, claims::capacity(claim)?);
-        inputs.reported_members().iter().find(|it| it.name == pod && outgrown(it) == Some(size))?;
+        let reported = outgrown(inputs.reported_members().iter().find(|it| it.name == pod)?)?;
         let (limit, field) = limit_of(spec, &PoolId::of_pod(&observed.facts.cluster, pod)?)?;
         let (reason, state) = match claims::request(claim).filter(|request| *request > size) {
             Some(request) => judge_expansion(claim, request, observed.now),
+            // The file system has not followed the volume, or the member has not seen it yet.
+            None if reported < size => judge_expansion(claim, size, observed.now),
             None if size >= limit => (
                 reasons::LIMIT_REACHED,
                 format!("which may not grow further; raise {field}, or delete data: PostgreSQL stops when its volume is full"),
@@ -38,12 +40,16 @@ pub(super) fn storage_low(inputs: &StatusInputs<'_>) -> Option<WantedCondition> 
                 None => (reasons::EXPANDING, "which is being expanded".to_owned()),
             },
         };
-        let message = format!("{pod} needs 80 % or more of its volume of {size}, {state}");
+        let message = format!("{pod} needs 80 % or more of its volume of {}, {state}", whole_mebibytes(reported));
         Some((reason != reasons::EXPANDING, reason, message))
     });
     let enough = || (false, reasons::ENOUGH_SPACE, "no member reports a volume that is 80 % full".to_owned());
     let (is_low, reason, message) = verdicts.min_by_key(|(is_low, ..)| !is_low).unwrap_or_else(enough);
     Some(WantedCondition::new(types::STORAGE_LOW, is_low, reason, message))
+}
+
+fn whole_mebibytes(size: Size) -> Size {
+    Size::from_mebibytes(size.as_bytes() >> 20)
 }
 
 /// The limit of a pool's volumes, and the field that holds it.

@@ -56,6 +56,9 @@ pub(super) fn read(source: &QuerySource, map: &ConfigMap, database: &str) -> Vec
         )));
     }
     for (key, text) in files {
+        if all.len() > super::MAX_QUERIES {
+            break;
+        }
         match parse_file(text) {
             Ok(queries) => all.extend(queries.into_iter().map(|(query, written)| {
                 define(&query, written, database)
@@ -67,16 +70,21 @@ pub(super) fn read(source: &QuerySource, map: &ConfigMap, database: &str) -> Vec
     all
 }
 
-fn parse_file(text: &str) -> anyhow::Result<BTreeMap<String, serde_yaml::Value>> {
+fn parse_file(text: &str) -> anyhow::Result<BTreeMap<String, serde_json::Value>> {
     ensure!(text.len() <= MAX_FILE_KIB << 10, "it has over {MAX_FILE_KIB} KiB; split it");
-    // A `Value` refuses a repeated name, where a map would keep the last.
-    let file: serde_yaml::Value = serde_yaml::from_str(text.trim_start_matches('\u{feff}'))?;
-    Ok(serde_yaml::from_value::<Option<_>>(file)?.unwrap_or_default())
+    // Aliases multiply a text, and the agent must not run out of memory.
+    let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! { max_nodes: 20_000, max_total_scalar_bytes: (2 * MAX_FILE_KIB) << 10 },
+        strict_booleans: true,
+        with_snippet: false,
+    };
+    let file: Option<_> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options)?;
+    Ok(file.unwrap_or_default())
 }
 
-fn define(name: &str, written: serde_yaml::Value, database: &str) -> anyhow::Result<Definition> {
+fn define(name: &str, written: serde_json::Value, database: &str) -> anyhow::Result<Definition> {
     let Written { query, metrics, primary, cache_seconds, mut target_databases, .. } =
-        serde_yaml::from_value(written)?;
+        serde_json::from_value(written)?;
     let columns: Vec<_> = metrics.into_iter().flatten().map(|(column, it)| (column, it.usage)).collect();
     let mut seen = BTreeSet::new();
     check_name(name)?;
@@ -143,6 +151,8 @@ mod tests {
         }
         assert!(outcomes(Some("b"), GOOD)[0].contains("has no key b"));
         assert!(outcomes(None, &GOOD.repeat(2))[0].contains("duplicate"));
+        let aliases = format!("a: &a {}\nb: [{}]", "x".repeat(30_000), "*a,".repeat(90));
+        assert!(outcomes(None, &aliases)[0].contains("key a: budget"), "{:?}", outcomes(None, &aliases));
         assert!(outcomes(None, &"#".repeat(70_000))[0].contains("over 64 KiB"));
     }
 }

@@ -28,7 +28,7 @@ impl Model {
             let claim =
                 self.objects.claims.iter_mut().find(|it| it.name_any() == changed.name_any()).unwrap();
             claim.spec.as_mut().unwrap().resources = parse(json!({"requests": {"storage": size}}));
-            resized.push(format!("{} {size}", claim.name_any().trim_start_matches("data-")));
+            resized.push(format!("{} {size}", claim.name_any().trim_start_matches("pgdata-")));
         }
         resized.sort();
         resized
@@ -110,4 +110,16 @@ fn without_the_field_a_report_changes_nothing() {
     let mut model = Model::with_pools(&json!([]));
     assert_eq!(model.outgrow("pg-0", 10), [""; 0]);
     assert!(model.status().conditions.iter().all(|it| it.type_ != STORAGE_LOW));
+}
+
+#[test]
+fn a_full_file_system_that_has_not_followed_its_volume_is_reported() {
+    let mut model = growing_to("30Gi");
+    model.outgrow("pg-0", 10);
+    model.expand_volumes();
+    for claim in &mut model.objects.claims {
+        claim.metadata.managed_fields = parse(json!([{"time": LONG_AGO}]));
+    }
+    assert_eq!(model.outgrow("pg-0", 9), [""; 0]);
+    model.assert_condition(STORAGE_LOW, "True", "volume of 9Gi, which does not grow to 15Gi");
 }

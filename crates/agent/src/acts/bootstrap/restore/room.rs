@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::bail;
 use tokio::time::Instant;
 
 use crate::acts::act_progress::ActProgress;
@@ -29,12 +29,17 @@ pub(super) async fn wait_for_room<'a>(
             (known, grown_at) = (space.size, Instant::now());
             progress.note("waiting for the volume to grow", known, Some(needed));
         }
-        ensure!(
-            grown_at.elapsed() < STALL_TIMEOUT,
-            "the backup needs {} MiB, and the volume has stayed at {} MiB; the condition StorageLow says why",
-            needed >> 20,
-            known >> 20
-        );
+        if grown_at.elapsed() >= STALL_TIMEOUT {
+            // The next attempt needs the room too, and `StorageLow` must not change in between.
+            std::mem::forget(expected);
+            bail!(
+                "the backup needs {} MiB, and the volume has stayed at {} MiB; the condition StorageLow says \
+                 why. If the storage allows only a few expansions, raise {} to the whole size",
+                needed >> 20,
+                known >> 20,
+                server.size_field()
+            );
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(expected)
