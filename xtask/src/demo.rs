@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: starts three members and a writing client, kills the primary, and shows that no
-//! acknowledged row is lost. A psql session through the session proxy outlives the primary.
+//! `cargo xtask demo`: starts three members and two writing clients, and kills the primary. No acknowledged row is
+//! lost, and the client behind the session proxy sees no error. A psql session there outlives the primary too.
 //!
 //! The demo force-deletes the primary's pod, which works on any Kubernetes. The API server removes the pod at
 //! once, and the kubelet kills its processes. If a step fails, the demo removes everything that it started.
@@ -115,10 +115,13 @@ fn run_steps(
     print_done(&format!("three members after {:.1} s", applied.elapsed().as_secs_f64()));
 
     session::start_proxy(target)?;
-    let client = client::start(target, client_image)?;
-    print_done("a client writes through pgwrite, with new connections and with a kept one");
     let session = session::start(target, &before.name)?;
     print_done("psql has one session through pgproxy, in which it has set a value");
+    let proxied = client::start(target, client_image, client::Route::Proxy)?;
+    let direct = client::start(target, client_image, client::Route::Direct)?;
+    print_done(
+        "a program without retry code inserts row by row, once through pgproxy and once through pgwrite",
+    );
     println!("\nRoles before:\n{}", roles(target)?);
 
     print_step(&format!("kubectl delete pod {} --force --grace-period=0", before.name));
@@ -127,16 +130,20 @@ fn run_steps(
     let after = await_members(target, Some(&before)).context("three members again")?;
     // Call `resumed` only after the failover. The deleted primary accepts writes until the kubelet kills it,
     // so an earlier call could mistake those writes for the end of the gap.
-    let gaps = client.resumed(since)?;
-    print_done(&format!("writes go on; {gaps}"));
+    let pauses = [proxied.resumed(since)?, direct.resumed(since)?];
+    print_done(&format!("writes go on; the primary was {}, now it is {}", before.name, after.name));
     print_done(&session.wait_for_other_server()?);
     println!("\nRoles after:\n{}", roles(target)?);
 
-    let verdict = client.judge()?;
-    println!("{verdict}");
-    println!("{gaps}; the primary was {}, now it is {}", before.name, after.name);
-    session.remove()?;
-    client.remove()
+    println!("{}", client::HEADING);
+    for (client, pause) in [proxied, direct].into_iter().zip(pauses) {
+        println!("{}", client.judge(pause)?);
+        client.remove()?;
+    }
+    println!(
+        "\nThese were single statements. A transaction that is still open gets the error 40001, and must run again."
+    );
+    session.remove()
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The agent's side of the session proxy: role events, logins, and which proxies are alive.
+//! The agent's side of the session proxy: role events, logins, verdicts, and which proxies are alive.
 //!
 //! While the cluster has a proxy, a thread of its own serves the port for proxies, with its own database
 //! session. So no number of logins can delay the main loop or the probe. The two threads share only the two
@@ -12,6 +12,7 @@ mod port;
 mod queries;
 mod refusals;
 mod role;
+mod verdicts;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use api::names::ports;
 use ha::{Instant, PROXY_QUIET_TIMEOUT, View};
 use kubernetes::endpoint_slices::EndpointTarget;
 use tokio::sync::watch;
-use wire::proxy::Phase;
+use wire::proxy::{Phase, Run};
 
 use crate::clock;
 use crate::configuration::agent_config::AgentConfig;
@@ -118,6 +119,11 @@ impl Proxies {
             tracing::info!("a proxy still has open transactions, which the stop ends");
         }
         Some(transition)
+    }
+
+    fn open_run(&self) -> Option<Run> {
+        self.server.postmaster.current_state().pid()?;
+        self.role.borrow().open_run()
     }
 
     fn begin_transition(&self, phase: Phase) -> Transition<'_> {

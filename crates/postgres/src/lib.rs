@@ -23,6 +23,7 @@ pub mod binaries;
 pub mod checkpoint;
 pub mod checks;
 pub mod command;
+pub mod commit_status;
 pub mod conninfo;
 pub mod databases;
 mod deadline;

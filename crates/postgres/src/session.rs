@@ -9,13 +9,13 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, ToSql};
-use tokio_postgres::{Client, Config, NoTls, Row, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Row, Statement};
 
 use crate::binaries::{Major, version_of};
 use crate::layout::Layout;
@@ -78,6 +78,7 @@ pub struct Session {
     timeout: Duration,
     /// The number of statements that have failed, have no answer yet, or were abandoned by their caller.
     unconfirmed: AtomicUsize,
+    notices: Arc<AtomicUsize>,
     /// Every query that this session has run, with its prepared statement. `None` if it is not prepared yet.
     statements: Mutex<HashMap<&'static str, Option<Statement>>>,
 }
@@ -173,13 +174,25 @@ impl Session {
         let connected = tokio::time::timeout(timeout, config.connect(NoTls))
             .await
             .map_err(|_| ConnectError::Timeout(timeout))?;
-        let (client, connection) = connected.map_err(|error| classify_connect_error(error, timeout))?;
+        let (client, mut connection) = connected.map_err(|error| classify_connect_error(error, timeout))?;
+        let notices = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&notices);
         let driver = tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "session ended");
+            while let Some(message) = std::future::poll_fn(|context| connection.poll_message(context)).await {
+                match message {
+                    Ok(AsyncMessage::Notice(_)) => drop(counted.fetch_add(1, Ordering::AcqRel)),
+                    Ok(_) => {}
+                    Err(error) => return tracing::debug!(%error, "session ended"),
+                }
             }
         });
-        Ok(Self { client, driver, timeout, unconfirmed: AtomicUsize::new(0), statements: Mutex::default() })
+        let (unconfirmed, statements) = (AtomicUsize::new(0), Mutex::default());
+        Ok(Self { client, driver, timeout, unconfirmed, notices, statements })
+    }
+
+    /// How many notices and warnings the server has sent.
+    pub(crate) fn notices(&self) -> usize {
+        self.notices.load(Ordering::Acquire)
     }
 
     pub fn is_closed(&self) -> bool {

@@ -4,6 +4,7 @@ mod confirmation;
 mod discovery;
 mod follower;
 mod subscription;
+mod verdict;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

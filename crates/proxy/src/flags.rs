@@ -57,6 +57,9 @@ pub struct Flags {
     #[arg(long = "hold-timeout-ms", env = "MATRIARCH_HOLD_TIMEOUT_MS", value_name = "MS")]
     #[arg(default_value = "30000", value_parser = milliseconds)]
     pub hold_timeout: Duration,
+    /// Whether the proxy finds out what has become of a commit whose primary was lost.
+    #[arg(long, env = "MATRIARCH_RESOLVE_COMMITS", default_value_t = true, action = clap::ArgAction::Set)]
+    pub resolve_commits: bool,
     /// How many sessions this proxy serves at once.
     #[arg(long, env = "MATRIARCH_MAX_CLIENTS", default_value_t = 10_000)]
     pub max_clients: usize,

@@ -4,6 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use session::Occurrence;
+use session::verdict::Verdict;
 use telemetry::metrics::MetricsRegistry;
 
 type Counters = Family<[(&'static str, &'static str); 1], Counter>;
@@ -22,6 +23,7 @@ pub(crate) struct Metrics {
     carried: Counter,
     run_again: Counter,
     state_reads: Counter,
+    commits: Counters,
     logins: Counters,
     errors: Counters,
     cancels: Counters,
@@ -48,6 +50,7 @@ impl Metrics {
             run_again: all
                 .counter("requests_run_again", "requests in flight that were sent to another primary"),
             state_reads: all.counter("state_reads", "times that a session's state was read from PostgreSQL"),
+            commits: all.counter("commits_in_doubt", "commits whose connection ended, by result"),
             logins: all.counter("logins", "logins of clients, by result"),
             errors: all.counter("errors", "errors that the proxy itself sent to sessions, by sqlstate"),
             cancels: all.counter("cancel_requests", "cancel requests, by result"),
@@ -67,6 +70,14 @@ impl Metrics {
         match occurrence {
             Occurrence::Carried => self.carried.inc(),
             Occurrence::RanAgain => self.run_again.inc(),
+            Occurrence::Judged(verdict) => {
+                let result = match verdict {
+                    Verdict::Committed => "committed",
+                    Verdict::NotCommitted => "not_committed",
+                    Verdict::Unknown => "unknown",
+                };
+                self.commits.get_or_create(&[("result", result)]).inc()
+            }
             Occurrence::Held => self.held.inc(),
             Occurrence::Census => self.state_reads.inc(),
             Occurrence::Error(sqlstate) => self.errors.get_or_create(&[("sqlstate", sqlstate)]).inc(),

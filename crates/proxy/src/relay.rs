@@ -9,11 +9,13 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
+use session::verdict::{Ticket, Verdict};
 use session::{Action, Config, Input, Output, Primary, Rules, RunId, Session};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep_until};
+use wire::proxy::Run;
 
 use crate::cancel;
 use crate::process::Proxy;
@@ -30,6 +32,8 @@ enum Server {
     None,
     Attaching(Pin<Box<dyn Future<Output = Result<LoggedIn, String>>>>),
     Attached(server::Connection),
+    /// The connection has ended during a commit.
+    Judging(Pin<Box<dyn Future<Output = Verdict>>>),
 }
 
 /// Why a session gives up its turn although it has work.
@@ -46,6 +50,8 @@ pub(crate) struct Relay {
     output: Output,
     client: Stream,
     server: Server,
+    /// The run of the last server connection.
+    run: Run,
     /// The last one that the session was told.
     primary: Primary,
     now: Instant,
@@ -69,7 +75,11 @@ impl Relay {
         server: LoggedIn,
         primary: Primary,
     ) -> Self {
-        let config = Config { hold_timeout: proxy.flags.hold_timeout, rules: Rules::default() };
+        let config = Config {
+            hold_timeout: proxy.flags.hold_timeout,
+            resolve_commits: proxy.flags.resolve_commits,
+            rules: Rules::default(),
+        };
         mailbox.post(Notice::Wake);
         Self {
             proxy,
@@ -78,6 +88,7 @@ impl Relay {
             session: Session::new(config, server.login, primary),
             output: Output { to_client: greeting, ..Output::default() },
             client,
+            run: server.connection.run,
             server: Server::Attached(server.connection),
             primary,
             now: Instant::now(),
@@ -158,6 +169,7 @@ impl Relay {
             Server::Attaching(attempt) => match attempt.as_mut().poll(context) {
                 Poll::Pending => return false,
                 Poll::Ready(Ok(LoggedIn { connection, login, .. })) => {
+                    self.run = connection.run;
                     self.server = Server::Attached(connection);
                     self.step(Input::Attached(login));
                 }
@@ -166,6 +178,11 @@ impl Relay {
                     self.step(Input::AttachRefused(&reason));
                 }
             },
+            Server::Judging(question) => {
+                let Poll::Ready(verdict) = question.as_mut().poll(context) else { return false };
+                self.server = Server::None;
+                self.step(Input::Verdict(verdict));
+            }
             Server::Attached(server) if self.output.to_client.len() < MAX_UNSENT => {
                 let proxy = Rc::clone(&self.proxy);
                 let mut buffer = proxy.buffers.read.borrow_mut();
@@ -242,6 +259,7 @@ impl Relay {
                 Action::Attach(run) => self.attach(run),
                 Action::Detach => self.server = Server::None,
                 Action::Confirm(run) => self.proxy.agents.confirm(run, Rc::clone(&self.mailbox)),
+                Action::Judge(ticket) => self.judge(ticket),
                 Action::CancelOnServer => self.cancel_on_server(),
                 Action::WakeDatabase => self.proxy.sessions.wake_others_of_database(&self.mailbox),
                 Action::Close => self.is_closed = true,
@@ -255,6 +273,11 @@ impl Relay {
         let (proxy, credentials) = (Rc::clone(&self.proxy), Rc::clone(&self.credentials));
         self.server =
             Server::Attaching(Box::pin(async move { proxy.servers.attach(run, &credentials).await }));
+    }
+
+    fn judge(&mut self, ticket: Ticket) {
+        let (proxy, run) = (Rc::clone(&self.proxy), self.run);
+        self.server = Server::Judging(Box::pin(async move { proxy.agents.judge(run, ticket).await }));
     }
 
     fn drop_server(&mut self) {

@@ -16,6 +16,7 @@ use session::startup::{CancelKey, Startup};
 use session::{Login, RunId};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use wire::proxy::Run;
 
 use crate::agents::{Agents, Target};
 use crate::certificates::Certificates;
@@ -39,6 +40,7 @@ pub(crate) struct Credentials {
 
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
+    pub(crate) run: Run,
     pub(crate) key: CancelKey,
     pub(crate) address: SocketAddr,
     pub(crate) name: ServerName<'static>,

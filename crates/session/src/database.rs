@@ -32,6 +32,10 @@ impl Database {
         self.begun_at.is_none()
     }
 
+    pub fn was_scanned(&self) -> bool {
+        self.finished_on.is_some()
+    }
+
     pub(crate) fn was_scanned_on(&self, run: RunId) -> bool {
         self.finished_on == Some(run)
     }

@@ -27,6 +27,12 @@ WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) 
 UNION ALL SELECT 'holds', 'cursor', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE is_holdable) \
 UNION ALL SELECT 'holds', 'channel', NULL WHERE EXISTS (SELECT FROM pg_catalog.pg_listening_channels())";
 
+/// Reads a ticket. It also makes sure that the warning of a commit without its standbys is not hidden (P2).
+pub const TICKET: &str = "\
+SELECT pg_catalog.pg_current_xact_id_if_assigned(), pg_catalog.pg_current_wal_insert_lsn(), \
+CASE WHEN pg_catalog.current_setting('client_min_messages') OPERATOR(pg_catalog.=) 'error' \
+THEN pg_catalog.set_config('client_min_messages', 'warning', true) END";
+
 pub const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
 /// Unlike `SET TRANSACTION`, this gives no warning outside a block.
 pub const READ_ONLY: &str = "SELECT pg_catalog.set_config('transaction_read_only', 'on', true)";

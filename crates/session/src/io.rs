@@ -1,5 +1,7 @@
 //! What goes into a session and what comes out.
 
+use crate::verdict::{Term, Ticket, Verdict};
+
 /// Names one run: one postmaster's time as primary. The caller numbers the runs that it hears of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RunId(pub u64);
@@ -18,6 +20,7 @@ pub enum Phase {
 pub struct Primary {
     pub run: RunId,
     pub phase: Phase,
+    pub term: Term,
 }
 
 /// The names and values of a server's `ParameterStatus` messages.
@@ -44,11 +47,13 @@ pub enum Input<'a> {
     Attached(Login),
     /// The answer to [`Action::Attach`] if another attempt cannot help, with the reason for the client.
     AttachRefused(&'a str),
-    /// The run that the proxy follows, or its phase, has changed.
+    /// The run that the proxy follows, its phase or its term has changed.
     Primary(Primary),
     /// The answer to [`Action::Confirm`]: whether a query that began afterwards found the run open. It is
     /// `false` if no answer came.
     Confirmed { run: RunId, open: bool },
+    /// The answer to [`Action::Judge`].
+    Verdict(Verdict),
     /// A cancel request with this session's key has arrived.
     Cancel,
     /// The proxy is terminating. The session ends as soon as it is between transactions.
@@ -68,6 +73,9 @@ pub enum Action {
     Detach,
     /// Ask the leader's agent whether this run is open. Exactly one [`Input::Confirmed`] must follow.
     Confirm(RunId),
+    /// Ask the leader's agent about a transaction of the connection that was just dropped. Retry until there is a
+    /// verdict, or the session closes.
+    Judge(Ticket),
     /// Send a cancel request with the server connection's key.
     CancelOnServer,
     /// Give [`Input::Wake`] to the other sessions of this database.
@@ -84,6 +92,8 @@ pub enum Occurrence {
     Carried,
     /// A request that was in flight is sent to another run.
     RanAgain,
+    /// It has turned out what became of a commit in flight, or that nobody can tell.
+    Judged(Verdict),
     /// A request has begun to wait for a primary.
     Held,
     /// The session's state was read from the server.

@@ -22,6 +22,7 @@ mod session;
 pub mod sql;
 pub mod startup;
 mod state;
+pub mod verdict;
 
 pub use database::Database;
 pub use io::{Action, Input, Login, Occurrence, Output, Parameters, Phase, Primary, RunId};

@@ -26,6 +26,11 @@ pub fn take_message<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     Some((header.tag, body))
 }
 
+/// Whether an answer of this type is the last to a Parse, Bind, Describe, Execute or Close that succeeds.
+pub(crate) fn completes(tag: u8) -> bool {
+    matches!(tag, b'1' | b'2' | b'3' | b'T' | b'n' | b'C' | b'I' | b's')
+}
+
 /// Reads the fields of a message's body. Each method returns `None` if the body is too short.
 #[derive(Debug, Clone, Copy)]
 pub struct Fields<'a>(pub &'a [u8]);

@@ -5,11 +5,12 @@ use std::rc::Rc;
 
 use crate::failure::Failure;
 use crate::functions::Findings;
-use crate::message::Status;
+use crate::message::{self, Status};
 use crate::prepared::Parsed;
 use crate::rules::{Rule, Rules};
 use crate::sql::{Change, Kind, Name, Statement};
 use crate::state::Knowledge;
+use crate::verdict::{Term, Ticket};
 
 /// A message that the server has not answered completely.
 #[derive(Debug)]
@@ -26,6 +27,10 @@ pub(crate) enum Unanswered {
     FunctionCall,
     /// A message of the proxy. The client gets its answer only if that is an error.
     Own,
+    /// Likewise, for the query that reads a ticket.
+    Ticket,
+    /// One of the messages that stand for the client's Query. The client gets its rows, notices and errors.
+    Converted,
     /// The proxy's Describe of a statement that it has parsed again.
     Recheck(Rc<Parsed>),
     /// The proxy's message that fails. The client gets this error instead of the server's.
@@ -39,7 +44,7 @@ impl Unanswered {
     }
 
     pub(crate) fn is_own(&self) -> bool {
-        matches!(self, Self::Own | Self::Recheck(_) | Self::Fail(_))
+        matches!(self, Self::Own | Self::Ticket | Self::Converted | Self::Recheck(_) | Self::Fail(_))
     }
 }
 
@@ -52,6 +57,44 @@ pub(crate) enum Flow {
     Paused,
     /// The server waits for `COPY` data.
     CopyIn,
+}
+
+/// How far a request's commit point has come. The ticket is `None` for a transaction without an id.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Commit {
+    #[default]
+    NotDue,
+    Asked(Term),
+    Taken(Option<Ticket>),
+    Sent(Option<Ticket>),
+    /// The client has the command tag.
+    Acknowledged,
+}
+
+impl Commit {
+    pub(crate) fn is_withheld(self) -> bool {
+        matches!(self, Self::Asked(_) | Self::Taken(_))
+    }
+
+    pub(crate) fn was_sent(self) -> bool {
+        matches!(self, Self::Sent(_) | Self::Acknowledged)
+    }
+
+    /// `row` is the `DataRow` of [`crate::internal::TICKET`]. If it is malformed, the commit has no ticket.
+    pub(crate) fn read_ticket(&mut self, row: &[u8]) {
+        let Self::Asked(term) = *self else { return };
+        let read = || {
+            let columns = message::columns(row)?;
+            let (xid, lsn) = (str::from_utf8(columns.first()?).ok()?, str::from_utf8(columns.get(1)?).ok()?);
+            if xid.is_empty() {
+                return Some(None);
+            }
+            let (high, low) = lsn.split_once('/')?;
+            let [high, low] = [high, low].map(|half| u32::from_str_radix(half, 16).ok().map(u64::from));
+            Some(Some(Ticket { term, xid: xid.parse().ok()?, lsn: high? << 32 | low? }))
+        };
+        *self = read().map_or(*self, Self::Taken);
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -74,6 +117,9 @@ pub(crate) struct Effects {
     pub begins: bool,
     pub rolls_back: bool,
     pub reads_outside_block: bool,
+    /// There are writes outside a block, which the end of the request commits.
+    pub commits_at_end: bool,
+    /// Something without a ticket may have committed.
     pub may_commit: bool,
     pub is_opaque: bool,
     pub writes: bool,
@@ -104,6 +150,11 @@ pub(crate) struct Request {
     pub is_answered: bool,
     /// The client has an error.
     pub has_failed: bool,
+    pub commit: Commit,
+    /// The request is a Query that runs in the extended protocol.
+    pub is_converted: bool,
+    /// That Query's `CommandComplete`, which the client gets only after the commit.
+    pub command_tag: Vec<u8>,
     pub effects: Effects,
     pub changes: Vec<Change>,
     /// The names of the `DEALLOCATE` statements that have not completed.
@@ -130,6 +181,18 @@ impl Request {
         self.unanswered.back().is_some_and(Unanswered::ends_request)
     }
 
+    /// Whether each message that the client has sent is answered, or still in the inbox.
+    pub(crate) fn awaits_nothing(&self) -> bool {
+        !self.has_failed && self.unanswered.iter().all(Unanswered::is_own)
+    }
+
+    /// Whether an error for the request leaves the client outside a transaction.
+    pub(crate) fn ends_with_its_failure(&self) -> bool {
+        self.commit.was_sent()
+            || self.commit.is_withheld() && self.awaits_nothing()
+            || self.effects.commits_at_end && !self.effects.rolls_back
+    }
+
     /// Whether the next `ReadyForQuery` is not the last, because the proxy has added a Sync.
     pub(crate) fn has_sync_behind_query(&self) -> bool {
         self.unanswered.len() > 1 && matches!(self.unanswered.front(), Some(Unanswered::Query))
@@ -143,29 +206,41 @@ impl Request {
         })
     }
 
+    /// Notes that the client's next message is sent, and commits.
+    pub(crate) fn pass_commit_point(&mut self, rule: Rule, rules: Rules) {
+        self.effects.commits_at_end = false;
+        match self.commit {
+            Commit::Taken(ticket) => self.commit = Commit::Sent(ticket),
+            _ => self.effects.may_commit |= rules.hold(rule),
+        }
+    }
+
     /// Notes that `statement` is sent for execution. `status` is the one at the request's start.
     pub(crate) fn add(&mut self, statement: &Statement, status: Status, findings: &Findings, rules: Rules) {
+        let has_work = self.effects.statements > 0 || status == Status::InBlock;
+        if statement.kind == Kind::Commit && has_work {
+            self.pass_commit_point(Rule::CommitIsUnknown, rules);
+        }
         let effects = &mut self.effects;
-        let is_first = effects.statements == 0;
         effects.statements += 1;
         match statement.kind {
             Kind::Control | Kind::RollbackTo => {}
-            Kind::Begin => (effects.begins, effects.in_block) = (true, true),
-            Kind::Rollback => effects.in_block = false,
+            Kind::Begin => (effects.begins, effects.in_block, effects.commits_at_end) = (true, true, false),
+            Kind::Rollback => (effects.in_block, effects.commits_at_end) = (false, false),
             Kind::Commit => {
-                let has_work = !is_first || status == Status::InBlock;
-                effects.may_commit |= has_work && rules.hold(Rule::CommitIsUnknown);
                 effects.rolls_back |= !has_work;
                 effects.in_block = false;
             }
             Kind::Read => effects.reads_outside_block |= !effects.in_block,
-            Kind::Write => effects.may_commit |= !effects.in_block && rules.hold(Rule::WriteIsUnknown),
+            Kind::Write => effects.commits_at_end |= !effects.in_block,
             Kind::Opaque => {
                 let may_commit = !effects.in_block || statement.may_end_block;
                 effects.may_commit |= may_commit && rules.hold(Rule::OpaqueIsUnknown);
                 effects.is_opaque = true;
             }
         }
+        // Before PostgreSQL 15.2, this commits at once even in a pipeline.
+        effects.may_commit |= effects.commits_at_end && statement.changes.contains(&Change::DiscardAll);
         effects.rolls_back |= statement.starts_with_rollback;
         effects.may_define |= statement.may_define;
         effects.dirties |= statement.dirties;

@@ -10,9 +10,9 @@ static MARKED: &str = MARK;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// A `COMMIT` in flight has an unknown outcome.
+    /// A `COMMIT` in flight without a ticket has an unknown outcome.
     CommitIsUnknown,
-    /// A write in flight outside a block has an unknown outcome.
+    /// A write in flight outside a block and without a ticket has an unknown outcome.
     WriteIsUnknown,
     /// An opaque statement in flight that could commit has an unknown outcome.
     OpaqueIsUnknown,
@@ -86,6 +86,22 @@ pub enum Rule {
     LimitClientBytes,
     /// In a database with `dblink`, no write runs again.
     NotAgainWithDblink,
+    /// A commit point that was sent counts as committed only by a verdict.
+    AskForVerdict,
+    /// A commit that has stopped waiting for its standbys needs a verdict too.
+    WarningNeedsVerdict,
+    /// A request that goes on behind its commit point has an unknown outcome.
+    NothingBehindCommit,
+    /// A proof needs the terms from the ticket's on.
+    HistoryReachesTicket,
+    /// After a promotion, a commit is the ticket's only if the timeline has forked above the ticket.
+    ForkAboveTicket,
+    /// A fork proves nothing if the ticket's timeline has had a later term.
+    TimelineEndsWithTicket,
+    /// After a restart, a commit is the ticket's only if its id was given out before.
+    IdBeforeRestart,
+    /// A restart proves nothing unless it began the term right after the ticket's.
+    RestartFollowsTicket,
 }
 
 /// Which rules hold: all of them, unless a simulator switched some off.

@@ -4,6 +4,7 @@
 //! lost, and the proxy's own statements fit between any two requests.
 
 mod answers;
+mod commit;
 mod exchange;
 mod loss;
 mod requests;
@@ -28,6 +29,8 @@ use loss::Loss;
 pub struct Config {
     /// How long a request may wait for a primary.
     pub hold_timeout: Duration,
+    /// Whether commits take tickets. Without one, a commit in flight stays unknown.
+    pub resolve_commits: bool,
     pub rules: Rules,
 }
 
@@ -171,6 +174,7 @@ impl Session {
             }
             Input::Primary(primary) => self.primary = primary,
             Input::Confirmed { run, open } => self.receive_confirmation(run, open, step),
+            Input::Verdict(verdict) => self.receive_verdict(verdict, step),
             Input::Cancel => self.cancel(step),
             Input::Drain => self.is_draining = true,
             Input::Wake => {}
@@ -230,6 +234,7 @@ impl Session {
         self.follow_primary(step);
         loop {
             self.keep_state_known(step);
+            self.look_for_ticket();
             self.send_requests(step);
             // A Flush among these requests releases answers, which can let more requests go.
             let waiting = self.answers.len();
@@ -243,7 +248,8 @@ impl Session {
             }
         }
         if self.hold_deadline().is_some_and(|deadline| step.now >= deadline) {
-            self.end(&Failure::NoPrimary, step);
+            let is_in_doubt = matches!(&self.link, Link::Lost(loss) if loss.awaits_verdict());
+            self.end(if is_in_doubt { &Failure::OutcomeUnknown } else { &Failure::NoPrimary }, step);
         } else if self.is_draining && (self.is_idle() || !self.holds(Rule::DrainBetweenTransactions)) {
             self.end(&Failure::Drained, step);
         }

@@ -14,7 +14,7 @@ mod utility;
 mod vocabulary;
 
 pub(crate) use body::{Language, scan_body};
-use lexer::{Flaw, Lexer, Syntax};
+use lexer::{Flaw, Lexer, Syntax, Token};
 use split::Splitter;
 
 /// A list of `Statement::calls` or `Statement::custom_settings` ends here, and the state becomes unknown.
@@ -258,6 +258,15 @@ fn classify_as(text: &[u8], syntax: Syntax) -> Result<Statement, Flaw> {
         found.make_opaque();
     }
     statements.flaw().map_or(Ok(found), Err)
+}
+
+/// Whether `text` has a parameter such as `$1`, which is an error in a Query.
+pub fn has_parameter(text: &[u8], dialect: Dialect) -> bool {
+    let mut tokens = Lexer::new(text, dialect.readings(text).0);
+    memchr::memchr(b'$', text).is_some()
+        && std::iter::repeat_with(|| tokens.read())
+            .take_while(|token| *token != Token::End)
+            .any(|token| token == Token::Parameter)
 }
 
 /// Finds the one statement `PREPARE name` in `text`. `pg_prepared_statements` shows the whole string that it

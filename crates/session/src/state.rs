@@ -121,6 +121,10 @@ impl State {
         self.census.prepared.clear();
     }
 
+    pub(crate) fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
     pub(crate) fn is_census_due(&self) -> bool {
         self.census_due
     }

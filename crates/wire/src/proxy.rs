@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use ha::{Boot, Epoch, Timeline};
+use ha::{Boot, Epoch, Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
 pub const STATE_INTERVAL: Duration = Duration::from_millis(200);
@@ -113,6 +113,19 @@ pub enum Request {
     },
     /// Gets [`Reply::Confirmed`] if a query that begins after this request finds the run open.
     ConfirmRun(Run),
+    /// Gets [`Reply::Committed`], [`Reply::NotCommitted`] or [`Reply::OutcomeUnknown`].
+    Judge(Ticket),
+}
+
+/// A transaction whose commit was sent to `run`, and not acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Ticket {
+    pub run: Run,
+    pub epoch: Epoch,
+    pub timeline: Timeline,
+    pub xid: u64,
+    pub lsn: Lsn,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +146,10 @@ pub enum Reply {
         hint: Option<String>,
     },
     Confirmed,
+    Committed,
+    NotCommitted,
+    /// Asking again does not help.
+    OutcomeUnknown,
     /// The member is no open leader, or cannot tell now. The proxy asks again.
     Unavailable,
 }

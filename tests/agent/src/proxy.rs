@@ -4,6 +4,7 @@
 
 mod agent_port;
 mod clients;
+mod commits;
 mod failover;
 mod fixture;
 mod logins;
@@ -29,6 +30,7 @@ type Test = for<'a> fn(&'a ProxiedCluster) -> LocalBoxFuture<'a, anyhow::Result<
 const TESTS: &[(&str, Test)] = &[
     ("role-events", |it| Box::pin(agent_port::events_follow_the_leader(it))),
     ("failover", |it| Box::pin(failover::sessions_are_carried_or_ended(it))),
+    ("commits", |it| Box::pin(commits::a_commit_outlives_its_primary(it))),
     ("switchover", |it| Box::pin(switchover::short_transactions_see_no_error(it))),
     ("port-and-slices", |it| Box::pin(agent_port::port_and_slices_follow_the_proxies(it))),
     ("logins", |it| Box::pin(logins::the_clients_address_is_judged(it))),
@@ -40,6 +42,8 @@ const TESTS: &[(&str, Test)] = &[
 /// These run only with `--all`, or when they are chosen by name.
 const LONG_TESTS: &[(&str, Test)] = &[
     ("dead-node", |it| Box::pin(agent_port::a_new_leader_removes_a_dead_proxy(it))),
+    ("commits-same-run", |it| Box::pin(commits::the_same_run_gives_verdicts(it))),
+    ("commits-restart", |it| Box::pin(commits::a_reused_id_proves_nothing(it))),
     ("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it))),
 ];
 /// The tests mostly wait, so several run at once.

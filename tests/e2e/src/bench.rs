@@ -63,7 +63,8 @@ pub(crate) struct Arguments {
     /// Which systems to measure.
     #[arg(long, value_enum, default_value_t = MeasuredSystems::Matriarch)]
     peer: MeasuredSystems,
-    /// A JSON merge patch for `examples/minimal.yaml`, such as `{"spec":{"failover":{"detection":"1s"}}}`.
+    /// A JSON merge patch for `examples/minimal.yaml`, such as `{"spec":{"failover":{"detection":"1s"}}}`. With
+    /// `{"spec":{"proxy":{"default":true}}}`, the clients connect through the session proxy.
     #[arg(long, default_value = "{}")]
     settings: String,
     /// Changes an unrelated EndpointSlice every 500 ms, to make kube-proxy's rate limit delay route updates.

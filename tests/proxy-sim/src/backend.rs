@@ -2,6 +2,7 @@
 //! real servers.
 
 mod internal;
+mod log;
 mod state;
 mod statements;
 
@@ -29,6 +30,8 @@ pub struct Backend {
     prepared: BTreeMap<String, Prepared>,
     portals: BTreeMap<String, Portal>,
     advisory_locks: u32,
+    /// In this request.
+    has_changed_locks: bool,
     listening: bool,
     loaded: bool,
     notified: bool,
@@ -37,6 +40,8 @@ pub struct Backend {
     /// The tag of the message that started a `COPY FROM STDIN`, and the data so far.
     copying: Option<(u8, Vec<u8>)>,
     cancelled: bool,
+    /// The next commit of rows stops waiting for its standbys.
+    pub cancels_wait: bool,
     /// The proxy's last census was cancelled.
     is_uncounted: bool,
     reported: Vec<(Vec<u8>, Vec<u8>)>,
@@ -191,7 +196,7 @@ impl Backend {
         self.reported = parameters;
         let status = self.transaction.as_ref().map_or("I", |block| if block.failed { "E" } else { "T" });
         self.answers.push(Message::new(b'Z').bytes(status));
-        (self.flush, self.cancelled) = (true, false);
+        (self.flush, self.cancelled, self.has_changed_locks) = (true, false, false);
     }
 
     fn query(&mut self, text: &str, store: &mut Store) -> Result<(), Failure> {
@@ -368,9 +373,16 @@ impl Backend {
         self.transaction.get_or_insert_with(|| Transaction {
             start: self.now.clone(),
             savepoints: Vec::new(),
+            xid: None,
             is_block: false,
             failed: false,
         })
+    }
+
+    /// Nobody can tell that the transaction gets its id only now, and not at its first write.
+    fn xid(&mut self, store: &mut Store) -> Option<u64> {
+        let has_written = !self.now.rows.is_empty() || self.now.violates_constraint;
+        has_written.then(|| *self.begin().xid.get_or_insert_with(|| store.log.begin()))
     }
 
     fn commit_implicit(&mut self, store: &mut Store) -> Result<(), Failure> {
@@ -381,6 +393,14 @@ impl Backend {
         if self.now.violates_constraint {
             self.roll_back();
             return Err("23505");
+        }
+        if let Some(xid) = self.xid(store) {
+            store.log.commit(xid);
+            if std::mem::take(&mut self.cancels_wait) {
+                let fields = Message::new(b'N').text("SWARNING").text("VWARNING").text("C01000");
+                self.answers.push(fields.text("Mcanceling wait").text("RSyncRepWaitForLSN").text(""));
+                self.flush = true;
+            }
         }
         store.ledger.append(&mut self.now.rows);
         self.listening = self.now.listen.take().unwrap_or(self.listening);

@@ -26,6 +26,10 @@ pub enum Mishap {
     Switchover,
     /// The leader publishes `stopping`, and then `open` again.
     FailedStop,
+    /// Like [`Self::CrashLosingCommits`], and a run in between ends before the proxy hears of it.
+    DoubleCrash,
+    /// The next commit stops waiting for its standbys. It may then be lost in a crash.
+    CancelledWait,
     /// `pg_terminate_backend`: a FATAL error while the run goes on.
     Terminate,
     /// The connection closes while the run goes on.
@@ -47,7 +51,7 @@ pub enum Mishap {
 
 impl Mishap {
     /// The frequent ones are named more than once.
-    pub const WEIGHTED: [Self; 25] = [
+    pub const WEIGHTED: [Self; 28] = [
         Self::Crash,
         Self::Crash,
         Self::Crash,
@@ -63,6 +67,9 @@ impl Mishap {
         Self::Switchover,
         Self::Switchover,
         Self::FailedStop,
+        Self::DoubleCrash,
+        Self::DoubleCrash,
+        Self::CancelledWait,
         Self::Terminate,
         Self::Reset,
         Self::NoLeader,

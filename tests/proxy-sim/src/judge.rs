@@ -23,6 +23,8 @@ pub struct Evidence<'a> {
     /// The rows that have survived, unless another session writes them.
     pub ledger: Option<&'a [u32]>,
     pub allowed: &'a Outcomes,
+    /// The answers, counted from 1, between the verdict that a commit has succeeded and the next connection.
+    pub answered_by_verdict: &'a [usize],
     /// Whether the proxy has closed the session.
     pub is_closed: bool,
     /// Nothing has happened, so even notices and reported parameters must be the same.
@@ -33,12 +35,15 @@ pub struct Evidence<'a> {
 struct Answers<'a> {
     rest: &'a [Message],
     is_exact: bool,
+    /// A commit's notifications are lost with its server, and then the session ends.
+    may_lack_notifications: bool,
     parameters: BTreeMap<String, String>,
 }
 
 impl<'a> Answers<'a> {
     fn is_ignored(&self, message: &Message) -> bool {
         !self.is_exact && matches!(message.tag, b'S' | b'N')
+            || self.may_lack_notifications && message.tag == b'A'
     }
 
     fn peek(&mut self) -> Option<&'a Message> {
@@ -80,7 +85,9 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
         (Backend::new(1), evidence.store_at_start.clone(), Names::default());
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let parameters = direct.parameters().into_iter().map(|(name, value)| (text(name), text(value))).collect();
-    let mut answers = Answers { rest: &client.answers, is_exact: evidence.is_exact, parameters };
+    let may_lack_notifications = evidence.is_closed && !evidence.answered_by_verdict.is_empty();
+    let mut answers =
+        Answers { rest: &client.answers, is_exact: evidence.is_exact, may_lack_notifications, parameters };
     let may_resume =
         client.answers.iter().any(|answer| answer.sqlstate().is_some_and(|code| SURVIVABLE.contains(&code)));
     let (mut errors, mut uses_unknown_name) = (Vec::new(), false);
@@ -148,8 +155,10 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
         }
         if expected.last().is_some_and(|last| last.tag == b'Z') {
             uses_unknown_name = false;
-            // Until it has a server again, the proxy does not know what a lost `SET LOCAL` had hidden.
-            if may_lose_block && expected.last() == Some(&ready("E")) {
+            // Until it has a server again, the proxy does not know what a `SET LOCAL` had hidden.
+            let is_verdict =
+                evidence.answered_by_verdict.contains(&(client.answers.len() - answers.rest.len()));
+            if is_verdict || may_lose_block && expected.last() == Some(&ready("E")) {
                 continue;
             }
             for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version")

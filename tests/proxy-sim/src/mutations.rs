@@ -53,7 +53,15 @@ rules![
     QuietBetweenTransactions,
     DrainBetweenTransactions,
     LimitClientBytes,
-    NotAgainWithDblink
+    NotAgainWithDblink,
+    AskForVerdict,
+    WarningNeedsVerdict,
+    NothingBehindCommit,
+    HistoryReachesTicket,
+    ForkAboveTicket,
+    TimelineEndsWithTicket,
+    IdBeforeRestart,
+    RestartFollowsTicket
 ];
 
 pub fn without(name: &str) -> Result<Rules> {

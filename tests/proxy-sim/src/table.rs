@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use session::internal::{NAME, TICKET};
+
 use crate::client::Act;
 use crate::protocol::Message;
 use crate::sql::{self, Class, Sql};
@@ -59,7 +61,13 @@ struct Request {
     in_block: bool,
     begins: bool,
     ends_block: bool,
+    /// Something without a ticket may have committed.
     may_commit: bool,
+    /// There are writes outside a block, which the next Sync commits.
+    commits_at_end: bool,
+    has_asked_for_ticket: bool,
+    /// A commit point was sent behind its ticket.
+    has_ticketed_commit: bool,
     view_may_commit: bool,
     sets: bool,
     writes: bool,
@@ -71,6 +79,17 @@ struct Request {
     is_cut_off: bool,
     /// The server has asked for `COPY` data, and so has ignored a Sync.
     copies: bool,
+}
+
+impl Request {
+    fn follow_commit(&mut self, message: &Message) {
+        self.may_commit |= self.has_ticketed_commit && !matches!(message.tag, b'S' | b'H');
+        self.has_asked_for_ticket |= *message == Message::parse(&String::from_utf8_lossy(NAME), TICKET);
+        if message.tag == b'S' && self.commits_at_end && !self.has_failed {
+            self.has_ticketed_commit = self.has_asked_for_ticket;
+            self.may_commit |= !self.has_asked_for_ticket;
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -119,6 +138,10 @@ impl Observer {
         self.request.writes
     }
 
+    pub fn has_ticketed_commit(&self) -> bool {
+        self.request.has_ticketed_commit && !self.request.may_commit
+    }
+
     /// Whether a read may have committed through a view, which the proxy cannot know.
     pub fn may_have_written_unseen(&self) -> bool {
         self.request.view_may_commit
@@ -139,7 +162,14 @@ impl Observer {
     }
 
     /// Follows a message to the server. Returns how often it has been sent, if it is the client's Execute or Query.
-    pub fn follow_to_server(&mut self, message: &Message, acts: &[Act], has_function: bool) -> Option<u8> {
+    pub fn follow_to_server(
+        &mut self,
+        message: &Message,
+        acts: &[Act],
+        has_function: bool,
+        resolves_commits: bool,
+    ) -> Option<u8> {
+        self.request.follow_commit(message);
         if !matches!(message.tag, b'E' | b'Q') {
             return None;
         }
@@ -155,6 +185,9 @@ impl Observer {
             // The census precedes the next request.
             self.dirty &= self.in_block;
         }
+        // The proxy forgets the portals of a failed block, and must assume the worst of them.
+        self.dirty |=
+            self.block_has_failed && message.tag == b'E' && self.current(acts).all(|(_, it)| it.tag != b'B');
         let (statements, times) = &mut self.executions[index];
         let request = &mut self.request;
         let is_control = |sql: &Sql| sql.class() == Class::Control && !sql.begins_or_ends_block();
@@ -167,7 +200,16 @@ impl Observer {
                 && request.statements == 1
                 && class == Class::Control;
             let commits = matches!(sql, Sql::Commit { .. } | Sql::CommitInside(_)) && !has_no_work;
-            request.may_commit |= commits || (class >= Class::Write && !request.in_block);
+            let writes_outside_block = class >= Class::Write && !request.in_block;
+            if commits && class == Class::Control && request.has_asked_for_ticket {
+                (request.has_ticketed_commit, request.commits_at_end) = (true, false);
+            } else if writes_outside_block && class == Class::Write && resolves_commits {
+                request.commits_at_end = true;
+            } else {
+                request.may_commit |= commits || writes_outside_block;
+            }
+            request.may_commit |= request.commits_at_end && *sql == Sql::DiscardAll;
+            request.commits_at_end &= !sql.begins_or_ends_block() || *sql == Sql::RollbackTo;
             request.view_may_commit |= *sql == Sql::WritingView && !request.in_block;
             request.sets |= sql.dirties(true);
             self.dirty |= class == Class::Opaque
@@ -269,7 +311,9 @@ impl Observer {
         let stays_in_block = self.in_block && !request.ends_block && !self.block_was_lost;
         allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);
         allow("08006", circumstances.run_goes_on || (cannot_repeat && !stays_in_block));
-        allow("08007", request.view_may_commit);
+        let commits = request.has_ticketed_commit || request.has_asked_for_ticket || request.commits_at_end;
+        allow("08007", request.view_may_commit || (request.has_ticketed_commit && self.dirty));
+        allow("40001", cannot_repeat && commits);
         allow("40001", self.block_has_work || (cannot_repeat && (self.in_block || request.begins)));
         outcomes
     }

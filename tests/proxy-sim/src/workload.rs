@@ -32,6 +32,8 @@ pub struct Workload {
     pub has_function: bool,
     /// Any write may then have committed on another server.
     pub has_dblink: bool,
+    /// The proxy has `resolveCommits: false`.
+    pub omits_tickets: bool,
     pub steps: Vec<Step>,
     /// Another session of the same database, which only reads. It may take the scans.
     pub neighbour: Vec<Step>,
@@ -62,7 +64,17 @@ impl Workload {
         let neighbour =
             if writer.dice.one_in(4) { [50, 900, 61_000, 0].map(visit).concat() } else { Vec::new() };
         let has_dblink = neighbour.is_empty() && writer.dice.one_in(5);
-        Self { has_function, has_dblink, steps: writer.steps, neighbour }
+        let omits_tickets = writer.dice.one_in(5);
+        if writer.dice.one_in(8) {
+            let texts = ["BEGIN", &sql::insert(901), "COMMIT", "SELECT 7"];
+            let messages = texts.iter().flat_map(|text| unnamed(text, &[])).chain([Message::sync()]);
+            writer.steps.push(Step::send(messages.collect::<Vec<_>>()));
+        }
+        Self { has_function, has_dblink, omits_tickets, steps: writer.steps, neighbour }
+    }
+
+    pub fn resolves_commits(&self) -> bool {
+        !self.omits_tickets && !self.has_dblink
     }
 }
 

@@ -108,11 +108,15 @@ struct World<'a> {
 impl<'a> World<'a> {
     fn new(case: &'a Case<'a>, transcript: Option<&'a mut String>) -> Self {
         let (workload, mut dice) = (case.workload, Dice::new(case.seed));
-        let primary = Primary { run: RunId(1), phase: Phase::Open };
+        let primary = Primary { run: RunId(1), phase: Phase::Open, term: Store::default().log.term() };
         let seat = |script| {
             let connection = Connection::new(1);
             let login = Login { run: primary.run, parameters: connection.backend.parameters() };
-            let config = Config { hold_timeout: HOLD_TIMEOUT, rules: case.rules };
+            let config = Config {
+                hold_timeout: HOLD_TIMEOUT,
+                resolve_commits: !workload.omits_tickets,
+                rules: case.rules,
+            };
             Seat::new(Session::new(config, login, primary), connection, script)
         };
         let mut seats = vec![seat(&workload.steps[..])];
@@ -284,9 +288,13 @@ impl<'a> World<'a> {
                 });
                 let count = self.chunk(available).min(limit);
                 let connection = self.seats[index].connection.as_mut().context("no connection")?;
+                let cancels_wait = connection.backend.cancels_wait;
                 connection.serve(count, &mut self.store);
                 if let Some(confusion) = &connection.backend.confusion {
                     bail!("the model of PostgreSQL does not understand: {confusion}");
+                }
+                if cancels_wait && !connection.backend.cancels_wait {
+                    self.follow_cancelled_wait();
                 }
             }
             Move::ProxyReadsServer => self.read_server(index)?,
@@ -347,6 +355,7 @@ impl<'a> World<'a> {
             has_function: self.store.has_function,
             function_may_appear: self.function_may_appear,
             has_dblink: self.store.has_dblink,
+            resolves_commits: self.case.workload.resolves_commits(),
         };
         let transcript = &mut self.transcript;
         let mut log = |line: Arguments<'_>| {
@@ -395,6 +404,7 @@ impl<'a> World<'a> {
                 store_at_start: Store { has_function: self.case.workload.has_function, ..Store::default() },
                 ledger: (index == MAIN).then_some(&self.store.ledger[..]),
                 allowed: &seat.allowed,
+                answered_by_verdict: &seat.answered_by_verdict,
                 is_closed: seat.is_closed,
                 is_exact: self.case.faults.is_empty(),
             })
@@ -418,7 +428,10 @@ impl<'a> World<'a> {
             }
         }
         let seat = self.seats.swap_remove(MAIN);
-        ensure!(seat.is_closed || !seat.was_terminated, "the session has outlived its termination");
+        ensure!(
+            seat.is_closed || !seat.was_terminated || seat.may_outlive_termination,
+            "the session has outlived its termination"
+        );
         ensure!(seat.is_closed || !seat.has_left, "the session has outlived its client");
         ensure!(
             seat.is_closed || !self.is_draining || seat.observer.is_in_block(),

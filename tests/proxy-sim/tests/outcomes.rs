@@ -25,6 +25,10 @@ enum Moment {
     Sending,
     /// The server has carried out the request, and the proxy has this many bytes of the answer.
     Answering(usize),
+    /// The server has just carried out the request up to its commit.
+    Committed,
+    /// The server has all but the last byte of that.
+    Committing,
 }
 
 struct Story {
@@ -32,6 +36,7 @@ struct Story {
     moment: Moment,
     mishaps: Vec<Mishap>,
     after: Vec<Step>,
+    omits_tickets: bool,
 }
 
 fn queries(texts: &[&str]) -> Vec<Step> {
@@ -39,7 +44,13 @@ fn queries(texts: &[&str]) -> Vec<Step> {
 }
 
 fn story(before: &[&str], moment: Moment, after: &[&str]) -> Story {
-    Story { before: queries(before), moment, mishaps: vec![Mishap::Crash], after: queries(after) }
+    Story {
+        before: queries(before),
+        moment,
+        mishaps: vec![Mishap::Crash],
+        after: queries(after),
+        omits_tickets: false,
+    }
 }
 
 fn extended(text: &str) -> Step {
@@ -52,11 +63,16 @@ impl Story {
         Self { mishaps: mishaps.to_vec(), ..self }
     }
 
+    fn without_tickets(self) -> Self {
+        Self { omits_tickets: true, ..self }
+    }
+
     /// Checks the proxy's errors and the committed rows, in several orders of events.
     #[track_caller]
     fn expect(&self, errors: &[&str], ledger: &[u32]) -> Outcome {
         let pause = Step::Pause(Duration::from_millis(500));
-        let mut workload = Workload { steps: self.before.clone(), ..Workload::default() };
+        let mut workload =
+            Workload { steps: self.before.clone(), omits_tickets: self.omits_tickets, ..Workload::default() };
         let prefix =
             Case { workload: &workload, faults: Vec::new(), seed: 0, rules: Rules::default() }.run().unwrap();
         let (sent, received): (usize, usize) =
@@ -66,6 +82,13 @@ impl Story {
             Moment::Idle => Trigger::FromServer(received),
             Moment::Sending => Trigger::ToServer(sent + 1),
             Moment::Answering(count) => Trigger::FromServer(received + count),
+            Moment::Committed | Moment::Committing => {
+                let steps = [&self.before[..], &self.after[..1]].concat();
+                let workload = Workload { steps, ..workload.clone() };
+                let case = Case { workload: &workload, faults: Vec::new(), seed: 0, rules: Rules::default() };
+                let sent: usize = case.run().unwrap().sizes_to_server.iter().sum();
+                Trigger::ToServer(sent - usize::from(matches!(self.moment, Moment::Committing)))
+            }
         };
         workload.steps.extend([pause].into_iter().chain(self.after.clone()));
         let triggers = [trigger, Trigger::Execution].into_iter().zip(&self.mishaps).enumerate();
@@ -179,18 +202,55 @@ fn a_commit_that_was_not_sent_gets_40001_and_ends_the_block() {
 }
 
 #[test]
-fn a_commit_in_flight_gets_08007() {
-    let commit = |moment| story(&["BEGIN", &insert(1)], moment, &["COMMIT"]);
-    commit(Moment::Sending).expect(&["08007"], &[]);
-    commit(ANSWERING).expect(&["08007"], &[1]);
-    commit(ANSWERING).with(&[Mishap::NoLeader]).expect(&["08007"], &[1]);
+fn a_commit_in_flight_gets_its_outcome() {
+    for commit in [Step::query("COMMIT"), extended("COMMIT")] {
+        let after = vec![commit, Step::query(insert(2))];
+        let at = |moment| Story { after: after.clone(), ..story(&["BEGIN", &insert(1)], moment, &[]) };
+        at(Moment::Sending).expect_carried(&["40001"], &[2]);
+        at(Moment::Committed).expect_carried(&[], &[1, 2]);
+        at(Moment::Committed).with(&[Mishap::CrashLosingCommits]).expect_carried(&["40001"], &[2]);
+        at(Moment::Committed).with(&[Mishap::Reset]).expect(&["08006"], &[1]);
+        let outcome = at(Moment::Committed).with(&[Mishap::NoLeader]).expect(&["08007"], &[1]);
+        assert!(outcome.closed_at.is_some_and(|at| at >= HOLD_TIMEOUT));
+    }
 }
 
 #[test]
-fn a_write_in_flight_outside_a_block_gets_08007_and_does_not_run_again() {
-    story(&[], Moment::Sending, &[&insert(1)]).expect(&["08007"], &[]);
-    story(&[], ANSWERING, &[&insert(1)]).expect(&["08007"], &[1]);
-    Story { after: vec![extended(&insert(1))], ..story(&[], ANSWERING, &[]) }.expect(&["08007"], &[1]);
+fn a_write_outside_a_block_takes_effect_exactly_once() {
+    let pipeline = |texts: &[&str]| {
+        Step::send(
+            texts.iter().flat_map(|text| unnamed(text, &[])).chain([Message::sync()]).collect::<Vec<_>>(),
+        )
+    };
+    for (write, rows) in [
+        (Step::query(insert(1)), &[1][..]),
+        (extended(&insert(1)), &[1]),
+        (pipeline(&[&insert(1), &insert(2)]), &[1, 2]),
+        (pipeline(&["BEGIN", &insert(1), "COMMIT"]), &[1]),
+    ] {
+        for moment in [Moment::Sending, ANSWERING, Moment::Committing, Moment::Committed] {
+            for mishap in [Mishap::Crash, Mishap::CrashLosingCommits, Mishap::Silence] {
+                let after = vec![write.clone(), Step::query("SELECT 7")];
+                Story { after, ..story(&[], moment, &[]) }.with(&[mishap]).expect_carried(&[], rows);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_write_that_is_lost_twice_or_was_answered_gets_40001() {
+    let twice = story(&[], ANSWERING, &[&insert(1), &insert(2)]).with(&[Mishap::Crash, Mishap::Crash]);
+    twice.expect_carried(&["40001"], &[2]);
+    let large = story(&[], Moment::Committed, &[&sql::large_insert(1, LARGE), &insert(2)]);
+    large.with(&[Mishap::CrashLosingCommits]).expect_carried(&["40001"], &[2]);
+}
+
+#[test]
+fn without_tickets_a_commit_in_flight_gets_08007_and_does_not_run_again() {
+    for (moment, rows) in [(Moment::Sending, &[][..]), (ANSWERING, &[1])] {
+        story(&["BEGIN", &insert(1)], moment, &["COMMIT"]).without_tickets().expect(&["08007"], rows);
+        story(&[], moment, &[&insert(1)]).without_tickets().expect(&["08007"], rows);
+    }
 }
 
 #[test]
@@ -221,7 +281,7 @@ fn a_session_that_is_terminated_on_its_run_is_not_carried() {
     story(&[], Moment::Idle, &["SELECT 7"]).with(&[Mishap::Terminate]).expect(&["57P01"], &[]);
     story(&["BEGIN", &insert(1)], Moment::Sending, &["COMMIT"])
         .with(&[Mishap::Terminate])
-        .expect(&["08007"], &[]);
+        .expect(&["57P01"], &[]);
 }
 
 #[test]

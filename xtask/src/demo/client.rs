@@ -1,4 +1,5 @@
-//! The demonstration's client: a pod that writes rows. xtask queries it through the API server's proxy.
+//! The demonstration's client: a pod that inserts row by row, and retries nothing.
+//! xtask queries it through the API server's proxy.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,18 +11,44 @@ use super::{CLUSTER, NAMESPACE, kubectl, until};
 use crate::command;
 use crate::deploy::DeployTarget;
 
-const POD: &str = "client";
 const PORT: u16 = 8080;
+pub(super) const HEADING: &str =
+    "         inserted  failed  outcome unknown  lost  duplicated  longest pause";
+
+/// How a client reaches the primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    Direct,
+    Proxy,
+}
+
+impl Route {
+    fn pod(self) -> &'static str {
+        match self {
+            Self::Direct => "direct",
+            Self::Proxy => "proxied",
+        }
+    }
+
+    /// The key of the URI in the application's Secret.
+    fn key(self) -> &'static str {
+        match self {
+            Self::Direct => "libpq-uri",
+            Self::Proxy => "proxy-libpq-uri",
+        }
+    }
+}
 
 pub(super) struct DemoClient<'a> {
     target: &'a DeployTarget,
+    route: Route,
 }
 
 /// Starts the client and waits for its first acknowledged rows.
-pub(super) fn start<'a>(target: &'a DeployTarget, image: &str) -> Result<DemoClient<'a>> {
+pub(super) fn start<'a>(target: &'a DeployTarget, image: &str, route: Route) -> Result<DemoClient<'a>> {
     let mut create = target.kubectl(["create", "--filename", "-"])?;
-    command::feed(&mut create, manifest(image).to_string().as_bytes())?;
-    let client = DemoClient { target };
+    command::feed(&mut create, manifest(image, route).to_string().as_bytes())?;
+    let client = DemoClient { target, route };
     until(|| {
         let logs: Vec<Value> = client.page("summary")?;
         let writing = !logs.is_empty() && logs.iter().all(|log| number(log, "ok") >= 20);
@@ -38,27 +65,18 @@ pub(super) fn now() -> u64 {
 }
 
 impl DemoClient<'_> {
-    /// Waits until each writer has completed a write that began after `since`. Then describes each writer's
-    /// longest gap between acknowledgments. One writer keeps its connection; the other opens new ones.
-    pub(super) fn resumed(&self, since: u64) -> Result<String> {
-        let logs = until(|| {
-            let logs: Vec<Value> = self.page(&format!("summary?from={since}"))?;
-            let going = logs.iter().all(|log| number(log, "ok_begun") > 0);
-            Ok(if going { Ok(logs) } else { Err(Value::from(logs).to_string()) })
+    /// Waits until a write has succeeded that began after `since`. Returns the longest pause in milliseconds.
+    pub(super) fn resumed(&self, since: u64) -> Result<u64> {
+        until(|| {
+            let [log]: [Value; 1] = self.page(&format!("summary?from={since}"))?;
+            let pause = log.pointer("/longest_gap/ms").and_then(Value::as_u64);
+            Ok(pause.filter(|_| number(&log, "ok_begun") > 0).ok_or_else(|| log.to_string()))
         })
-        .context("writes after the primary's death")?;
-        let gaps: Vec<String> = logs
-            .iter()
-            .map(|log| {
-                let ms = log.pointer("/longest_gap/ms").and_then(Value::as_u64).unwrap_or(0);
-                format!("{} ms with {}", ms, kind(log))
-            })
-            .collect();
-        Ok(format!("longest time without an acknowledged write: {}", gaps.join(", ")))
+        .context("writes after the primary's death")
     }
 
-    /// Stops the writers and compares their logs with the database.
-    pub(super) fn judge(&self) -> Result<String> {
+    /// Stops the writer and compares its log with the database. Returns a row under [`HEADING`].
+    pub(super) fn judge(&self, pause_ms: u64) -> Result<String> {
         self.page::<Value>("stop")?;
         let verdict: Value =
             until(|| self.page("report").map(Ok)).context("comparing the client's log with the database")?;
@@ -67,15 +85,19 @@ impl DemoClient<'_> {
         let logs = verdict["writers"].as_array().context("the verdict names no writers")?;
         let sum = |key: &str| logs.iter().map(|log| number(log, key)).sum::<u64>();
         ensure!(sum("found") == sum("ok"), "{} of {} rows found", sum("found"), sum("ok"));
-        Ok(format!("{} acknowledged rows, {} of them found: all", sum("ok"), sum("found")))
+        let [ok, error, unknown, lost, twice] = ["ok", "error", "unknown", "lost", "duplicated"].map(sum);
+        ensure!(self.route == Route::Direct || error + unknown == 0, "errors through the proxy: {logs:?}");
+        let route = self.route.pod();
+        Ok(format!("{route:<8}{ok:>9}{error:>8}{unknown:>17}{lost:>6}{twice:>12}{pause_ms:>12} ms"))
     }
 
     pub(super) fn remove(self) -> Result<()> {
-        kubectl(self.target, ["delete", "pod", POD, "--grace-period=1", "--wait=false"]).map(drop)
+        kubectl(self.target, ["delete", "pod", self.route.pod(), "--grace-period=1", "--wait=false"])
+            .map(drop)
     }
 
     fn page<T: DeserializeOwned>(&self, page: &str) -> Result<T> {
-        let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{POD}:{PORT}/proxy/{page}");
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{}:{PORT}/proxy/{page}", self.route.pod());
         let text = command::output(&mut self.target.kubectl(["get", "--raw", &path])?)?;
         serde_json::from_str(&text).with_context(|| format!("reading {page}: {text}"))
     }
@@ -85,15 +107,11 @@ fn number(log: &Value, key: &str) -> u64 {
     log[key].as_u64().unwrap_or(0)
 }
 
-fn kind(log: &Value) -> &'static str {
-    if log["mode"] == "fresh" { "new connections" } else { "a kept connection" }
-}
-
-fn manifest(image: &str) -> Value {
+fn manifest(image: &str, route: Route) -> Value {
     let secret = format!("{CLUSTER}-app");
     json!({
         "apiVersion": "v1", "kind": "Pod",
-        "metadata": {"name": POD, "namespace": NAMESPACE},
+        "metadata": {"name": route.pod(), "namespace": NAMESPACE},
         "spec": {
             "restartPolicy": "Never",
             "automountServiceAccountToken": false,
@@ -104,8 +122,8 @@ fn manifest(image: &str) -> Value {
             },
             "containers": [{
                 "name": "client", "image": image, "imagePullPolicy": "IfNotPresent",
-                "args": ["write", "--ca-file", "/app/ca.crt", "--kept", "5ms", "--fresh", "25ms"],
-                "env": [{"name": "URI", "valueFrom": {"secretKeyRef": {"name": secret, "key": "libpq-uri"}}}],
+                "args": ["write", "--id", route.pod(), "--ca-file", "/app/ca.crt", "--kept", "1ms"],
+                "env": [{"name": "URI", "valueFrom": {"secretKeyRef": {"name": secret, "key": route.key()}}}],
                 "securityContext": {
                     "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
                     "capabilities": {"drop": ["ALL"]},

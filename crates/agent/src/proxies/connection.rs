@@ -3,6 +3,7 @@
 //! A request that needs the database runs as a task, so that it delays no event.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_WAITING: usize = 256;
 
 pub(super) async fn serve(
-    number: u64,
+    (number, from): (u64, IpAddr),
     stream: impl AsyncRead + AsyncWrite,
     proxies: &Proxies,
     queries: &Arc<Queries>,
@@ -69,6 +70,11 @@ pub(super) async fn serve(
                 Some(FromProxy::Request { id, request }) if waiting.len() >= limit_for(&request) => {
                     Some(FromAgent::Reply { id, reply: Reply::Unavailable })
                 }
+                Some(FromProxy::Request { id, request: Request::Judge(ticket) }) => {
+                    let reply = Arc::clone(&queries.verdicts).answer(ticket, from);
+                    waiting.spawn(async move { (id, Answer::Reply(reply.await)) });
+                    None
+                }
                 Some(FromProxy::Request { id, request }) => {
                     let queries = Arc::clone(queries);
                     waiting.spawn(async move { (id, queries.answer(request).await) });
@@ -87,9 +93,13 @@ pub(super) async fn serve(
     }
 }
 
-/// Logins, which anybody can cause, leave room for confirmations.
+/// Logins, which anybody can cause, leave room for verdicts, and both for confirmations.
 fn limit_for(request: &Request) -> usize {
-    if matches!(request, Request::ConfirmRun(_)) { 2 * MAX_WAITING } else { MAX_WAITING }
+    match request {
+        Request::BeginLogin { .. } | Request::FinishLogin { .. } => MAX_WAITING,
+        Request::Judge(_) => 2 * MAX_WAITING,
+        Request::ConfirmRun(_) => 3 * MAX_WAITING,
+    }
 }
 
 /// `None` for a message that only a newer agent understands.

@@ -154,12 +154,13 @@ async fn serve(
     queries: &Arc<Queries>,
 ) -> anyhow::Result<Infallible> {
     stream.set_nodelay(true)?;
+    let from = stream.peer_addr()?.ip();
     let PortTls { acceptor, authorities } = tls.borrow().clone().context("no certificate")?;
     let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
     slot.move_to(authenticated);
     let replaced = |tls: &Option<PortTls>| tls.as_ref().is_some_and(|tls| tls.authorities != authorities);
     tokio::select! {
-        ended = connection::serve(number, stream, proxies, queries) => ended,
+        ended = connection::serve((number, from), stream, proxies, queries) => ended,
         _ = tls.wait_for(replaced) => anyhow::bail!("the cluster's authorities have changed"),
     }
 }

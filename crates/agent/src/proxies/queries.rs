@@ -1,4 +1,4 @@
-//! Answers the requests of all proxies that need the database, one at a time and over one session.
+//! Answers the logins and confirmations of all proxies, one at a time and over one session.
 //!
 //! An answer is given only if the same run was open before and after its query.
 
@@ -14,6 +14,7 @@ use wire::proxy::{Reply, Request, Run};
 use super::Proxies;
 use super::pending_logins::BegunLogin;
 use super::refusals::{RefusalLog, malformed};
+use super::verdicts::Verdicts;
 use crate::configuration::cluster_config::ClusterConfigWatch;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,6 +33,7 @@ pub(super) struct Queries {
     proxies: Proxies,
     cluster_config: ClusterConfigWatch,
     pub(super) refusals: RefusalLog,
+    pub(super) verdicts: Arc<Verdicts>,
     /// Logins queue here first, so that a confirmation waits for one login at most.
     login_turn: Mutex<()>,
     state: Mutex<QueryState>,
@@ -50,6 +52,7 @@ struct QueryState {
 impl Queries {
     pub(super) fn new(proxies: Proxies, cluster_config: ClusterConfigWatch) -> Self {
         Self {
+            verdicts: Arc::new(Verdicts::new(proxies.clone())),
             proxies,
             cluster_config,
             refusals: RefusalLog::default(),
@@ -67,6 +70,7 @@ impl Queries {
     pub(super) async fn close_idle_sessions(self: Arc<Self>) {
         loop {
             tokio::time::sleep(IDLE_TIMEOUT).await;
+            self.verdicts.close_idle_session();
             let mut state = self.state.lock().await;
             if !std::mem::take(&mut state.was_used) {
                 state.session = None;
@@ -81,7 +85,7 @@ impl Queries {
             (login_turn, self.state.lock().await)
         };
         let (_login_turn, mut state) = tokio::time::timeout(QUEUE_TIMEOUT, turn).await.ok()?;
-        let run = self.open_run()?;
+        let run = self.proxies.open_run()?;
         if state.run != Some(run) {
             *state = QueryState { run: Some(run), ..QueryState::default() };
         }
@@ -91,12 +95,7 @@ impl Queries {
         if let (Err(error), false) = (&answer, std::mem::replace(&mut state.is_failing, answer.is_err())) {
             tracing::warn!(error = format!("{error:#}"), "cannot answer a proxy");
         }
-        answer.ok().flatten().filter(|_| self.open_run() == Some(run))
-    }
-
-    fn open_run(&self) -> Option<Run> {
-        self.proxies.server.postmaster.current_state().pid()?;
-        self.proxies.role.borrow().open_run()
+        answer.ok().flatten().filter(|_| self.proxies.open_run() == Some(run))
     }
 
     async fn query(
@@ -143,7 +142,7 @@ impl Queries {
                     Err(error) => Err(error.into()),
                 }
             }
-            Request::FinishLogin { .. } => Ok(None),
+            Request::FinishLogin { .. } | Request::Judge(_) => Ok(None),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use api::names::ports;
-use ha::{Epoch, Gate, RecordView, Timeline, View};
+use ha::{Epoch, Gate, HistoryEntry, RecordView, Timeline, View};
 use wire::proxy::{Leader, Phase, RoleEvent, Run};
 
 use crate::server::local_server::LocalServer;
@@ -21,10 +21,12 @@ pub(super) struct Role {
     pub(super) transition: Option<Phase>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Term {
-    epoch: Epoch,
-    timeline: Timeline,
+    pub(super) epoch: Epoch,
+    pub(super) timeline: Timeline,
+    /// The last terms, up to this one.
+    pub(super) history: Vec<HistoryEntry>,
 }
 
 impl Term {
@@ -36,8 +38,11 @@ impl Term {
             _ => view.promise.last_record.as_ref()?,
         };
         let leader = record.leader.as_ref()?;
-        (leader.member() == view.member && leader.boot == view.boot)
-            .then_some(Self { epoch: record.epoch, timeline: record.timeline })
+        (leader.member() == view.member && leader.boot == view.boot).then(|| Self {
+            epoch: record.epoch,
+            timeline: record.timeline,
+            history: record.history.clone(),
+        })
     }
 }
 
@@ -83,7 +88,7 @@ impl Role {
     }
 
     fn leader(&self) -> Option<Leader> {
-        let Term { epoch, timeline } = self.term?;
+        let Term { epoch, timeline, .. } = *self.term.as_ref()?;
         let (run, phase) = match self.server {
             ServerState::NoPrimary | ServerState::Unknown => (None, Phase::Closed),
             ServerState::Primary(run, Gate::Closed) => (Some(run), Phase::Closed),
@@ -103,7 +108,8 @@ mod tests {
     #[test]
     fn only_the_life_that_the_record_names_leads() {
         let mut view = fixtures::view(fixtures::record(0, 4), fixtures::primary(Gate::Open));
-        let term = Some(Term { epoch: Epoch(4), timeline: Timeline(1) });
+        let term =
+            Some(Term { epoch: Epoch(4), timeline: Timeline(1), history: fixtures::record(0, 4).history });
         assert_eq!(Term::of(&view), term);
         view.promise.last_record = Some(fixtures::record(0, 4));
         view.record = fixtures::known(fixtures::record(1, 5));
@@ -117,7 +123,7 @@ mod tests {
     #[test]
     fn the_phase_follows_the_server_unless_an_act_has_set_one() {
         let (run, stopping) = (Run { boot: Boot(1), started: 2 }, Some(Phase::Stopping(3)));
-        let term = Some(Term { epoch: Epoch(4), timeline: Timeline(1) });
+        let term = Some(Term { epoch: Epoch(4), timeline: Timeline(1), history: Vec::new() });
         for (server, transition, phase) in [
             (ServerState::Unknown, None, None),
             (ServerState::NoPrimary, stopping, Some(Phase::Closed)),
@@ -126,7 +132,13 @@ mod tests {
             (ServerState::Primary(run, Gate::Open), stopping, stopping),
             (ServerState::Primary(run, Gate::Open), None, Some(Phase::Open)),
         ] {
-            let role = Role { cluster_uid: Some("uid".into()), term, server, transition, ..Role::default() };
+            let role = Role {
+                cluster_uid: Some("uid".into()),
+                term: term.clone(),
+                server,
+                transition,
+                ..Role::default()
+            };
             assert_eq!(role.event(Vec::new()).map(|event| event.leader.unwrap().phase), phase, "{role:?}");
             assert_eq!(role.open_run().is_some(), phase == Some(Phase::Open), "{role:?}");
         }

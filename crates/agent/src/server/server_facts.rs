@@ -46,6 +46,8 @@ pub(crate) struct ServerFacts {
     pub(crate) names: Names,
     /// The postmaster's start time in Unix microseconds, once the probe has seen the server as a primary.
     pub(crate) primary_started: Option<i64>,
+    /// `None` after a promotion, and for a server that an earlier agent process has started.
+    pub(crate) restart: Option<session::verdict::Restart>,
     /// See [`ha::Primary::first_record`].
     pub(crate) first_record: Option<Lsn>,
     /// See [`ha::Primary::fence_xid`].
@@ -85,6 +87,7 @@ impl ServerFacts {
             stopping: false,
             names: Names::Unknown,
             primary_started: None,
+            restart: None,
             first_record: None,
             fence_xid: None,
             provisioned: false,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Resources, Scheduling};
 use crate::{Duration, duration::cel_between};
 
-/// The session proxy. Changing `holdTimeout`, `resources` or `scheduling` replaces its pods, which ends their
+/// The session proxy. Changing a field other than `replicas` and `default` replaces its pods, which ends their
 /// sessions within five minutes.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -21,6 +21,11 @@ pub struct Proxy {
     #[x_kube(validation = Rule::new(cel_between("1s", "10m"))
         .message("proxy.holdTimeout: write a duration from 1s to 10m, such as 30s"))]
     pub hold_timeout: Duration,
+
+    /// Whether the proxy finds out what has become of a commit whose primary was lost. That costs a round trip
+    /// to the primary for each commit. With false, such a commit gets the error 08007.
+    #[serde(default = "default_resolve_commits")]
+    pub resolve_commits: bool,
 
     /// Whether the ordinary keys in the Secrets of logins, such as `host` and `uri`, name the proxy too. Before
     /// you remove the proxy, write false and restart the applications that have read these keys.
@@ -42,11 +47,16 @@ impl Default for Proxy {
         Self {
             replicas: default_replicas(),
             hold_timeout: default_hold_timeout(),
+            resolve_commits: default_resolve_commits(),
             is_default: false,
             resources: None,
             scheduling: None,
         }
     }
+}
+
+fn default_resolve_commits() -> bool {
+    true
 }
 
 fn default_replicas() -> i32 {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use ha::Epoch;
+use session::verdict::Term;
 use session::{Primary, RunId};
 use tokio::time::Instant;
 use wire::proxy::{Leader, Phase, Run};
@@ -12,6 +13,8 @@ pub(crate) struct Target {
     pub(crate) id: RunId,
     pub(crate) run: Run,
     pub(crate) phase: Phase,
+    /// The last one in which the run was announced.
+    pub(crate) term: Term,
     /// Another member leads now, and has no run yet.
     pub(crate) is_superseded: bool,
     /// When the proxy heard that the run is in this phase.
@@ -29,7 +32,7 @@ impl Target {
             Phase::Open => session::Phase::Open,
             Phase::Stopping(_) => session::Phase::Stopping,
         };
-        Primary { run: self.id, phase }
+        Primary { run: self.id, phase, term: self.term }
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -78,8 +81,9 @@ impl Follower {
                 Some(old) => (old.id, if old.phase == claim.phase { old.since } else { now }),
             };
             let (phase, host, server) = (claim.phase, claim.host.clone(), (from.ip(), claim.port).into());
+            let term = Term { epoch: claim.epoch.0, timeline: claim.timeline.0 };
             self.target =
-                Some(Target { id, run, phase, is_superseded: false, since, agent: from, server, host });
+                Some(Target { id, run, phase, term, is_superseded: false, since, agent: from, server, host });
         } else if let Some(target) = &mut self.target {
             target.phase = Phase::Closed;
             if is_new_epoch && target.agent != from && !target.is_superseded {

@@ -42,7 +42,7 @@ pub(super) async fn log_in(
         return Err(LoginError::OtherRun);
     }
     let Server { stream, parameters, notices } = server;
-    let connection = Connection { stream, key, address: target.server, name };
+    let connection = Connection { stream, run: target.run, key, address: target.server, name };
     Ok(LoggedIn { connection, login: Login { run: target.id, parameters }, notices })
 }
 

@@ -3,11 +3,12 @@
 //! Answers are withheld until their request is complete, so that it can still run again. A withheld answer is
 //! not even interpreted, so the session always knows exactly as much as the client.
 
+use super::commit::is_unreplicated;
 use super::{Block, Link, Session, Skip, Step, Tail};
 use crate::failure::Failure;
 use crate::message::{self, Fields, HEADER, Header, Severity, Status, error_field};
 use crate::prepared::Columns;
-use crate::request::{Attempt, Flow, Unanswered};
+use crate::request::{Attempt, Commit, Flow, Unanswered};
 use crate::rules::Rule;
 use crate::sql::{Change, Kind};
 use crate::{limits, parameters};
@@ -28,11 +29,11 @@ enum Ahead {
     /// This many bytes may be passed on.
     Release(usize),
     Wait,
-    /// The server has ended the connection, or does not speak the protocol.
+    /// The server has ended the connection, does not speak the protocol, or leaves a commit in doubt.
     End,
 }
 
-fn look_ahead(bytes: &[u8], withhold: bool) -> Ahead {
+fn look_ahead(bytes: &[u8], withhold: bool, is_committing: bool) -> Ahead {
     let mut end = 0;
     while let Some(Header { tag, size }) = Header::read(&bytes[end..]) {
         if size < HEADER {
@@ -45,7 +46,7 @@ fn look_ahead(bytes: &[u8], withhold: bool) -> Ahead {
             return Ahead::Release(end);
         }
         let Some(body) = bytes.get(start + HEADER..end) else { break };
-        if is_fatal(tag, body) {
+        if is_fatal(tag, body) || is_committing && is_unreplicated(tag, body) {
             return Ahead::End;
         }
         if !is_last_warning(tag, body) && (!withhold || matches!(tag, b'Z' | b'E' | b'N' | b'G')) {
@@ -82,12 +83,15 @@ impl Session {
     }
 
     /// Takes what it can from `bytes`. Returns whether the rest ends the connection.
-    fn read_answers(&mut self, bytes: &mut &[u8], step: &mut Step<'_>) -> bool {
+    pub(super) fn read_answers(&mut self, bytes: &mut &[u8], step: &mut Step<'_>) -> bool {
         let mut released = 0_usize;
         while !bytes.is_empty() && !self.is_closed() {
             if self.server_tail.size == 0 {
                 if released == 0 {
-                    released = match look_ahead(bytes, self.is_withholding()) {
+                    let is_committing = matches!(self.request.commit, Commit::Sent(_))
+                        && !self.request.effects.may_commit
+                        && self.holds(Rule::WarningNeedsVerdict);
+                    released = match look_ahead(bytes, self.is_withholding(), is_committing) {
                         Ahead::Release(count) => count,
                         Ahead::Wait => return false,
                         Ahead::End if !self.holds(Rule::KeepFatalBack) => bytes.len(),
@@ -122,6 +126,12 @@ impl Session {
 
     /// Returns whether the client gets the message. `body` is only the start of one that is not `whole`.
     fn follow_answer(&mut self, tag: u8, body: &[u8], whole: bool, step: &mut Step<'_>) -> bool {
+        let request = &mut self.request;
+        if matches!(tag, b'A' | b'S' | b'Z') && !request.command_tag.is_empty() {
+            let command_tag = std::mem::take(&mut request.command_tag);
+            message::write(&mut step.output.to_client, b'C', |out| out.extend_from_slice(&command_tag));
+            request.commit = Commit::Acknowledged;
+        }
         match tag {
             b'A' => true,
             b'S' => self.follow_parameter(body),
@@ -129,7 +139,11 @@ impl Session {
                 self.follow_exchange(tag, body, whole, step);
                 false
             }
-            b'N' => !self.request.unanswered.front().is_some_and(Unanswered::is_own),
+            b'N' => self
+                .request
+                .unanswered
+                .front()
+                .is_none_or(|it| !it.is_own() || matches!(it, Unanswered::Converted)),
             b'E' => self.follow_error(body, step),
             b'Z' if self.request.has_sync_behind_query() => {
                 self.request.unanswered.pop_front();
@@ -172,7 +186,16 @@ impl Session {
     fn follow_result(&mut self, tag: u8, body: &[u8], step: &mut Step<'_>) -> bool {
         let request = &mut self.request;
         let Some(first) = request.unanswered.front() else { return true };
-        let is_own = first.is_own();
+        let is_own = first.is_own() && !matches!((tag, first), (b'T' | b'D', Unanswered::Converted));
+        match (tag, first) {
+            (b'D', Unanswered::Ticket) => request.commit.read_ticket(body),
+            (b'C', Unanswered::Converted) => request.command_tag = body.to_vec(),
+            // Only the commit point and a Sync can be left, because the ticket's messages are more.
+            (b'C', _) if !is_own && request.commit.was_sent() && request.unanswered.len() <= 2 => {
+                request.commit = Commit::Acknowledged;
+            }
+            _ => {}
+        }
         let completes = match (tag, first) {
             (b't', _) => {
                 if !is_own {
@@ -185,7 +208,7 @@ impl Session {
                 false
             }
             (_, Unanswered::Query | Unanswered::FunctionCall | Unanswered::Sync) => false,
-            _ => matches!(tag, b'1' | b'2' | b'3' | b'T' | b'n' | b'C' | b'I' | b's'),
+            _ => message::completes(tag),
         };
         if tag == b'C' {
             self.follow_command_tag(body);
@@ -222,6 +245,10 @@ impl Session {
                     parsed.types.replace(types);
                     parsed.columns.set(Some(Columns::read(body)));
                 }
+            }
+            Unanswered::Converted => {
+                self.prepared.remove(b"");
+                return false;
             }
             Unanswered::DescribePortal(Some(parsed)) => {
                 parsed.columns.set(Some(Columns::read(body)));
@@ -281,6 +308,8 @@ impl Session {
         self.prepared.forget_portals();
         let request = &mut self.request;
         (request.has_failed, request.is_answered, request.flow) = (true, true, Flow::Free);
+        request.commit = Commit::NotDue;
+        request.command_tag.clear();
         replacement.inspect(|failure| failure.send(Severity::Error, step.output)).is_none()
     }
 
@@ -311,7 +340,7 @@ impl Session {
         None
     }
 
-    fn finish_request(&mut self, status: Status, step: &mut Step<'_>) {
+    pub(super) fn finish_request(&mut self, status: Status, step: &mut Step<'_>) {
         let request = &self.request;
         if matches!(request.unanswered.front(), Some(Unanswered::Query)) {
             self.prepared.remove(b"");

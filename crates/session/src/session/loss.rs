@@ -1,17 +1,19 @@
 //! What becomes of a session whose server connection has ended.
 //!
-//! Its fate is decided at once, but the client hears of it only when it is known whether the run has ended too.
+//! Its fate is decided at once, or by the verdict on its commit, but the client hears of it only when it is known whether the run has ended too.
 //! If the run goes on, somebody has ended this session on purpose, and it must not continue.
 
 use std::time::Duration;
 
 use super::answers::{is_fatal, is_last_warning};
+use super::commit::Doubt;
 use super::{Block, Link, Session, Skip, Step};
 use crate::failure::{Failure, Obstacle};
 use crate::io::{Action, Occurrence, Phase, Primary, RunId};
 use crate::message::{self, Header, Severity, Status};
-use crate::request::Attempt;
+use crate::request::{Attempt, Commit};
 use crate::rules::Rule;
+use crate::verdict::Verdict;
 
 /// A postmaster that is ending may still answer a query right after one of its processes has ended.
 const CONFIRM_AFTER: Duration = Duration::from_millis(200);
@@ -24,6 +26,8 @@ enum Fate {
     Continue,
     /// The request in flight gets 40001, and the session continues.
     Abort,
+    /// The verdict decides. These answers to the earlier messages of the request are withheld.
+    AwaitVerdict(Vec<u8>),
     End(Failure),
 }
 
@@ -41,8 +45,12 @@ pub(super) struct Loss {
 
 impl Loss {
     pub(super) fn deadline(&self, primary: Primary) -> Option<Duration> {
-        let ask_at = self.ask_at.filter(|_| primary.phase == Phase::Open);
+        let ask_at = self.ask_at.filter(|_| primary.phase == Phase::Open && !self.awaits_verdict());
         ask_at.into_iter().chain(self.end_at()).min()
+    }
+
+    pub(super) fn awaits_verdict(&self) -> bool {
+        matches!(self.fate, Fate::AwaitVerdict(_))
     }
 
     fn end_at(&self) -> Option<Duration> {
@@ -66,6 +74,9 @@ impl Session {
             _ => {}
         }
         let Link::Lost(loss) = &mut self.link else { return };
+        if loss.awaits_verdict() {
+            return;
+        }
         if loss.run != primary.run || loss.end_at().is_some_and(|at| step.now >= at) {
             self.settle_loss(step);
         } else if primary.phase == Phase::Open && loss.ask_at.take_if(|at| step.now >= *at).is_some() {
@@ -97,15 +108,51 @@ impl Session {
         self.server_tail.size = 0;
         self.client_tail.is_passed_on = false;
         self.prepared.leave_server();
-        let fate = match (self.decide_fate(step), self.obstacle()) {
-            (Fate::Continue | Fate::Abort, Some(obstacle)) => Fate::End(Failure::NotCarried(obstacle)),
-            (fate, _) => fate,
+        let (doubt, withheld) = (self.doubt(step), self.answers_before_commit(&answers));
+        let fate = match doubt {
+            None => self.decide_fate(&[], step),
+            Some(Doubt::None) => self.apply_verdict(Verdict::Committed, withheld, step),
+            Some(Doubt::Lasting) => Fate::End(Failure::OutcomeUnknown),
+            Some(Doubt::UntilVerdict(ticket)) => {
+                step.act(Action::Judge(ticket));
+                Fate::AwaitVerdict(withheld.to_vec())
+            }
         };
-        let is_waiting = fate == Fate::Abort;
+        let is_waiting = matches!(fate, Fate::Abort | Fate::AwaitVerdict(_));
         let ask_at = Some(step.now + CONFIRM_AFTER);
         self.link = Link::Lost(Box::new(Loss { run, since: step.now, fate, last_words, has_fatal, ask_at }));
         if is_waiting {
             self.hold(step);
+        }
+    }
+
+    pub(super) fn receive_verdict(&mut self, verdict: Verdict, step: &mut Step<'_>) {
+        let Link::Lost(loss) = &mut self.link else { return };
+        let Fate::AwaitVerdict(withheld) = &mut loss.fate else { return };
+        let withheld = std::mem::take(withheld);
+        let fate = self.apply_verdict(verdict, &withheld, step);
+        if let Link::Lost(loss) = &mut self.link {
+            loss.fate = fate;
+        }
+    }
+
+    fn apply_verdict(&mut self, verdict: Verdict, withheld: &[u8], step: &mut Step<'_>) -> Fate {
+        step.act(Action::Report(Occurrence::Judged(verdict)));
+        match verdict {
+            Verdict::Committed => {
+                self.release(withheld, step);
+                self.acknowledge(step);
+                self.unless_obstacle(Fate::Continue)
+            }
+            Verdict::NotCommitted => self.decide_fate(withheld, step),
+            Verdict::Unknown => Fate::End(Failure::OutcomeUnknown),
+        }
+    }
+
+    fn unless_obstacle(&self, fate: Fate) -> Fate {
+        match (fate, self.obstacle()) {
+            (Fate::Continue | Fate::Abort, Some(obstacle)) => Fate::End(Failure::NotCarried(obstacle)),
+            (fate, _) => fate,
         }
     }
 
@@ -114,7 +161,13 @@ impl Session {
         self.state.obstacle(self.config.rules).or(lacks_text.then_some(Obstacle::UnknownState))
     }
 
-    fn decide_fate(&mut self, step: &mut Step<'_>) -> Fate {
+    /// For a request of which nothing with a ticket has committed. `withheld` are the answers before its commit.
+    fn decide_fate(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
+        let fate = self.repeat_or_abort(withheld, step);
+        self.unless_obstacle(fate)
+    }
+
+    fn repeat_or_abort(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
         if self.request.effects.may_commit {
             return Fate::End(Failure::OutcomeUnknown);
         }
@@ -139,6 +192,12 @@ impl Session {
             self.take_request_back(is_work_lost, step);
             return Fate::Continue;
         }
+        if self.request.ends_with_its_failure() {
+            // The error must answer the commit point, because one for an earlier statement would not end a block.
+            self.release(withheld, step);
+            (self.status, self.block, self.must_reopen_block) = (Status::Idle, Block::Ordinary, false);
+            return Fate::Abort;
+        }
         // After an error, it is not known whether the server reached a `BEGIN`.
         let request = &self.request;
         let is_in_block = request.effects.in_block && !(request.has_failed && self.status == Status::Idle);
@@ -161,7 +220,10 @@ impl Session {
     fn take_request_back(&mut self, is_work_lost: bool, step: &mut Step<'_>) {
         let request = &self.request;
         let effects = &request.effects;
-        let may_have_committed = effects.reads_outside_block && request.is_complete() && !effects.in_block;
+        let may_have_committed = effects.reads_outside_block
+            && request.is_complete()
+            && !effects.in_block
+            && request.commit == Commit::NotDue;
         let attempt = if may_have_committed && self.holds(Rule::ReadOnlyAgain) {
             Attempt::AgainReadOnly
         } else if effects.statements > 0 && (!is_work_lost || effects.rolls_back) {
@@ -191,13 +253,18 @@ impl Session {
         match std::mem::replace(&mut loss.fate, Fate::Continue) {
             Fate::Continue => {}
             Fate::End(failure) => self.end(&failure, step),
+            Fate::AwaitVerdict(_) => self.end(&Failure::OutcomeUnknown, step),
             Fate::Abort => {
                 if !self.request.has_failed {
                     Failure::RolledBack.send(Severity::Error, step.output);
-                    self.block = Block::Lost { was_told: true };
+                    if self.status != Status::Idle {
+                        self.block = Block::Lost { was_told: true };
+                    }
                 }
                 if self.request.is_complete() {
                     message::ready_for_query(&mut step.output.to_client, self.status);
+                } else if self.request.awaits_nothing() {
+                    self.skip = Skip::FromNext;
                 } else {
                     self.skip = Skip::UntilSync;
                 }

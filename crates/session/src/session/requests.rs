@@ -201,6 +201,14 @@ impl Session {
 
     /// `body` is only the start of a message that is not `whole`. Returns `None` if it is malformed.
     fn note_message(&mut self, tag: u8, body: &[u8], whole: bool, step: &mut Step<'_>) -> Option<Route> {
+        if self.request.is_converted {
+            self.request.pass_commit_point(Rule::WriteIsUnknown, self.config.rules);
+            self.request.unanswered.push_back(Unanswered::Query);
+            message::sync(&mut step.output.to_server);
+            return Some(Route::Drop);
+        }
+        self.request.effects.may_commit |=
+            self.request.commit.was_sent() && tag != b'S' && self.holds(Rule::NothingBehindCommit);
         let mut fields = Fields(body);
         let message = match tag {
             b'Q' => self.note_query(if whole { Some(fields.string()?) } else { None }, step),
@@ -218,9 +226,14 @@ impl Session {
                 let call = Statement { dirties: true, hides_setting, ..Statement::plain(Kind::Opaque) };
                 self.note_execution(&call, step).then_some(Unanswered::FunctionCall)
             }
-            _ => Some(Unanswered::Sync),
+            _ => {
+                (!self.request.effects.commits_at_end || self.ensure_ticket(step)).then_some(Unanswered::Sync)
+            }
         };
         let Some(message) = message else { return Some(Route::Wait) };
+        if message.ends_request() && self.request.effects.commits_at_end {
+            self.request.pass_commit_point(Rule::WriteIsUnknown, self.config.rules);
+        }
         self.request.does_work |= !matches!(
             message,
             Unanswered::Parse(_)
@@ -253,7 +266,17 @@ impl Session {
 
     fn note_query(&mut self, text: Option<&[u8]>, step: &mut Step<'_>) -> Option<Unanswered> {
         let statement = self.classify(text);
-        if !self.note_execution(&statement, step) {
+        // What a Query does to the transaction of earlier messages depends on the server's version.
+        let is_alone = !self.request.does_work;
+        if is_alone && !self.ensure_ticket_for(&statement, step) || !self.note_execution(&statement, step) {
+            return None;
+        }
+        let request = &self.request;
+        let is_lone_write = is_alone && request.effects.commits_at_end && request.unanswered.is_empty();
+        if let Some(text) = text.filter(|_| is_lone_write && self.resolves_commits(step))
+            && !sql::has_parameter(text, self.dialect)
+        {
+            self.convert_query(text, step);
             return None;
         }
         self.guard_read(&statement, step);
@@ -306,7 +329,7 @@ impl Session {
             ..Statement::plain(Kind::Opaque)
         };
         let statement = parsed.as_ref().map_or(&unknown, |parsed| &parsed.statement);
-        if !self.note_execution(statement, step) {
+        if !self.ensure_ticket_for(statement, step) || !self.note_execution(statement, step) {
             return None;
         }
         if let Some(parsed) = parsed.as_ref().filter(|_| self.is_first_begin(statement)) {
@@ -375,6 +398,9 @@ impl Session {
 
     fn add_statement(&mut self, statement: &Statement, step: &Step<'_>) {
         self.request.add(statement, self.status, &step.database.findings, self.config.rules);
+        if self.request.effects.commits_at_end && !self.resolves_commits(step) {
+            self.request.effects.may_commit |= self.holds(Rule::WriteIsUnknown);
+        }
         for name in &statement.custom_settings {
             self.state.add_custom_setting(name);
         }

@@ -69,9 +69,12 @@ impl<'a> Cursor<'a> {
                 self.before_name.identifier().is_some_and(|name| !vocabulary::is_keyword(&name))
             }
             Token::Symbol(b')') => self.closed_operand,
-            Token::Label(_) | Token::Quoted(_) | Token::String(_) | Token::Value | Token::Symbol(b']') => {
-                true
-            }
+            Token::Label(_)
+            | Token::Quoted(_)
+            | Token::String(_)
+            | Token::Number
+            | Token::Parameter
+            | Token::Symbol(b']') => true,
             Token::Symbol(_) | Token::Cast | Token::Concatenation | Token::End => false,
         }
     }

@@ -27,8 +27,9 @@ pub(super) enum Token<'a> {
     Label(&'a [u8]),
     Quoted(Literal<'a>),
     String(Literal<'a>),
-    /// A number or a parameter.
-    Value,
+    Number,
+    /// Such as `$1`.
+    Parameter,
     /// `::`
     Cast,
     /// `||`
@@ -196,7 +197,7 @@ impl<'a> Lexer<'a> {
             self.take(1);
             self.take(run_length(self.rest, continues_name));
         }
-        Token::Value
+        if is_parameter { Token::Parameter } else { Token::Number }
     }
 
     fn read_dollar(&mut self) -> Token<'a> {

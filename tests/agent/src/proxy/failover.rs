@@ -7,11 +7,7 @@ use super::fixture::{PASSWORD, ProxiedCluster, eventually};
 
 const TABLES: &str = "
     CREATE TABLE rows (x int);
-    CREATE TABLE locked AS SELECT 7 AS x;
-    CREATE TABLE slow_commit (x int);
-    CREATE FUNCTION sleep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(600); RETURN NULL; END';
-    CREATE CONSTRAINT TRIGGER sleep AFTER INSERT ON slow_commit INITIALLY DEFERRED
-        FOR EACH ROW EXECUTE FUNCTION sleep()";
+    CREATE TABLE locked AS SELECT 7 AS x";
 const STATE: &str =
     "SELECT concat_ws(' ', current_user, current_setting('work_mem'), current_setting('app.tenant'))";
 const BACKEND: &str = "SELECT pg_backend_pid()";
@@ -50,24 +46,21 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
     eventually("the end of a terminated session", async || Ok(terminated.is_closed())).await?;
     ensure!(terminated.last_error("SELECT 1").await? == "57P01");
 
-    let (reader, writer) = (cluster.client().await?, cluster.client().await?);
-    let committing = session(cluster, &["BEGIN", "INSERT INTO slow_commit VALUES (1)"]).await?;
+    let (reader, writer, opaque) =
+        (cluster.client().await?, cluster.client().await?, cluster.client().await?);
     let kill = async {
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event IN ('PgSleep', 'relation')";
         eventually("three statements in flight", async || Ok(admin.text(waiting).await? == "3")).await?;
         cluster.kill_leader();
         Ok(())
     };
-    let (selected, inserted, committed, ()) = tokio::try_join!(
+    let (selected, inserted, done, ()) = tokio::try_join!(
         reader.text("SELECT x FROM locked"),
-        writer.last_error("INSERT INTO rows SELECT 2 FROM pg_sleep(600)"),
-        committing.last_error("COMMIT"),
+        writer.text("INSERT INTO rows SELECT x FROM locked RETURNING x"),
+        opaque.last_error("DO 'BEGIN PERFORM pg_sleep(600); END'"),
         kill,
     )?;
-    ensure!(
-        [&selected, &inserted, &committed] == ["7", "08007", "08007"],
-        "{selected}, {inserted}, {committed}"
-    );
+    ensure!([&selected, &inserted, &done] == ["7", "7", "08007"], "{selected}, {inserted}, {done}");
 
     ensure!(psql.line(server).await? == on("pg-1"));
     ensure!(carried.text(STATE).await? == "reader 7MB a");
@@ -78,7 +71,7 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
         ensure!(got == expected, "{got} instead of {expected} in the open transaction");
     }
     in_block.batch_execute("ROLLBACK").await?;
-    ensure!(in_block.text("SELECT count(*) FROM rows").await? == "0", "a write ran again");
+    ensure!(in_block.text("SELECT string_agg(x::text, ',') FROM rows").await? == "7");
     for (what, session) in doomed {
         let got = session.last_error("SELECT 1").await.context(what)?;
         ensure!(got == "57P01", "{got} after {what}");

@@ -96,6 +96,12 @@ pub(crate) struct ResultLine {
     /// Acknowledged rows missing from the database. They fail the repetition unless the durability mode
     /// allows loss.
     pub(crate) lost: u64,
+    /// Writes that took effect more than once.
+    #[serde(default)]
+    pub(crate) duplicated: u64,
+    /// Writes that took effect although the client was told that they had failed.
+    #[serde(default)]
+    pub(crate) wrongly_reported: u64,
     /// The bytes of WAL that the system reported as lost. Set only if the durability mode allowed the loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_bytes: Option<i64>,

@@ -378,6 +378,8 @@ fn add_counts(line: &mut ResultLine, judged: &[Judgement]) {
         line.acknowledged += log.ok;
         line.doubtful += log.unknown;
         line.lost += log.lost;
+        line.duplicated += log.duplicated;
+        line.wrongly_reported += log.phantom;
         for (text, count) in &log.failures {
             *line.failures.entry(kind_of(text)).or_insert(0) += count;
         }

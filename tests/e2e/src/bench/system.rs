@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use api::DurabilityMode;
+use api::conditions::types::PROXY_READY;
 use api::names::{self, labels};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -21,6 +22,7 @@ use crate::cluster::{Cluster, HEAL_TIMEOUT, merge};
 use crate::faults::{Expected, Fault, OperatorDeployment, Victim};
 use crate::judge;
 use crate::snapshot::record_of;
+use crate::steps::expect_condition;
 use crate::wait;
 use crate::world::E2eWorld;
 
@@ -137,6 +139,9 @@ impl System for Matriarch {
 
     async fn wait_until_whole(&self, world: &E2eWorld, timeout: Duration) -> Result<Victim> {
         let seen = self.cluster.wait_until_whole(world, self.instances, timeout).await?;
+        if seen.cluster.as_ref().is_some_and(|cluster| cluster.spec.proxy.is_some()) {
+            expect_condition(world, &self.cluster, PROXY_READY, "True", "2 of 2").await?;
+        }
         let victim = Victim::of(&self.cluster, seen.leader_pod()?)?;
         Ok(Victim { operator: Some(self.operator.clone()), ..victim })
     }

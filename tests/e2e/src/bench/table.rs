@@ -69,6 +69,33 @@ fn figures(values: &[u64], ranks: &[(&str, usize)]) -> String {
     figures.join(" / ")
 }
 
+/// Renders what became of the clients' writes. The clients retry nothing, and no write is idempotent.
+pub(crate) fn commits(lines: &[ResultLine]) -> String {
+    let mut out = String::from(
+        "| fault | system | repetitions | acknowledged | lost | duplicated | wrongly reported | unknown | failures |\n\
+         |---|---|---|---|---|---|---|---|---|\n",
+    );
+    for ((series, fault), lines) in grouped(lines) {
+        let sum =
+            |count: fn(&ResultLine) -> u64| lines.iter().map(|line| count(line)).sum::<u64>().to_string();
+        let counts = [
+            sum(|line| line.acknowledged),
+            sum(|line| line.lost),
+            sum(|line| line.duplicated),
+            sum(|line| line.wrongly_reported),
+            sum(|line| line.doubtful),
+        ];
+        let mut failures: BTreeMap<&str, u64> = BTreeMap::new();
+        for (kind, count) in lines.iter().flat_map(|line| &line.failures) {
+            *failures.entry(kind).or_default() += count;
+        }
+        let failures: Vec<String> = failures.iter().map(|(kind, count)| format!("{kind}: {count}")).collect();
+        let (counts, failures) = (counts.join(" | "), failures.join(", "));
+        let _ = writeln!(out, "| {fault} | {} | {} | {counts} | {failures} |", system(&series), lines.len());
+    }
+    out
+}
+
 /// Renders a table of the writes that a primary acknowledged while it was cut off from the other members.
 /// Returns `None` if no repetition counted such writes.
 pub(crate) fn isolated(lines: &[ResultLine]) -> Option<String> {
@@ -196,6 +223,18 @@ mod tests {
         let table = isolated(&[cut(counted(0, 0)), cut(counted(3, 70)), line("delete", 1)]).unwrap();
         let rows: Vec<&str> = table.lines().skip(2).collect();
         assert_eq!(rows, ["| node-network | matriarch | 2 | 3 | 70 |"]);
+    }
+
+    #[test]
+    fn the_outcomes_of_commits_are_summed_up() {
+        let failures = [("unknown 08007".to_owned(), 3)].into();
+        let bad =
+            ResultLine { duplicated: 1, wrongly_reported: 2, doubtful: 3, failures, ..line("delete", 1) };
+        let table = commits(&[bad.clone(), bad]);
+        assert!(
+            table.ends_with("| delete | matriarch | 2 | 20 | 0 | 2 | 4 | 6 | unknown 08007: 6 |\n"),
+            "{table}"
+        );
     }
 
     #[test]

@@ -49,12 +49,16 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     let before = switch_over(world, &cluster, None).await?;
     ensure_rows(world, &cluster, writer.finish().await?).await?;
 
-    // A crash leaves a commit in flight unknown, so only reads go on without an error.
+    // A crash rolls back open transactions, so only single statements go on without an error.
+    let options = ClientOptions { secret_key: Some(PROXIED), only_kept: true, ..ClientOptions::default() };
+    let inserter = ClientPod::start(world, &cluster, &options).await?;
     let reader = bench.start_pgbench(&uri, "select-only", "extended").await?;
     Fault::Postmaster.inject(world, &cluster, before.leader_pod()?).await?;
     wait_for_next_epoch(world, &cluster, &before).await?;
     let before = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     reader.finish().await?;
+    let logs = inserter.finish_with_logs(world, &cluster).await?;
+    ensure!(logs.iter().all(|log| log.error + log.unknown == 0), "errors through the proxy: {}", list(&logs));
     session.check().await?;
     world.say("an idle session has kept its settings and its prepared statement");
     session.close().await?;

@@ -14,6 +14,7 @@ pub enum Internal {
     Scan,
     Set,
     ReadOnly,
+    Ticket,
 }
 
 impl Internal {
@@ -21,6 +22,7 @@ impl Internal {
         let known = [
             (internal::CENSUS, Self::Census),
             (functions::SCAN, Self::Scan),
+            (internal::TICKET, Self::Ticket),
             (internal::SET, Self::Set),
             (internal::READ_ONLY, Self::ReadOnly),
         ];
@@ -29,7 +31,7 @@ impl Internal {
 
     pub(super) fn columns(self) -> usize {
         match self {
-            Self::Census => 3,
+            Self::Census | Self::Ticket => 3,
             Self::Scan => 5,
             Self::Set | Self::ReadOnly => 1,
         }
@@ -48,7 +50,12 @@ fn hex(text: &str) -> String {
 }
 
 impl Backend {
-    pub(super) fn perform_internal(&mut self, internal: Internal, values: &[String], store: &Store) -> Rows {
+    pub(super) fn perform_internal(
+        &mut self,
+        internal: Internal,
+        values: &[String],
+        store: &mut Store,
+    ) -> Rows {
         let value = |index: usize| values.get(index).map_or("", String::as_str);
         match internal {
             Internal::Census => self.census(value(0)),
@@ -68,6 +75,10 @@ impl Backend {
                     name => self.now.set(name, Some(value(1))),
                 }
                 vec![row([value(1)])]
+            }
+            Internal::Ticket => {
+                let xid = self.xid(store).map(|xid| xid.to_string()).unwrap_or_default();
+                vec![row([&xid, &format!("0/{:X}", store.log.end()), ""])]
             }
             Internal::ReadOnly => {
                 self.now.read_only = true;

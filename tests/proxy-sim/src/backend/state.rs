@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::log::Log;
 use crate::sql::Sql;
 
 /// What all sessions share. It outlives a run, except for the commits that a fault takes back.
@@ -9,6 +10,7 @@ use crate::sql::Sql;
 pub struct Store {
     /// The committed rows of the table `ledger`, in order.
     pub ledger: Vec<u32>,
+    pub log: Log,
     pub has_function: bool,
     pub has_dblink: bool,
     pub added_columns: usize,
@@ -101,6 +103,7 @@ pub(super) struct Portal {
 pub(super) struct Transaction {
     pub(super) start: Undoable,
     pub(super) savepoints: Vec<Undoable>,
+    pub(super) xid: Option<u64>,
     pub(super) is_block: bool,
     pub(super) failed: bool,
 }

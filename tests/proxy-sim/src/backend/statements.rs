@@ -62,7 +62,11 @@ impl Backend {
         if *sql == Sql::Internal(Internal::Census) {
             self.is_uncounted = self.cancelled;
         }
-        let is_instant = sql.begins_or_ends_block() || *sql == Sql::Internal(Internal::ReadOnly);
+        // A cancel request can also hit a real statement just after it has taken a lock. The judge cannot follow that.
+        self.has_changed_locks |= matches!(sql, Sql::Lock | Sql::Unlock);
+        let is_instant = sql.begins_or_ends_block()
+            || *sql == Sql::Internal(Internal::ReadOnly)
+            || *sql == Sql::Internal(Internal::Ticket) && self.has_changed_locks;
         if !is_instant && !is_one_of_several && std::mem::take(&mut self.cancelled) {
             return Err("57014");
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use session::verdict::{self, Ticket, Verdict};
 use session::{Action, Input, Login, Phase, Primary, RunId};
 
 use super::connection::{Connection, Health};
@@ -30,6 +31,13 @@ pub(super) enum Event {
         seat: usize,
         run: RunId,
     },
+    VerdictIsDue {
+        seat: usize,
+        run: u64,
+        ticket: Ticket,
+    },
+    /// The run crashes, and its commit without standbys is lost.
+    UnreplicatedIsLost,
     Cancel,
 }
 
@@ -43,6 +51,13 @@ pub(super) struct Cluster {
     pub(super) awaits_quiet: bool,
     is_stopping: bool,
     refuses_logins: bool,
+    has_no_leader: bool,
+    /// After a single change of primary, there is always one.
+    may_lack_proof: bool,
+    /// So many runs begin and end before the next one opens.
+    unseen_runs: usize,
+    /// The lengths of the ledger and the log before a commit that no standby has.
+    unreplicated: Option<(usize, u64)>,
     published_at: Duration,
 }
 
@@ -60,10 +75,20 @@ impl World<'_> {
             Mishap::Crash => self.end_run(|connection| connection.cut(Health::Closing)),
             Mishap::CrashLosingCommits | Mishap::Silence => {
                 if let Some(connection) = &self.seats[MAIN].connection {
-                    connection.lose_commits(&mut self.store);
+                    connection.lose_commits(&mut self.store, self.dice.one_in(2));
                 }
                 let health = if mishap == Mishap::Silence { Health::Silent } else { Health::Closing };
                 self.end_run(|connection| connection.cut(health));
+            }
+            Mishap::DoubleCrash => {
+                self.suffer(Mishap::CrashLosingCommits)?;
+                self.cluster.unseen_runs = 1;
+            }
+            Mishap::CancelledWait => {
+                let resolves = self.case.workload.resolves_commits();
+                if let Some(connection) = &mut self.seats[MAIN].connection {
+                    connection.backend.cancels_wait = resolves;
+                }
             }
             Mishap::FastStop => self.end_run(Connection::terminate),
             Mishap::Switchover | Mishap::FailedStop => {
@@ -86,6 +111,7 @@ impl World<'_> {
                 self.suffer(Mishap::Crash)?;
                 self.events.retain(|(_, event)| *event != Event::RunOpens);
                 self.allow_all("57P03");
+                self.cluster.has_no_leader = true;
             }
             Mishap::RefusedLogin | Mishap::AlteredSetting => {
                 self.suffer(Mishap::Crash)?;
@@ -128,6 +154,34 @@ impl World<'_> {
         Ok(())
     }
 
+    /// The server has just warned that the session's commit may be on no standby.
+    pub(super) fn follow_cancelled_wait(&mut self) {
+        let seat = &mut self.seats[MAIN];
+        // Without a ticket, the client gets the warning as on a direct connection.
+        if !seat.observer.has_ticketed_commit() {
+            return;
+        }
+        seat.was_terminated = true;
+        seat.may_outlive_termination = true;
+        if self.dice.one_in(2) {
+            self.cluster.unreplicated = seat.connection.as_ref().and_then(Connection::before_last_commit);
+            self.schedule(Duration::from_millis(150), Event::UnreplicatedIsLost);
+        }
+    }
+
+    /// What the leader's agent answers now.
+    fn judge(&self, run: u64, ticket: Ticket) -> Option<Verdict> {
+        let (log, has_heard) = (&self.store.log, self.is_serving(self.primary.run));
+        let status = log.status(ticket.xid);
+        if !has_heard || self.cluster.is_stopping {
+            None
+        } else if run == self.cluster.run {
+            verdict::in_same_run(status).filter(|_| self.cluster.unreplicated.is_none())
+        } else {
+            Some(verdict::in_later_run(ticket, status, log.evidence(ticket.term.timeline), self.case.rules))
+        }
+    }
+
     fn allow_all(&mut self, sqlstate: &'static str) {
         self.seats.iter_mut().for_each(|seat| seat.allowed.extend([sqlstate]));
     }
@@ -135,6 +189,7 @@ impl World<'_> {
     fn end_run(&mut self, end: impl Fn(&mut Connection)) {
         self.seats.iter_mut().filter_map(|seat| seat.connection.as_mut()).for_each(end);
         (self.cluster.is_down, self.cluster.is_stopping, self.cluster.awaits_quiet) = (true, false, false);
+        self.cluster.unreplicated = None;
         if self.dice.one_in(3) {
             self.publish(Phase::Closed);
         }
@@ -145,7 +200,7 @@ impl World<'_> {
 
     /// Stops a run that waits for the proxy, if the proxy has heard of that and is quiet.
     pub(super) fn stop_if_quiet(&mut self) {
-        let has_heard = self.primary == Primary { run: RunId(self.cluster.run), phase: Phase::Stopping };
+        let has_heard = (self.primary.run, self.primary.phase) == (RunId(self.cluster.run), Phase::Stopping);
         if self.cluster.awaits_quiet
             && has_heard
             && self.seats.iter().all(|seat| seat.is_closed || seat.session.is_quiet())
@@ -161,7 +216,10 @@ impl World<'_> {
         let latest = self.dice.pick(&[0, 20, 500]);
         let at = self.cluster.published_at.max(self.now + self.dice.millis(latest));
         self.cluster.published_at = at;
-        self.events.push((at, Event::Published(Primary { run: RunId(self.cluster.run), phase })));
+        self.events.push((
+            at,
+            Event::Published(Primary { run: RunId(self.cluster.run), phase, term: self.store.log.term() }),
+        ));
     }
 
     fn schedule(&mut self, delay: Duration, event: Event) {
@@ -177,6 +235,16 @@ impl World<'_> {
         match event {
             Event::RunOpens => {
                 (self.cluster.run, self.cluster.is_down) = (self.cluster.run + 1, false);
+                let unseen = std::mem::take(&mut self.cluster.unseen_runs);
+                for _ in 0..=unseen {
+                    self.store.log.begin_run(self.dice.one_in(2));
+                }
+                if unseen > 0 {
+                    if self.dice.one_in(2) {
+                        self.store.log.forget_terms();
+                    }
+                    self.cluster.may_lack_proof = true;
+                }
                 if self.dice.one_in(2) {
                     self.publish(Phase::Closed);
                 }
@@ -201,7 +269,7 @@ impl World<'_> {
                 }
                 let connection = Connection::new(run.0);
                 let login = Login { run, parameters: connection.backend.parameters() };
-                self.seats[seat].connection = Some(connection);
+                (self.seats[seat].connection, self.seats[seat].run) = (Some(connection), run.0);
                 self.step(seat, Input::Attached(login))?;
             }
             Event::ConfirmationArrives { seat, run } => {
@@ -210,11 +278,32 @@ impl World<'_> {
                 let open = self.is_serving(run) && !self.cluster.is_stopping && is_answered;
                 self.step(seat, Input::Confirmed { run, open })?;
             }
+            Event::VerdictIsDue { seat, .. } if self.seats[seat].is_closed => {}
+            Event::VerdictIsDue { seat, run, ticket } => match self.judge(run, ticket) {
+                Some(verdict) => {
+                    let may_be_unknown = verdict == Verdict::Unknown && self.cluster.may_lack_proof;
+                    self.seats[seat].allowed.extend(may_be_unknown.then_some("08007"));
+                    self.seats[seat].awaits_verdict = false;
+                    self.step(seat, Input::Verdict(verdict))?;
+                }
+                None if self.cluster.has_no_leader => self.seats[seat].allowed.extend(["08007"]),
+                None => self.schedule(Duration::from_millis(50), event),
+            },
+            Event::UnreplicatedIsLost => {
+                if let Some((rows, log_end)) =
+                    self.cluster.unreplicated.take().filter(|_| !self.cluster.is_down)
+                {
+                    self.store.ledger.truncate(rows);
+                    self.store.log.lose(log_end, self.dice.one_in(2));
+                    self.suffer(Mishap::Crash)?;
+                }
+            }
             // A known limit: such a read gets 57014 although its view may have written.
             Event::Cancel if self.seats[MAIN].observer.may_have_written_unseen() => {}
             Event::Cancel => {
                 let seat = &mut self.seats[MAIN];
                 seat.allowed.insert("57014");
+                seat.allowed.extend(seat.awaits_verdict.then_some("08007"));
                 // A held block fails, and has no savepoint to return to.
                 seat.allowed
                     .extend((seat.connection.is_none() && seat.observer.is_in_block()).then_some("40001"));
@@ -244,6 +333,11 @@ impl World<'_> {
                 seat.allowed.extend((index == MAIN && self.is_draining).then_some("57P01"));
             }
             Action::Confirm(run) => self.schedule(delay, Event::ConfirmationArrives { seat: index, run }),
+            Action::Judge(ticket) => {
+                seat.awaits_verdict = true;
+                let run = seat.run;
+                self.schedule(delay, Event::VerdictIsDue { seat: index, run, ticket });
+            }
             Action::CancelOnServer => {
                 if let Some(connection) = &mut seat.connection {
                     connection.cancel();

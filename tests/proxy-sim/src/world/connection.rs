@@ -11,6 +11,15 @@ pub(super) enum Health {
     Silent,
 }
 
+/// The state before a commit.
+#[derive(Debug)]
+struct Commit {
+    /// How many bytes the server had sent. The commit is on a standby once the proxy has more.
+    sent: usize,
+    rows: usize,
+    log_end: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) backend: Backend,
@@ -20,8 +29,7 @@ pub(super) struct Connection {
     pub(super) read_by_server: usize,
     pub(super) read_by_proxy: usize,
     framer: Framer,
-    /// For each commit, how many bytes the server had sent and how long the ledger was before.
-    commits: Vec<(usize, usize)>,
+    commits: Vec<Commit>,
 }
 
 impl Connection {
@@ -51,19 +59,25 @@ impl Connection {
         self.to_server.drain(..count);
         self.read_by_server += count;
         while let Some(message) = self.framer.pop() {
-            let before = (self.read_by_proxy + self.from_server.len(), store.ledger.len());
+            let (sent, rows) = (self.read_by_proxy + self.from_server.len(), store.ledger.len());
             self.from_server.extend(self.backend.receive(&message, store));
-            if store.ledger.len() > before.1 {
-                self.commits.push(before);
+            if store.ledger.len() > rows {
+                self.commits.push(Commit { sent, rows, log_end: store.log.end() - 1 });
             }
         }
     }
 
     /// Takes back the commits of which no sign has reached the proxy. The others were on a standby by then.
-    pub(super) fn lose_commits(&self, store: &mut Store) {
-        if let Some((_, length)) = self.commits.iter().find(|(sent, _)| *sent >= self.read_by_proxy) {
-            store.ledger.truncate(*length);
-        }
+    /// With `changes`, the new run does not even see that their transactions have begun.
+    pub(super) fn lose_commits(&self, store: &mut Store, changes: bool) {
+        let lost = self.commits.iter().find(|commit| commit.sent >= self.read_by_proxy);
+        store.ledger.truncate(lost.map_or(usize::MAX, |commit| commit.rows));
+        store.log.lose(lost.map_or(u64::MAX, |commit| commit.log_end), changes);
+    }
+
+    /// The lengths of the ledger and the log before the last commit.
+    pub(super) fn before_last_commit(&self) -> Option<(usize, u64)> {
+        self.commits.last().map(|commit| (commit.rows, commit.log_end))
     }
 
     /// An idle backend ignores the signal.

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use session::internal::NAME;
-use session::{Action, Database, Input, Output, Phase, Session};
+use session::verdict::Verdict;
+use session::{Action, Database, Input, Occurrence, Output, Phase, Session};
 
 use super::connection::{Connection, Health};
 use crate::client::{Client, Step};
-use crate::protocol::Framer;
+use crate::protocol::{Framer, Message};
+use crate::sql::{self, Class};
 use crate::table::{BUFFER, Circumstances, Observer, Outcomes};
 
 /// The most bytes that move at once.
@@ -16,11 +18,13 @@ pub(super) const LARGEST_CHUNK: usize = 16 * 1024;
 
 /// What a seat must know of the world to judge a step.
 #[derive(Debug, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Situation {
     pub(super) now: Duration,
     pub(super) phase: Phase,
     pub(super) has_function: bool,
     pub(super) has_dblink: bool,
+    pub(super) resolves_commits: bool,
     pub(super) function_may_appear: bool,
 }
 
@@ -43,9 +47,17 @@ pub(super) struct Seat<'a> {
     pub(super) has_left: bool,
     pub(super) was_quiet: bool,
     pub(super) was_terminated: bool,
+    /// The proxy itself has dropped the connection, which ends the session only if the run goes on.
+    pub(super) may_outlive_termination: bool,
+    pub(super) awaits_verdict: bool,
+    has_verdict: bool,
+    /// The run of the last connection.
+    pub(super) run: u64,
     /// Whether the last step has sent a statement of the client.
     pub(super) has_executed: bool,
     pub(super) answers_given: usize,
+    /// The answers, counted from 1, between the verdict that a commit has succeeded and the next connection.
+    pub(super) answered_by_verdict: Vec<usize>,
     pub(super) allowed: Outcomes,
     pub(super) observer: Observer,
     /// The sizes of the messages to the first connection.
@@ -72,8 +84,13 @@ impl<'a> Seat<'a> {
             has_left: false,
             was_quiet: false,
             was_terminated: false,
+            may_outlive_termination: false,
+            awaits_verdict: false,
+            has_verdict: false,
+            run: 1,
             has_executed: false,
             answers_given: 0,
+            answered_by_verdict: Vec::new(),
             allowed: Outcomes::new(),
             observer: Observer::default(),
             sizes_to_server: Vec::new(),
@@ -99,8 +116,17 @@ impl<'a> Seat<'a> {
         }
         let mut output = Output::default();
         self.session.step(input, situation.now, database, &mut output);
+        let resolves_commits = situation.resolves_commits && database.was_scanned();
+        let situation = Situation { resolves_commits, ..situation };
+        let given_before = self.answers_given;
         let detaches = output.actions.contains(&Action::Detach);
         self.follow_to_client(&output.to_client, detaches && self.connection.is_some(), situation, log)?;
+        let reports = |occurrence| output.actions.contains(&Action::Report(occurrence));
+        self.has_verdict = reports(Occurrence::Judged(Verdict::Committed))
+            || self.has_verdict && !reports(Occurrence::Carried);
+        if self.has_verdict {
+            self.answered_by_verdict.extend(given_before + 1..=self.answers_given);
+        }
         if detaches {
             self.earlier_connections += usize::from(self.connection.take().is_some());
             self.sent_to_server = Framer::default();
@@ -190,9 +216,13 @@ impl<'a> Seat<'a> {
                 self.sizes_to_server.push(message.size());
             }
             let begins = !self.observer.is_in_block() && !self.observer.has_statement_in_flight();
-            let Some(times) =
-                self.observer.follow_to_server(&message, &self.client.acts, situation.has_function)
-            else {
+            let message = converted_query(&message).unwrap_or(message);
+            let Some(times) = self.observer.follow_to_server(
+                &message,
+                &self.client.acts,
+                situation.has_function,
+                situation.resolves_commits,
+            ) else {
                 continue;
             };
             self.has_executed = true;
@@ -222,4 +252,11 @@ impl<'a> Seat<'a> {
         }
         Ok(())
     }
+}
+
+/// The Query that a Parse of the proxy stands for.
+fn converted_query(message: &Message) -> Option<Message> {
+    let mut fields = message.reader();
+    let text = (message.tag == b'P' && fields.text().as_bytes() == NAME).then(|| fields.text())?;
+    matches!(&sql::parse(&text)?[..], [sql] if sql.class() == Class::Write).then(|| Message::query(text))
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proxy_sim::client::{Client, Step};
 use proxy_sim::protocol::{Framer, Message};
+use session::verdict::Term;
 use session::{
     Action, Config, Database, Input, Login, Occurrence, Output, Phase, Primary, Rules, RunId, Session,
 };
@@ -37,12 +38,14 @@ pub(crate) struct Relay<'a, S> {
 
 impl<'a, S: Server> Relay<'a, S> {
     pub(crate) fn new(server: &'a mut S) -> Self {
-        let (run, config) =
-            (RunId(1), Config { hold_timeout: Duration::from_secs(30), rules: Rules::default() });
+        let (run, config) = (
+            RunId(1),
+            Config { hold_timeout: Duration::from_secs(30), resolve_commits: true, rules: Rules::default() },
+        );
         let login = Login { run, parameters: server.connect() };
         let mut relay = Self {
             server,
-            session: Session::new(config, login, Primary { run, phase: Phase::Open }),
+            session: Session::new(config, login, Primary { run, phase: Phase::Open, term: Term::default() }),
             database: Database::default(),
             output: Output::default(),
             run,
@@ -83,7 +86,7 @@ impl<'a, S: Server> Relay<'a, S> {
 
     fn fail_over(&mut self) {
         self.run.0 += 1;
-        self.step(Input::Primary(Primary { run: self.run, phase: Phase::Open }));
+        self.step(Input::Primary(Primary { run: self.run, phase: Phase::Open, term: Term::default() }));
     }
 
     fn read_client(&mut self) {

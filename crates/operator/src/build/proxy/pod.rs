@@ -101,17 +101,22 @@ fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> C
         name: "proxy".to_owned(),
         image: Some(image),
         image_pull_policy: Some("IfNotPresent".to_owned()),
-        command: Some(vec![
-            paths::PROXY_IN_IMAGE.to_owned(),
-            format!("--cluster-uid={}", cluster.uid),
-            format!("--members={members}:{}", ports::PROXY_EVENTS),
-            format!("--member-host={}", names::member_host(name, namespace, &names::pod(name, 0))),
-            format!("--agent-tls={}", AGENT_TLS.1),
-            format!("--server-tls={}", SERVER_TLS.1),
-            format!("--postgres-ca={}/{POSTGRES_AUTHORITIES}", AGENT_TLS.1),
-            format!("--hold-timeout-ms={}", proxy.hold_timeout.as_millis()),
-            format!("--drain-timeout-ms={}", DRAIN_SECONDS * 1000),
-        ]),
+        command: Some(
+            [
+                paths::PROXY_IN_IMAGE.to_owned(),
+                format!("--cluster-uid={}", cluster.uid),
+                format!("--members={members}:{}", ports::PROXY_EVENTS),
+                format!("--member-host={}", names::member_host(name, namespace, &names::pod(name, 0))),
+                format!("--agent-tls={}", AGENT_TLS.1),
+                format!("--server-tls={}", SERVER_TLS.1),
+                format!("--postgres-ca={}/{POSTGRES_AUTHORITIES}", AGENT_TLS.1),
+                format!("--hold-timeout-ms={}", proxy.hold_timeout.as_millis()),
+                format!("--drain-timeout-ms={}", DRAIN_SECONDS * 1000),
+            ]
+            .into_iter()
+            .chain(options(proxy))
+            .collect(),
+        ),
         env: Some(vec![
             field("MATRIARCH_POD", "metadata.name"),
             field("MATRIARCH_POD_UID", "metadata.uid"),
@@ -137,4 +142,9 @@ fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> C
 fn secret_volume(name: &str, secret: String) -> Volume {
     let secret = Some(SecretVolumeSource { secret_name: Some(secret), ..SecretVolumeSource::default() });
     Volume { name: name.to_owned(), secret, ..Volume::default() }
+}
+
+/// A default has no flag, so that an operator upgrade replaces no proxy (K12), and an older proxy still starts.
+fn options(proxy: &api::Proxy) -> impl Iterator<Item = String> {
+    (!proxy.resolve_commits).then(|| "--resolve-commits=false".to_owned()).into_iter()
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use libfuzzer_sys::arbitrary::{Result, Unstructured};
 use server::Server;
+use session::verdict::{Term, Verdict};
 use session::message::{self, NO_TYPES, Target};
 use session::{
     Action, Config, Database, Input, Login, Output, Phase, Primary, Rules, RunId, Session, limits,
@@ -113,6 +114,10 @@ impl World {
                 let run = self.confirming.remove(0);
                 self.step(Input::Confirmed { run, open: script.arbitrary()? });
             }
+            27 => {
+                let verdict = script.choose(&[Verdict::Committed, Verdict::NotCommitted, Verdict::Unknown])?;
+                self.step(Input::Verdict(*verdict));
+            }
             28 => self.step(Input::Cancel),
             29 => self.step(if script.arbitrary()? { Input::Drain } else { Input::ClientClosed }),
             _ => {
@@ -171,8 +176,8 @@ fn write_client(script: &mut Unstructured<'_>, out: &mut Vec<u8>) -> Result<()> 
 }
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let primary = Primary { run: RunId(0), phase: Phase::Open };
-    let config = Config { hold_timeout: Duration::from_secs(30), rules: Rules::default() };
+    let primary = Primary { run: RunId(0), phase: Phase::Open, term: Term::default() };
+    let config = Config { hold_timeout: Duration::from_secs(30), resolve_commits: true, rules: Rules::default() };
     let mut world = World {
         session: Session::new(config, login(primary.run), primary),
         database: Database::default(),

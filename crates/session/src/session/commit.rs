@@ -1,0 +1,142 @@
+//! Takes a ticket before each commit point, and acts on the verdict if the connection ends behind it.
+//!
+//! A commit point is a `COMMIT`, or the Sync that ends writes outside a block. It stays in the inbox until the
+//! ticket is there, so a transaction without a ticket cannot have committed.
+
+use super::{Block, Session, Step};
+use crate::internal::{self, NAME};
+use crate::message::{self, NO_TYPES, Status, Target};
+use crate::request::{Commit, Flow, Unanswered};
+use crate::rules::Rule;
+use crate::sql::{Kind, Statement};
+use crate::verdict::Ticket;
+
+/// Whether this is the warning of a commit that has stopped waiting for its standbys (P2).
+pub(super) fn is_unreplicated(tag: u8, body: &[u8]) -> bool {
+    tag == b'N' && message::error_field(body, b'R') == Some(b"SyncRepWaitForLSN")
+}
+
+impl Session {
+    /// Another server commits by itself, so with `dblink` a verdict would tell only a part.
+    pub(super) fn resolves_commits(&self, step: &Step<'_>) -> bool {
+        let reach = step.database.findings.reach(&Statement::plain(Kind::Write));
+        let commits_only_here = step.database.was_scanned() && !reach.commits_elsewhere;
+        self.config.resolve_commits && !self.request.effects.may_commit && commits_only_here
+    }
+
+    /// Returns false if `statement` is a commit point that must wait for its ticket.
+    pub(super) fn ensure_ticket_for(&mut self, statement: &Statement, step: &mut Step<'_>) -> bool {
+        let has_work = self.status == Status::InBlock || self.request.effects.statements > 0;
+        let has_failed = self.status == Status::Failed || matches!(self.block, Block::Lost { .. });
+        statement.kind != Kind::Commit || !has_work || has_failed || self.ensure_ticket(step)
+    }
+
+    /// Returns false if the client's next message, which is a commit point, must wait for its ticket.
+    pub(super) fn ensure_ticket(&mut self, step: &mut Step<'_>) -> bool {
+        if self.request.commit != Commit::NotDue || !self.resolves_commits(step) {
+            return true;
+        }
+        internal::run(&mut step.output.to_server, internal::TICKET.as_bytes(), &[]);
+        message::flush(&mut step.output.to_server);
+        let request = &mut self.request;
+        request.unanswered.extend((0..internal::MESSAGES).map(|_| Unanswered::Ticket));
+        (request.commit, request.flow) = (Commit::Asked(self.primary.term), Flow::Paused);
+        false
+    }
+
+    /// Runs the write of a Query in the extended protocol, which lets the ticket precede the commit. The Query
+    /// itself stays in the inbox, and is sent as a Sync.
+    pub(super) fn convert_query(&mut self, text: &[u8], step: &mut Step<'_>) {
+        let out = &mut step.output.to_server;
+        message::close(out, Target::Statement, b"");
+        message::close(out, Target::Statement, NAME);
+        message::parse(out, NAME, text, NO_TYPES);
+        message::bind(out, NAME, NAME, &[]);
+        message::describe(out, Target::Portal, NAME);
+        message::execute(out, NAME);
+        message::close(out, Target::Portal, NAME);
+        let request = &mut self.request;
+        request.unanswered.extend((0..7).map(|_| Unanswered::Converted));
+        (request.is_converted, request.does_work) = (true, true);
+        self.ensure_ticket(step);
+    }
+
+    /// Finds the ticket among the answers that are withheld. They stay so, or the request could not run again.
+    pub(super) fn look_for_ticket(&mut self) {
+        let request = &mut self.request;
+        if request.flow != Flow::Paused || !request.commit.is_withheld() {
+            return;
+        }
+        let (mut rest, mut answered) = (&self.answers[..], 0);
+        while let Some((tag, body)) = message::take_message(&mut rest) {
+            if tag == b'D' && matches!(request.unanswered.get(answered), Some(Unanswered::Ticket)) {
+                request.commit.read_ticket(body);
+            }
+            answered += usize::from(message::completes(tag));
+        }
+        if answered == request.unanswered.len() {
+            request.flow = Flow::Free;
+        }
+    }
+
+    /// The withheld answers up to the ticket's last. The client gets them after the verdict.
+    pub(super) fn answers_before_commit<'a>(&self, withheld: &'a [u8]) -> &'a [u8] {
+        let is_ticket = |message: &Unanswered| matches!(message, Unanswered::Ticket);
+        let mut left = self.request.unanswered.iter().rposition(is_ticket).map_or(0, |last| last + 1);
+        let mut rest = withheld;
+        while left > 0
+            && let Some((tag, _)) = message::take_message(&mut rest)
+        {
+            left -= usize::from(message::completes(tag));
+        }
+        &withheld[..withheld.len() - rest.len()]
+    }
+
+    /// What is known of a commit point that was sent, when its connection ends.
+    pub(super) fn doubt(&self, step: &Step<'_>) -> Option<Doubt> {
+        let is_dirty = self.request.effects.dirties || self.state.is_dirty();
+        Some(match self.request.commit {
+            Commit::NotDue | Commit::Asked(_) | Commit::Taken(_) => return None,
+            _ if !self.resolves_commits(step) => Doubt::Lasting,
+            Commit::Sent(Some(_)) if !self.holds(Rule::AskForVerdict) => Doubt::None,
+            Commit::Sent(Some(ticket)) => Doubt::UntilVerdict(ticket),
+            // A cursor `WITH HOLD` runs during the commit, and can write then.
+            Commit::Sent(None) if is_dirty => Doubt::Lasting,
+            Commit::Sent(None) | Commit::Acknowledged => Doubt::None,
+        })
+    }
+
+    /// Passes on answers that were withheld from a connection that has ended.
+    pub(super) fn release(&mut self, mut answers: &[u8], step: &mut Step<'_>) {
+        self.request.is_flushed = true;
+        self.read_answers(&mut answers, step);
+        self.prepared.leave_server();
+    }
+
+    /// Gives the answers that the server would have given to the commit point.
+    pub(super) fn acknowledge(&mut self, step: &mut Step<'_>) {
+        let (request, mut answers) = (&self.request, Vec::new());
+        let is_statement =
+            matches!(request.unanswered.front(), Some(Unanswered::Execute | Unanswered::Query));
+        if is_statement && !request.is_converted && request.commit != Commit::Acknowledged {
+            message::write(&mut answers, b'C', |out| message::put_string(out, b"COMMIT"));
+        }
+        let is_complete = request.is_complete();
+        if is_complete {
+            message::ready_for_query(&mut answers, Status::Idle);
+        }
+        self.release(&answers, step);
+        if !is_complete {
+            self.finish_request(Status::Idle, step);
+        }
+        (self.held_since, self.must_reopen_block) = (None, false);
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Doubt {
+    /// It has committed, or nothing durable was at stake.
+    None,
+    UntilVerdict(Ticket),
+    Lasting,
+}

@@ -1,0 +1,100 @@
+//! Decides whether a transaction has committed, after its connection was lost.
+//!
+//! `pg_xact_status` alone cannot tell, because a later run gives the ids of lost transactions to new ones.
+
+use crate::rules::{Rule, Rules};
+
+/// An epoch of the cluster, and the timeline that its leader writes to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Term {
+    pub epoch: u64,
+    pub timeline: u32,
+}
+
+/// Identifies a transaction of one run. It is taken before the server is asked to commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ticket {
+    /// The term that the proxy knew when it asked for the other fields.
+    pub term: Term,
+    pub xid: u64,
+    /// The transaction's changes are logged below this position, and its commit is not.
+    pub lsn: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Committed,
+    NotCommitted,
+    Unknown,
+}
+
+/// What `pg_xact_status` says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum XactStatus {
+    Committed,
+    Aborted,
+    InProgress,
+    InFuture,
+    /// The server no longer knows.
+    TooOld,
+}
+
+/// How a run began that was started as a primary, and not promoted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Restart {
+    pub epoch: u64,
+    /// The first id that the run gave out.
+    pub next_xid: u64,
+}
+
+/// What the leader knows of its run, when that is not the ticket's.
+#[derive(Debug, Clone, Copy)]
+pub struct LaterRun<'a> {
+    /// The last terms, oldest first, up to the current one.
+    pub terms: &'a [Term],
+    /// Where the current timeline's history leaves the ticket's timeline.
+    pub fork: Option<u64>,
+    pub restart: Option<Restart>,
+}
+
+/// `None` while the transaction goes on. A commit counts only once the standbys have it too, which the caller
+/// must wait for.
+pub fn in_same_run(status: XactStatus) -> Option<Verdict> {
+    match status {
+        XactStatus::Committed => Some(Verdict::Committed),
+        XactStatus::Aborted => Some(Verdict::NotCommitted),
+        XactStatus::InProgress => None,
+        XactStatus::InFuture | XactStatus::TooOld => Some(Verdict::Unknown),
+    }
+}
+
+pub fn in_later_run(ticket: Ticket, status: XactStatus, run: LaterRun<'_>, rules: Rules) -> Verdict {
+    let is_ours = match status {
+        XactStatus::Aborted | XactStatus::InProgress | XactStatus::InFuture => Some(false),
+        XactStatus::Committed => owns_id(ticket, run, rules),
+        XactStatus::TooOld => None,
+    };
+    is_ours
+        .map_or(Verdict::Unknown, |is_ours| if is_ours { Verdict::Committed } else { Verdict::NotCommitted })
+}
+
+/// Whether the ticket's id was never given out again. `None` without a proof.
+fn owns_id(ticket: Ticket, run: LaterRun<'_>, rules: Rules) -> Option<bool> {
+    let later = match run.terms.iter().position(|term| *term == ticket.term) {
+        Some(index) => &run.terms[index + 1..],
+        None if rules.hold(Rule::HistoryReachesTicket) => return None,
+        None => run.terms,
+    };
+    let is_on_timeline = |term: &Term| term.timeline == ticket.term.timeline;
+    if is_on_timeline(later.last()?) {
+        // A run in between may have used the id, and then this run finds it in the WAL.
+        let is_next = |restart: &Restart| later.first().is_some_and(|term| term.epoch == restart.epoch);
+        let restart = run.restart.filter(|it| is_next(it) || !rules.hold(Rule::RestartFollowsTicket))?;
+        return Some(ticket.xid < restart.next_xid || !rules.hold(Rule::IdBeforeRestart));
+    }
+    // A restart on the ticket's timeline may have written other WAL at the same position.
+    if later.iter().any(is_on_timeline) && rules.hold(Rule::TimelineEndsWithTicket) {
+        return None;
+    }
+    Some(run.fork.is_some_and(|fork| fork > ticket.lsn) || !rules.hold(Rule::ForkAboveTicket))
+}
