@@ -1786,6 +1786,12 @@ spec:
                     maximum: 32.0
                     minimum: 1.0
                     type: integer
+                  resolveCommits:
+                    default: true
+                    description: |-
+                      Whether the proxy finds out what has become of a commit whose primary was lost. That costs a round trip
+                      to the primary for each commit. With false, such a commit gets the error 08007.
+                    type: boolean
                   resources:
                     description: Resources of a proxy. When left out, it requests 100m of CPU and 64Mi of memory, and has no limits.
                     properties:

@@ -76,10 +76,13 @@ fn promising_seed(rule: Rule) -> Option<u64> {
         Rule::UnknownStateEnds => Some(10),
         Rule::RestoreRole => Some(38),
         Rule::ReadBack => Some(20),
-        Rule::FunctionsDirty | Rule::LimitClientBytes => Some(18),
+        Rule::FunctionsDirty | Rule::LimitClientBytes | Rule::RestartFollowsTicket => Some(18),
         Rule::RefusedCommitEndsBlock => Some(12),
         Rule::NothingInsideMessage => Some(53),
         Rule::NotAgainWithDblink => Some(112),
+        Rule::NothingBehindCommit => Some(14),
+        Rule::HistoryReachesTicket => Some(294),
+        Rule::TimelineEndsWithTicket => Some(43),
         _ => None,
     }
 }
