@@ -2,6 +2,7 @@
 
 mod dirty_pages;
 mod overhead;
+mod proxy;
 mod scale;
 
 use std::process::{Command, ExitCode};
@@ -42,6 +43,13 @@ enum Benchmark {
     DirtyPages(dirty_pages::Arguments),
     /// Compares the commit rate of members and of plain servers, and measures the resources of an idle agent.
     Overhead(overhead::Arguments),
+    /// Compares the session proxy's CPU time per transaction with PgBouncer's.
+    #[command(disable_help_flag = true)]
+    Proxy {
+        /// `--reps`, `--mode`, and parts of the names of cases; `--help` explains them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Measures the operator's resources with 1, 20 and 200 clusters, and how soon an edit takes effect.
     #[command(disable_help_flag = true)]
     Scale {
@@ -61,6 +69,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         Benchmark::Backup { arguments } => ("backup-speed", arguments),
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
         Benchmark::Overhead(arguments) => return overhead::run(arguments),
+        Benchmark::Proxy { arguments } => return proxy::run(arguments),
         Benchmark::Scale { arguments } => return scale::run(arguments),
     };
     if arguments.iter().any(|argument| OFFLINE_OPTIONS.contains(&argument.as_str())) {

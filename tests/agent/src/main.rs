@@ -33,7 +33,7 @@ fn main() -> std::process::ExitCode {
         Some("backups") => backups::main(),
         Some("pools") => pools::main(),
         Some("dirty-pages") => dirty_pages::benchmark(),
-        Some(mode @ ("proxy" | "with-proxy" | proxy::PROCESS)) => proxy::main(mode),
+        Some(mode @ ("proxy" | "proxy-bench" | "with-proxy" | proxy::PROCESS)) => proxy::main(mode),
         Some(mode @ ("full" | full_volumes::INSIDE)) => full_volumes::main(mode),
         _ => suite::main(),
     }

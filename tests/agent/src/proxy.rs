@@ -3,6 +3,7 @@
 //! Arguments after `proxy` choose the tests whose names contain them. `--all` adds the long ones.
 
 mod agent_port;
+mod bench;
 mod clients;
 mod commits;
 mod failover;
@@ -54,6 +55,7 @@ const FIRST_NETWORK: u8 = 100;
 pub(crate) fn main(mode: &str) -> ExitCode {
     match mode {
         PROCESS => ::proxy::main(std::env::args_os().skip(1)),
+        "proxy-bench" => bench::main(),
         "with-proxy" => with_proxy::main(),
         _ => run_tests(),
     }

@@ -23,7 +23,7 @@ use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, until};
 /// The password of every role, among them `app` and the superuser `admin`.
 pub(super) const PASSWORD: &str = "secret";
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// This environment variable names a `matriarch-proxy` to run instead of the one in the test program.
+/// This environment variable gives the default of [`ProxiedCluster::program`].
 const PROGRAM_VARIABLE: &str = "MATRIARCH_PROXY_PROGRAM";
 
 pub(super) struct ProxiedCluster {
@@ -31,6 +31,8 @@ pub(super) struct ProxiedCluster {
     cluster: TestCluster,
     pub(super) authority: Authority,
     psql: PathBuf,
+    /// A `matriarch-proxy` to run instead of the one in the test program.
+    pub(super) program: Option<PathBuf>,
 }
 
 /// Dropping it kills the process.
@@ -83,7 +85,13 @@ impl ProxiedCluster {
             fs::write(directory.join("tls.key"), issued.key_pem()).unwrap();
             fs::write(directory.join("ca.crt"), authority.certificate_pem()).unwrap();
         }
-        Self { proxies: Mutex::default(), cluster, authority, psql: binaries.program("psql") }
+        Self {
+            proxies: Mutex::default(),
+            cluster,
+            authority,
+            psql: binaries.program("psql"),
+            program: std::env::var_os(PROGRAM_VARIABLE).map(PathBuf::from),
+        }
     }
 
     /// Starts both members and proxy 0. `pg-0` leads.
@@ -108,7 +116,7 @@ impl ProxiedCluster {
     pub(super) async fn start_proxy(&self, number: u8, flags: &[&str]) -> Result<Arc<LocalProxy>> {
         self.proxies.lock().unwrap().remove(&number);
         let (ip, name) = (Ipv4Addr::new(127, 1, self.number, 20 + number), format!("proxy-{number}"));
-        let mut command = if let Some(program) = std::env::var_os(PROGRAM_VARIABLE) {
+        let mut command = if let Some(program) = &self.program {
             Command::new(program)
         } else {
             let mut command = Command::new(std::env::current_exe()?);

@@ -1,0 +1,36 @@
+//! `bench proxy`: runs the product's proxy beside Debian's PgBouncer, in the root file system of a PostgreSQL image.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+
+use crate::cache::{Cache, Key};
+use crate::images::{self, Architecture, DEFAULT_MAJOR};
+use crate::packages;
+use crate::servers::{self, ServerRoot};
+
+pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
+    packages::ensure_installed()?;
+    let cache = Cache::open()?;
+    let (major, archive) =
+        images::postgres(&cache, |major| major == DEFAULT_MAJOR)?.pop().context("no image")?;
+    let key = Key::new("pgbouncer trixie 1").with(archive.as_os_str().as_encoded_bytes());
+    let root = cache.ensure("servers", "pgbouncer", &key, "", |root| {
+        servers::unpack(major, &archive, root)?;
+        packages::extract(
+            &cache,
+            "trixie",
+            Architecture::HOST.name(),
+            &["pgbouncer"],
+            &root.join("opt/pgbouncer"),
+        )
+    })?;
+    let programs = images::programs("release", &["matriarch-agent-tests"])?;
+    std::fs::copy(programs.join("matriarch-proxy"), root.join("opt/proxy"))
+        .context("copying the proxy inside")?;
+    let mut runner = ServerRoot { major, root }.runner()?;
+    runner.arg(programs.join("matriarch-agent-tests"));
+    super::run_program(
+        runner.args(["proxy-bench", "--proxy=/opt/proxy", "--pgbouncer=/opt/pgbouncer"]).args(arguments),
+    )
+}
