@@ -27,7 +27,9 @@ pub(crate) enum Unanswered {
     FunctionCall,
     /// A message of the proxy. The client gets its answer only if that is an error.
     Own,
-    /// Likewise, for the query that reads a ticket.
+    /// A Sync of the proxy in the middle of the client's request.
+    OwnSync,
+    /// Like [`Self::Own`], for the query that reads a ticket.
     Ticket,
     /// One of the messages that stand for the client's Query. The client gets its rows, notices and errors.
     Converted,
@@ -44,7 +46,10 @@ impl Unanswered {
     }
 
     pub(crate) fn is_own(&self) -> bool {
-        matches!(self, Self::Own | Self::Ticket | Self::Converted | Self::Recheck(_) | Self::Fail(_))
+        matches!(
+            self,
+            Self::Own | Self::OwnSync | Self::Ticket | Self::Converted | Self::Recheck(_) | Self::Fail(_)
+        )
     }
 }
 

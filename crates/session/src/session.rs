@@ -102,6 +102,8 @@ pub struct Session {
     begin: Vec<u8>,
     /// The client is in a block that the server does not have yet.
     must_reopen_block: bool,
+    /// The status may show a transaction that the next Sync commits.
+    is_block_doubtful: bool,
     state: State,
     prepared: Prepared,
     inbox: Inbox,
@@ -134,6 +136,7 @@ impl Session {
             block: Block::Ordinary,
             begin: Vec::new(),
             must_reopen_block: false,
+            is_block_doubtful: false,
             state: State::default(),
             prepared: Prepared::default(),
             inbox: Inbox::default(),

@@ -95,7 +95,7 @@ pub struct Statement {
     pub starts_with_rollback: bool,
     /// It may make the server ask for `COPY` data.
     pub may_copy_in: bool,
-    /// It may create or change a function or a trigger.
+    /// It may create or change a function, a trigger or a foreign table.
     pub may_define: bool,
 }
 

@@ -145,6 +145,17 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
                 ensure!(executed != [Sql::Rollback], "ROLLBACK got 40001");
                 let keeps_block = keeps_block(&direct, &executed, answers.rest)?;
                 direct.lose_transaction(keeps_block);
+            } else if executed == [Sql::Commit { chain: false }]
+                && answers.peek().is_some_and(Message::is_from_model)
+            {
+                // The cancel request has hit the ticket. Only a loss right afterwards leaves the block open.
+                let ready = answers.rest.iter().find(|answer| answer.tag == b'Z');
+                let is_open = ready.is_some_and(|ready| ready.body == b"E");
+                ensure!(
+                    !is_open || evidence.allowed.contains("40001"),
+                    "a COMMIT that fails must end its block"
+                );
+                direct.lose_transaction(is_open);
             }
             expected = direct.refuse(message, sqlstate, answers.peek().is_some_and(Message::is_from_model));
             if !answers.take(&expected) {

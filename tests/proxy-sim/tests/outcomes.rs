@@ -389,3 +389,18 @@ fn with_dblink_no_write_runs_again() {
     let outcome = Case { workload: &workload, faults, seed: 0, rules: Rules::default() }.run().unwrap();
     assert_eq!((outcome.errors, outcome.ledger), (vec!["40001".to_owned()], Vec::new()));
 }
+
+#[test]
+fn a_write_that_fails_just_before_a_stop_is_answered_whole() {
+    let after = ["SELECT enter('no such function')", "SELECT 7"];
+    let workload = Workload { steps: queries(&after), ..Workload::default() };
+    let case = |faults, seed| Case { workload: &workload, faults, seed, rules: Rules::default() };
+    let sent: usize = case(Vec::new(), 0).run().unwrap().sizes_to_server.iter().sum();
+    for (bytes, seed) in (sent - 800..sent).step_by(7).zip(0..) {
+        let case = case(
+            vec![Fault { connection: 0, trigger: Trigger::ToServer(bytes), mishap: Mishap::FastStop }],
+            seed,
+        );
+        assert!(case.run().is_ok(), "{}", case.transcript());
+    }
+}

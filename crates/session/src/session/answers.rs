@@ -11,7 +11,7 @@ use crate::prepared::Columns;
 use crate::request::{Attempt, Commit, Flow, Unanswered};
 use crate::rules::Rule;
 use crate::sql::{Change, Kind};
-use crate::{limits, parameters};
+use crate::{internal, limits, parameters};
 
 const READ_ONLY_TRANSACTION: &[u8] = b"25006";
 const NO_SUCH_SAVEPOINT: &[u8] = b"3B001";
@@ -145,6 +145,10 @@ impl Session {
                 .front()
                 .is_none_or(|it| !it.is_own() || matches!(it, Unanswered::Converted)),
             b'E' => self.follow_error(body, step),
+            b'Z' if matches!(self.request.unanswered.front(), Some(Unanswered::OwnSync)) => {
+                self.request.unanswered.pop_front();
+                false
+            }
             b'Z' if self.request.has_sync_behind_query() => {
                 self.request.unanswered.pop_front();
                 self.prepared.remove(b"");
@@ -297,7 +301,14 @@ impl Session {
             self.end(&Failure::OutcomeUnknown, step);
             return false;
         }
+        let is_ticket = matches!(self.request.unanswered.front(), Some(Unanswered::Ticket));
         let mut replacement = self.skip_after_error(step);
+        // The client takes the error for that of its `COMMIT`, which would have ended the block.
+        if is_ticket && self.request.effects.in_block {
+            message::sync(&mut step.output.to_server);
+            self.request.unanswered.push_back(Unanswered::OwnSync);
+            self.run_own(internal::ROLLBACK, step);
+        }
         if let Block::Lost { was_told } = &mut self.block {
             let is_news = !*was_told || sqlstate == Some(NO_SUCH_SAVEPOINT);
             if is_news && self.config.rules.hold(Rule::ReportLostBlock) {

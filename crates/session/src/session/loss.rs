@@ -263,7 +263,9 @@ impl Session {
                 }
                 if self.request.is_complete() {
                     message::ready_for_query(&mut step.output.to_client, self.status);
-                } else if self.request.awaits_nothing() {
+                } else if self.request.awaits_nothing()
+                    || self.request.has_failed && self.skip == Skip::FromNext
+                {
                     self.skip = Skip::FromNext;
                 } else {
                     self.skip = Skip::UntilSync;

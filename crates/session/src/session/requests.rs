@@ -157,6 +157,8 @@ impl Session {
         self.held_since = None;
         if !self.request.is_open {
             self.request.open(self.status);
+            self.is_block_doubtful &= self.status != Status::Idle;
+            self.request.effects.may_commit |= self.is_block_doubtful;
             self.inbox.mark();
         }
         let request = &self.request;
@@ -194,7 +196,7 @@ impl Session {
         self.pause(step);
     }
 
-    fn run_own(&mut self, text: &str, step: &mut Step<'_>) {
+    pub(super) fn run_own(&mut self, text: &str, step: &mut Step<'_>) {
         internal::run(&mut step.output.to_server, text.as_bytes(), &[]);
         self.request.unanswered.extend((0..internal::MESSAGES).map(|_| Unanswered::Own));
     }
@@ -209,6 +211,8 @@ impl Session {
         }
         self.request.effects.may_commit |=
             self.request.commit.was_sent() && tag != b'S' && self.holds(Rule::NothingBehindCommit);
+        self.is_block_doubtful |=
+            matches!(tag, b'Q' | b'F') && self.request.does_work && !self.request.effects.in_block;
         let mut fields = Fields(body);
         let message = match tag {
             b'Q' => self.note_query(if whole { Some(fields.string()?) } else { None }, step),

@@ -8,15 +8,15 @@ use super::lexer::{Lexer, Token};
 use super::literal::Identifier;
 use super::{Statement, split};
 
-/// `CREATE` and `ALTER` with one of these keywords can change which code a write runs.
-const CODE: [&str; 6] = ["function", "procedure", "routine", "aggregate", "trigger", "extension"];
+/// `CREATE` and `ALTER` with one of these keywords can change which code a write runs, or on which server.
+const CODE: [&str; 7] = ["function", "procedure", "routine", "aggregate", "trigger", "extension", "foreign"];
 
 pub(super) fn scan(tokens: Lexer<'_>, found: &mut Statement) {
     let mut cursor = Cursor::new(tokens);
     cursor.advance();
     let verb = cursor.token;
     found.loads |= verb.is("load");
-    found.may_define |= verb.is_any(&["do", "call"]);
+    found.may_define |= verb.is_any(&["do", "call", "import"]);
     if let Some(name) = prepared_name(tokens) {
         found.uses_prepared.push(name.to_vec());
     } else {
@@ -45,7 +45,8 @@ pub(super) fn scan(tokens: Lexer<'_>, found: &mut Statement) {
         }
         // The server takes `FROM STDOUT` for `FROM STDIN`.
         found.may_copy_in |= verb.is("copy") && previous.is("from") && token.is_any(&["stdin", "stdout"]);
-        found.may_define |= verb.is_any(&["create", "alter"]) && token.is_any(&CODE);
+        found.may_define |=
+            verb.is_any(&["create", "alter"]) && token.is_any(&CODE) && !cursor.ahead.peek().is("key");
     }
     if runs_text {
         body::scan_strings(tokens, language, found);
