@@ -1,10 +1,10 @@
 #!/bin/sh
-# run.sh SUITE ROUTE: runs a driver's own tests, `direct` or through the `proxy`, and lists their outcomes.
+# run.sh SUITE ROUTE: runs a driver's own tests, `direct`, through the `proxy` or its `pool`, and lists their outcomes.
 # `cargo xtask test agent suites` starts it beside a new cluster, in namespaces that reach nothing else.
 set -eu
 export PGPORT="$TEST_PORT" PGUSER="$TEST_SUPERUSER" PGPASSWORD="$TEST_PASSWORD" PGDATABASE="$TEST_DATABASE"
 export HOME=/tmp USER=postgres LANG=C.UTF-8 PYTHONPATH=/opt/suites/packages:/opt/drivers/python/packages
-if [ "$2" = proxy ]; then export PGHOST="$PROXY_HOST"; else export PGHOST="$DIRECT_HOST"; fi
+if [ "$2" = direct ]; then export PGHOST="$DIRECT_HOST"; else export PGHOST="$PROXY_HOST"; fi
 cp -R "/opt/suites/$1" /tmp/suite
 cd /tmp/suite
 exec 2>&1

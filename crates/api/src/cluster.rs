@@ -42,7 +42,7 @@ pub use monitoring::{Monitoring, QuerySource};
 pub use network::MemberNetworkPolicy;
 pub use pools::{Pool, PoolRole, ReplayStatus, UnknownPoolRole};
 pub use postgres::{HbaSecret, Postgres, SuperuserLogin};
-pub use proxy::Proxy;
+pub use proxy::{Proxy, ProxyMode};
 pub use restore::{Restore, RestoreTarget};
 pub use restore_drill::{LastDrill, Obstacle, RestoreDrill, RestoreDrillStatus, RunningDrill};
 pub use restore_status::{RestoreEnd, Restored, WalSwitch};

@@ -32,7 +32,7 @@ pub use cluster::{
     ArchiveGap, Azure, Backup, BackupSource, BackupStatus, BackupType, Bootstrap, DeletionPolicy, Durability,
     DurabilityMode, Failover, GapCause, Gcs, HbaSecret, ImagePullPolicy, Init, IpFamilyPolicy, LastBackup,
     LastDrill, LocaleProvider, ObjectKey, Obstacle, Pinned, Postgres, PostgresCluster, PostgresClusterSpec,
-    PostgresClusterStatus, Proxy, ReadService, Repository, RepositoryStatus, Resources, Restore,
+    PostgresClusterStatus, Proxy, ProxyMode, ReadService, Repository, RepositoryStatus, Resources, Restore,
     RestoreDrill, RestoreDrillStatus, RestoreTarget, Retention, RunningDrill, S3, Schedule, Scheduling,
     SecretReference, SecurityContext, ServiceType, Services, SqlFile, Storage, Store, StoreAccess,
     SuperuserLogin, Tls, Update, UpdateStrategy, Volume, WhenShort, WriteService, backup_keys,

@@ -9,7 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use listener::ConnectionSlot;
+use session::Login;
 use session::message::{self, Status};
+use session::startup::CancelKey;
 use session::startup::{Packet, Startup};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -17,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::agents::Target;
 use crate::limits::SessionSlot;
 use crate::process::Proxy;
-use crate::relay::Relay;
+use crate::relay::{Relay, Source};
 use crate::server::{Backoff, Credentials, LoggedIn, LoginError};
 use crate::{cancel, stream};
 use connection::Connection;
@@ -47,7 +49,10 @@ enum Outcome {
 struct Admission {
     slot: SessionSlot,
     credentials: Credentials,
-    server: LoggedIn,
+    source: Source,
+    login: Login,
+    key: CancelKey,
+    notices: Vec<u8>,
 }
 
 async fn receive(proxy: &Rc<Proxy>, socket: TcpStream, address: IpAddr) -> Option<(Box<Relay>, SessionSlot)> {
@@ -137,10 +142,34 @@ async fn log_in(
     let slot = proxy.limits.admit(slot).ok_or(full)?;
     connection.send(&accepted).await?;
     let credentials = Credentials { startup, keys };
+    let Some(pool) = proxy.pools.as_ref().map(|pools| pools.of(&credentials)) else {
+        let LoggedIn { connection, login, notices } = log_in_to_server(&mut hold, &credentials).await?;
+        let (key, source) = (connection.key.clone(), Source::Own(connection));
+        return Ok(Box::new(Admission { slot, credentials, source, login, key, notices }));
+    };
+    // A pool without a connection to this run has a free permit soon. Its first login finds mistakes in options.
+    let mut permit = None;
+    loop {
+        if let Some((login, key)) = pool.greeting(hold.open_target().await?.id) {
+            let source = Source::Pool(pool);
+            return Ok(Box::new(Admission { slot, credentials, source, login, key, notices: Vec::new() }));
+        }
+        match permit {
+            None => {
+                permit =
+                    timeout_at(hold.deadline, pool.permit()).await.map_err(|_| Refusal::NoPrimary(None))?;
+            }
+            Some(_) => pool.add(log_in_to_server(&mut hold, &credentials).await?),
+        }
+    }
+}
+
+async fn log_in_to_server(hold: &mut Hold<'_>, credentials: &Credentials) -> Result<LoggedIn, Refusal> {
+    let proxy = hold.proxy;
     loop {
         let target = hold.open_target().await?;
-        match hold.attempt(&target, proxy.servers.log_in(&target, &credentials)).await {
-            Some(Ok(server)) => return Ok(Box::new(Admission { slot, credentials, server })),
+        match hold.attempt(&target, proxy.servers.log_in(&target, credentials)).await {
+            Some(Ok(server)) => return Ok(server),
             Some(Err(error)) if proxy.servers.may_pass(&error, &target) => {
                 hold.obstacle = Some(telemetry::report(&error));
             }
@@ -155,21 +184,21 @@ async fn log_in(
 fn begin_session(
     proxy: &Rc<Proxy>,
     connection: &mut Connection,
-    Admission { slot, credentials, mut server }: Admission,
+    Admission { slot, credentials, source, login, key, notices }: Admission,
 ) -> Result<(Box<Relay>, SessionSlot), Refusal> {
     let (startup, primary) = (&credentials.startup, proxy.agents.primary().ok_or(Refusal::NoPrimary(None))?);
     let stream = connection.take_stream()?;
-    let mailbox =
-        proxy.sessions.add(&startup.database, &server.connection.key, startup.cancel_secret_length());
+    let mailbox = proxy.sessions.add(&startup.database, &key, startup.cancel_secret_length());
     let mailbox = mailbox.ok_or(Refusal::Abandoned)?;
-    let mut greeting = std::mem::take(&mut server.notices);
-    for (name, value) in &server.login.parameters {
+    let mut greeting = notices;
+    for (name, value) in &login.parameters {
         message::parameter_status(&mut greeting, name, value);
     }
     message::write(&mut greeting, b'K', |out| out.extend_from_slice(mailbox.key.bytes()));
     message::ready_for_query(&mut greeting, Status::Idle);
     proxy.metrics.count_login("admitted");
-    let relay = Relay::new(Rc::clone(proxy), mailbox, credentials, (stream, greeting), server, primary);
+    let relay =
+        Relay::new(Rc::clone(proxy), mailbox, credentials, (stream, greeting), (source, login), primary);
     Ok((Box::new(relay), slot))
 }
 

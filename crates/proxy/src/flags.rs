@@ -60,6 +60,9 @@ pub struct Flags {
     /// Whether the proxy finds out what has become of a commit whose primary was lost.
     #[arg(long, env = "MATRIARCH_RESOLVE_COMMITS", default_value_t = true, action = clap::ArgAction::Set)]
     pub resolve_commits: bool,
+    /// Turns transaction pooling on, with so many server connections for each database, role and set of options.
+    #[arg(long, env = "MATRIARCH_POOL_SIZE", value_parser = clap::value_parser!(u16).range(1..))]
+    pub pool_size: Option<u16>,
     /// How many sessions this proxy serves at once.
     #[arg(long, env = "MATRIARCH_MAX_CLIENTS", default_value_t = 10_000)]
     pub max_clients: usize,

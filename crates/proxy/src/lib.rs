@@ -20,6 +20,7 @@ mod flags;
 mod http;
 mod limits;
 mod metrics;
+mod pools;
 mod process;
 mod relay;
 mod server;

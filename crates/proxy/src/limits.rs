@@ -30,7 +30,8 @@ impl Limits {
             tracing::warn!(%error, "cannot raise the limit of open files");
         }
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-        let (logins, sessions) = fit(files.unwrap_or(usize::MAX), flags.max_logins, flags.max_clients);
+        let (logins, sessions) =
+            fit(files.unwrap_or(usize::MAX), flags.max_logins, flags.max_clients, flags.pool_size.is_some());
         if sessions < flags.max_clients {
             tracing::warn!(
                 files,
@@ -75,19 +76,21 @@ impl Drop for SessionSlot {
     }
 }
 
-/// A session has two files. So has a login that turns out to be a cancel request.
-fn fit(files: usize, logins: usize, sessions: usize) -> (usize, usize) {
+/// A session has two files. So has a login that turns out to be a cancel request. With pools, this leaves a server
+/// connection for every other session.
+fn fit(files: usize, logins: usize, sessions: usize, has_pools: bool) -> (usize, usize) {
     let pairs = files.saturating_sub(RESERVED_FILES) / 2;
     let logins = logins.min(pairs / 4);
-    (logins, sessions.min(pairs - logins))
+    (logins, sessions.min(if has_pools { (pairs - logins) / 3 * 4 } else { pairs - logins }))
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn few_files_lower_both_limits() {
-        assert_eq!(super::fit(1 << 20, 1024, 10_000), (1024, 10_000));
-        assert_eq!(super::fit(1024, 1024, 10_000), (112, 336));
-        assert_eq!(super::fit(64, 1024, 10_000), (0, 0));
+        assert_eq!(super::fit(1 << 20, 1024, 10_000, false), (1024, 10_000));
+        assert_eq!(super::fit(1024, 1024, 10_000, false), (112, 336));
+        assert_eq!(super::fit(1024, 1024, 10_000, true), (112, 448));
+        assert_eq!(super::fit(64, 1024, 10_000, false), (0, 0));
     }
 }

@@ -13,6 +13,9 @@ type Counters = Family<[(&'static str, &'static str); 1], Counter>;
 pub(crate) struct Metrics {
     pub(crate) sessions: Gauge,
     pub(crate) max_sessions: Gauge,
+    pub(crate) pool_used: Gauge,
+    pub(crate) pool_idle: Gauge,
+    pub(crate) pool_waiting: Gauge,
     pub(crate) members_heard: Gauge,
     pub(crate) primary_open: Gauge,
     pub(crate) terminating: Gauge,
@@ -35,6 +38,9 @@ impl Metrics {
         let metrics = Self {
             sessions: all.gauge("sessions", "clients that have logged in and are connected"),
             max_sessions: all.gauge("max_sessions", "the number of sessions at which logins are refused"),
+            pool_used: all.gauge("pool_used_connections", "connections of pools that sessions have"),
+            pool_idle: all.gauge("pool_idle_connections", "connections of pools that are free"),
+            pool_waiting: all.gauge("pool_waiting_sessions", "sessions that wait for a connection of a pool"),
             members_heard: all.gauge("members_heard", "members whose role events arrive"),
             primary_open: all
                 .gauge("primary_open", "1 if the leader last said that its primary serves clients"),

@@ -17,6 +17,7 @@ use crate::buffers::Buffers;
 use crate::certificates::Certificates;
 use crate::limits::Limits;
 use crate::metrics::Metrics;
+use crate::pools::{self, Pools};
 use crate::server::Servers;
 use crate::sessions::Sessions;
 use crate::{Flags, client, http};
@@ -35,6 +36,8 @@ pub(crate) struct Proxy {
     pub(crate) certificates: Rc<Certificates>,
     pub(crate) agents: Rc<Agents>,
     pub(crate) servers: Servers,
+    /// Only in transaction mode.
+    pub(crate) pools: Option<Pools>,
     pub(crate) sessions: Sessions,
     pub(crate) buffers: Buffers,
     pub(crate) admits_clients: Cell<bool>,
@@ -67,6 +70,7 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
     let proxy = Rc::new(Proxy {
         limits: Limits::new(&flags, &metrics),
         servers: Servers::new(Rc::clone(&agents), Rc::clone(&certificates), metrics.clone()),
+        pools: flags.pool_size.map(|size| Pools::new(size.into(), &metrics)),
         sessions: Sessions::default(),
         buffers: Buffers::default(),
         admits_clients: Cell::new(true),
@@ -79,6 +83,7 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
     });
     spawn_local(http::serve(probes, registry, proxy.metrics.clone()));
     spawn_local(Rc::clone(&proxy.certificates).keep_reloading(proxy.metrics.clone()));
+    spawn_local(pools::keep_sweeping(Rc::clone(&proxy)));
     spawn_local(announce_primaries(Rc::clone(&proxy)));
     // The listener stays open until the end, because the remaining sessions need their cancel requests.
     spawn_local(accept_clients(Rc::clone(&proxy), clients));

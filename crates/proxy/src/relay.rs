@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use session::verdict::{Ticket, Verdict};
-use session::{Action, Config, Input, Output, Primary, Rules, RunId, Session};
+use session::{Action, Config, Input, Login, Output, Primary, Rules, RunId, Session};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use wire::proxy::Run;
 
 use crate::cancel;
+use crate::pools::Pool;
 use crate::process::Proxy;
 use crate::server::{self, Credentials, LoggedIn};
 use crate::sessions::{Mailbox, Notice};
@@ -36,12 +37,19 @@ enum Server {
     Judging(Pin<Box<dyn Future<Output = Verdict>>>),
 }
 
+/// Where a new session gets its first server connection.
+pub(crate) enum Source {
+    Own(server::Connection),
+    Pool(Rc<Pool>),
+}
+
 /// Why a session gives up its turn although it has work.
 enum Pause {
     OthersFirst,
     Closed,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Relay {
     proxy: Rc<Proxy>,
     mailbox: Rc<Mailbox>,
@@ -51,7 +59,10 @@ pub(crate) struct Relay {
     client: Stream,
     server: Server,
     /// The run of the last server connection.
-    run: Run,
+    run: Option<Run>,
+    pool: Option<Rc<Pool>>,
+    /// A cancel request may still hit the server connection, so no other session may get it.
+    was_cancelled: bool,
     /// The last one that the session was told.
     primary: Primary,
     now: Instant,
@@ -72,10 +83,15 @@ impl Relay {
         mailbox: Rc<Mailbox>,
         credentials: Credentials,
         (client, greeting): (Stream, Vec<u8>),
-        server: LoggedIn,
+        (source, login): (Source, Login),
         primary: Primary,
     ) -> Self {
+        let (run, server, pool) = match source {
+            Source::Own(connection) => (Some(connection.run), Server::Attached(connection), None),
+            Source::Pool(pool) => (None, Server::None, Some(pool)),
+        };
         let config = Config {
+            is_pooled: pool.is_some(),
             hold_timeout: proxy.flags.hold_timeout,
             resolve_commits: proxy.flags.resolve_commits,
             rules: Rules::default(),
@@ -85,11 +101,13 @@ impl Relay {
             proxy,
             mailbox,
             credentials: Rc::new(credentials),
-            session: Session::new(config, server.login, primary),
+            session: Session::new(config, login, primary),
             output: Output { to_client: greeting, ..Output::default() },
             client,
-            run: server.connection.run,
-            server: Server::Attached(server.connection),
+            run,
+            pool,
+            was_cancelled: false,
+            server,
             primary,
             now: Instant::now(),
             timer: None,
@@ -169,7 +187,7 @@ impl Relay {
             Server::Attaching(attempt) => match attempt.as_mut().poll(context) {
                 Poll::Pending => return false,
                 Poll::Ready(Ok(LoggedIn { connection, login, .. })) => {
-                    self.run = connection.run;
+                    (self.run, self.was_cancelled) = (Some(connection.run), false);
                     self.server = Server::Attached(connection);
                     self.step(Input::Attached(login));
                 }
@@ -258,6 +276,7 @@ impl Relay {
             match action {
                 Action::Attach(run) => self.attach(run),
                 Action::Detach => self.server = Server::None,
+                Action::Release => self.release(),
                 Action::Confirm(run) => self.proxy.agents.confirm(run, Rc::clone(&self.mailbox)),
                 Action::Judge(ticket) => self.judge(ticket),
                 Action::CancelOnServer => self.cancel_on_server(),
@@ -271,12 +290,29 @@ impl Relay {
 
     fn attach(&mut self, run: RunId) {
         let (proxy, credentials) = (Rc::clone(&self.proxy), Rc::clone(&self.credentials));
-        self.server =
-            Server::Attaching(Box::pin(async move { proxy.servers.attach(run, &credentials).await }));
+        self.server = Server::Attaching(match self.pool.clone() {
+            None => Box::pin(async move { proxy.servers.attach(run, &credentials).await }),
+            Some(pool) => {
+                let wish = self.session.wish();
+                Box::pin(async move { pool.attach(&proxy.servers, run, &credentials, wish).await })
+            }
+        });
+    }
+
+    fn release(&mut self) {
+        // After a `COPY` that has failed, the rest of its data may be unsent.
+        let is_reusable = !self.was_cancelled && self.output.to_server.is_empty();
+        if let (Server::Attached(connection), Some(login), Some(pool)) =
+            (std::mem::replace(&mut self.server, Server::None), self.output.released.take(), &self.pool)
+            && is_reusable
+        {
+            pool.release(connection, login, self.now);
+        }
+        self.output.to_server.clear();
     }
 
     fn judge(&mut self, ticket: Ticket) {
-        let (proxy, run) = (Rc::clone(&self.proxy), self.run);
+        let (proxy, Some(run)) = (Rc::clone(&self.proxy), self.run) else { return };
         self.server = Server::Judging(Box::pin(async move { proxy.agents.judge(run, ticket).await }));
     }
 
@@ -290,6 +326,7 @@ impl Relay {
         let tls = (server.name.clone(), self.proxy.certificates.current().to_postgres.clone());
         let request = cancel::send(server.address, Some(tls), server.key.request());
         let canceller = self.canceller.take();
+        self.was_cancelled = true;
         self.cancels.push(spawn_local(async move {
             // The request ends with the client's cancel connection, so the limit of logins bounds both.
             match canceller {

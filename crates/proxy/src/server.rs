@@ -14,7 +14,7 @@ use rustls_pki_types::ServerName;
 use session::message::error_field;
 use session::startup::{CancelKey, Startup};
 use session::{Login, RunId};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use wire::proxy::Run;
 
@@ -41,6 +41,8 @@ pub(crate) struct Credentials {
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) run: Run,
+    /// That of its pool, while a session has the connection.
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
     pub(crate) key: CancelKey,
     pub(crate) address: SocketAddr,
     pub(crate) name: ServerName<'static>,

@@ -17,6 +17,10 @@ pub(crate) enum Failure {
     NotCarried(Obstacle),
     #[error("no primary accepted the request in time")]
     NoPrimary,
+    #[error("no server connection of the pool became free in time")]
+    PoolExhausted,
+    #[error("a prepared statement of this name already exists")]
+    DuplicateStatement,
     #[error("canceling statement due to user request")]
     Cancelled,
     /// Drivers match this text to prepare the statement again.
@@ -61,6 +65,8 @@ impl Failure {
             Self::Interrupted => "08006",
             Self::NotCarried(_) | Self::Drained => "57P01",
             Self::NoPrimary => "57P03",
+            Self::PoolExhausted => "53300",
+            Self::DuplicateStatement => "42P05",
             Self::Cancelled => "57014",
             Self::ColumnsChanged => "0A000",
             Self::UnknownMessage(_) | Self::InvalidLength | Self::InvalidFormat => "08P01",
@@ -75,8 +81,15 @@ impl Failure {
             }
             Self::Interrupted | Self::NotCarried(_) | Self::Drained => Some("Connect again."),
             Self::NoPrimary => Some("Check the conditions of the PostgresCluster, and connect again."),
+            Self::PoolExhausted => Some(
+                "Look for long transactions and for sessions that keep their connection, or raise spec.proxy.poolSize.",
+            ),
             Self::ColumnsChanged => Some("Prepare the statement again."),
-            Self::Cancelled | Self::UnknownMessage(_) | Self::InvalidLength | Self::InvalidFormat => None,
+            Self::Cancelled
+            | Self::DuplicateStatement
+            | Self::UnknownMessage(_)
+            | Self::InvalidLength
+            | Self::InvalidFormat => None,
         }
     }
 

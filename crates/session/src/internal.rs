@@ -33,6 +33,12 @@ SELECT pg_catalog.pg_current_xact_id_if_assigned(), pg_catalog.pg_current_wal_in
 CASE WHEN pg_catalog.current_setting('client_min_messages') OPERATOR(pg_catalog.=) 'error' \
 THEN pg_catalog.set_config('client_min_messages', 'warning', true) END";
 
+/// Removes what another session has left on a connection of a pool, except for prepared statements.
+pub const RESET: &str = "SET SESSION AUTHORIZATION DEFAULT;RESET ROLE;RESET ALL;CLOSE ALL;UNLISTEN *;\
+SELECT pg_catalog.pg_advisory_unlock_all();DISCARD SEQUENCES;DISCARD TEMP";
+/// Also removes those.
+pub const DISCARD: &str = "DISCARD ALL;";
+
 pub const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
 /// Unlike `SET TRANSACTION`, this gives no warning outside a block.
 pub const READ_ONLY: &str = "SELECT pg_catalog.set_config('transaction_read_only', 'on', true)";

@@ -1,5 +1,6 @@
 //! What goes into a session and what comes out.
 
+use crate::residue::Residue;
 use crate::verdict::{Term, Ticket, Verdict};
 
 /// Names one run: one postmaster's time as primary. The caller numbers the runs that it hears of.
@@ -26,11 +27,19 @@ pub struct Primary {
 /// The names and values of a server's `ParameterStatus` messages.
 pub type Parameters = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// A server connection that has logged in, and has been read up to its first `ReadyForQuery`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A server connection that has logged in, and has been read up to a `ReadyForQuery`.
+#[derive(Debug, Clone)]
 pub struct Login {
     pub run: RunId,
     pub parameters: Parameters,
+    pub residue: Residue,
+}
+
+impl Login {
+    /// For a connection that no session has used.
+    pub fn new(run: RunId, parameters: Parameters) -> Self {
+        Self { run, parameters, residue: Residue::default() }
+    }
 }
 
 #[derive(Debug)]
@@ -65,12 +74,14 @@ pub enum Input<'a> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Log in to this run with the client's startup parameters. Retry until that succeeds, is refused for
+    /// Take a connection to this run from the pool, or log in with the client's startup parameters. Retry until that succeeds, is refused for
     /// good, or [`Action::Detach`] follows.
     Attach(RunId),
     /// Drop the server connection with its unsent bytes, or give up the attempt to make one. No input from it
     /// may follow.
     Detach,
+    /// Return the server connection to its pool, with [`Output::released`]. No input from it may follow.
+    Release,
     /// Ask the leader's agent whether this run is open. Exactly one [`Input::Confirmed`] must follow.
     Confirm(RunId),
     /// Ask the leader's agent about a transaction of the connection that was just dropped. Retry until there is a
@@ -110,4 +121,5 @@ pub struct Output {
     pub to_client: Vec<u8>,
     pub to_server: Vec<u8>,
     pub actions: Vec<Action>,
+    pub released: Option<Login>,
 }

@@ -16,6 +16,7 @@ pub mod message;
 mod parameters;
 mod prepared;
 mod request;
+mod residue;
 pub mod rules;
 pub mod scram;
 mod session;
@@ -26,5 +27,6 @@ pub mod verdict;
 
 pub use database::Database;
 pub use io::{Action, Input, Login, Occurrence, Output, Parameters, Phase, Primary, RunId};
+pub use residue::{Residue, Wish};
 pub use rules::{Rule, Rules};
 pub use session::{Config, Session};

@@ -25,6 +25,26 @@ impl Columns {
     }
 }
 
+/// Names a statement on a connection of a pool, by a digest of its text, its types and the session's settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SharedName(u64);
+
+impl SharedName {
+    pub(crate) fn bytes(self) -> [u8; 26] {
+        let mut name = *b"matriarch/0000000000000000";
+        for (digit, shift) in name.iter_mut().rev().zip((0..64).step_by(4)) {
+            *digit = b"0123456789abcdef"[(self.0 >> shift & 15) as usize];
+        }
+        name
+    }
+}
+
+pub(crate) fn digest(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
 #[derive(Debug)]
 pub(crate) struct Parsed {
     pub name: Name,
@@ -36,6 +56,10 @@ pub(crate) struct Parsed {
     /// The columns that the client was told.
     pub columns: Cell<Option<Columns>>,
     pub is_on_server: Cell<bool>,
+    /// Of the text and the types, if sessions share the statement.
+    pub digest: Cell<Option<u64>>,
+    /// Its name on the current connection, if that is not the client's.
+    pub shared_name: Cell<Option<SharedName>>,
 }
 
 impl Parsed {
@@ -47,7 +71,16 @@ impl Parsed {
             types: RefCell::new(types.to_vec()),
             columns: Cell::new(None),
             is_on_server: Cell::new(true),
+            digest: Cell::new(None),
+            shared_name: Cell::new(None),
         })
+    }
+
+    /// Keeps the name that the statement has on this connection already. `settings` is a digest of those.
+    pub(crate) fn choose_shared_name(&self, settings: u64) -> Option<SharedName> {
+        let name = self.shared_name.get().or(self.digest.get().map(|text| SharedName(text ^ settings)));
+        self.shared_name.set(name);
+        name
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -58,12 +91,11 @@ impl Parsed {
         to.extend(self.text.borrow().iter().flatten());
     }
 
-    /// Writes Close, Parse and Describe. Returns false, and writes nothing, if the text was not kept.
-    pub(crate) fn write_again(&self, out: &mut Vec<u8>) -> bool {
+    /// Writes Close and Parse. Returns false, and writes nothing, if the text was not kept.
+    pub(crate) fn write_again(&self, name: &[u8], out: &mut Vec<u8>) -> bool {
         let Some(text) = &*self.text.borrow() else { return false };
-        message::close(out, Target::Statement, &self.name);
-        message::parse(out, &self.name, text, &self.types.borrow());
-        message::describe(out, Target::Statement, &self.name);
+        message::close(out, Target::Statement, name);
+        message::parse(out, name, text, &self.types.borrow());
         true
     }
 }
@@ -103,7 +135,10 @@ impl Prepared {
     /// Forgets the statements that a census did not find, for example because a function removed them.
     pub(crate) fn remove_missing(&mut self, found: &BTreeSet<Name>) {
         self.retain(|parsed| {
-            parsed.name.is_empty() || !parsed.is_on_server.get() || found.contains(&parsed.name)
+            parsed.name.is_empty()
+                || parsed.digest.get().is_some()
+                || !parsed.is_on_server.get()
+                || found.contains(&parsed.name)
         });
     }
 
@@ -145,6 +180,7 @@ impl Prepared {
         self.forget_portals();
         for parsed in self.statements.values() {
             parsed.is_on_server.set(false);
+            parsed.shared_name.set(None);
         }
     }
 }

@@ -211,6 +211,16 @@ impl Request {
         })
     }
 
+    /// Whether the newest message about this statement is a Close that is not answered yet.
+    pub(crate) fn is_closing(&self, name: &[u8]) -> bool {
+        let closes = |message: &Unanswered| match message {
+            Unanswered::Parse(parsed) if parsed.name == name => Some(false),
+            Unanswered::CloseStatement(closed) if closed == name => Some(true),
+            _ => None,
+        };
+        self.unanswered.iter().rev().find_map(closes).unwrap_or(false)
+    }
+
     /// Notes that the client's next message is sent, and commits.
     pub(crate) fn pass_commit_point(&mut self, rule: Rule, rules: Rules) {
         self.effects.commits_at_end = false;

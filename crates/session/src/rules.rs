@@ -102,6 +102,12 @@ pub enum Rule {
     IdBeforeRestart,
     /// A restart proves nothing unless it began the term right after the ticket's.
     RestartFollowsTicket,
+    /// A connection of a pool loses another session's state before it gets this one's.
+    ResetPooled,
+    /// A session that could not be carried keeps its connection of a pool.
+    KeepPinned,
+    /// A session without an unnamed statement does not find that of another.
+    HideUnnamed,
 }
 
 /// Which rules hold: all of them, unless a simulator switched some off.

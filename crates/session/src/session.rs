@@ -7,8 +7,11 @@ mod answers;
 mod commit;
 mod exchange;
 mod loss;
+mod names;
+mod pooling;
 mod requests;
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use crate::database::{Database, ScanNumber};
@@ -24,6 +27,7 @@ use crate::state::{Knowledge, State};
 use crate::{limits, parameters};
 use exchange::Exchange;
 use loss::Loss;
+use pooling::Loan;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
@@ -31,6 +35,8 @@ pub struct Config {
     pub hold_timeout: Duration,
     /// Whether commits take tickets. Without one, a commit in flight stays unknown.
     pub resolve_commits: bool,
+    /// Whether the session returns its server connection to a pool between transactions.
+    pub is_pooled: bool,
     pub rules: Rules,
 }
 
@@ -93,6 +99,14 @@ pub struct Session {
     config: Config,
     primary: Primary,
     link: Link,
+    /// The run of the last connection that had the session's state.
+    last_run: RunId,
+    /// The connection, if it belongs to a pool.
+    loan: Option<Loan>,
+    /// See [`crate::Wish`].
+    last_pooled_write: Option<Rc<()>>,
+    /// See [`Self::settings_digest`].
+    settings_digest: Option<u64>,
     /// The status and the parameters that the client was last told.
     status: Status,
     parameters: Parameters,
@@ -125,11 +139,16 @@ pub struct Session {
 
 impl Session {
     /// The client has just got its first `ReadyForQuery`. Step the session with [`Input::Wake`] next.
+    /// A pooled session begins without a connection, and takes only the parameters of `login`.
     pub fn new(config: Config, login: Login, primary: Primary) -> Self {
         Self {
             config,
             primary,
-            link: Link::Attached(login.run),
+            link: if config.is_pooled { Link::Detached } else { Link::Attached(login.run) },
+            last_run: login.run,
+            loan: None,
+            last_pooled_write: None,
+            settings_digest: None,
             status: Status::Idle,
             dialect: parameters::dialect(&login.parameters),
             parameters: login.parameters,
@@ -237,6 +256,7 @@ impl Session {
         self.follow_primary(step);
         loop {
             self.keep_state_known(step);
+            self.release_if_free(step);
             self.look_for_ticket();
             self.send_requests(step);
             // A Flush among these requests releases answers, which can let more requests go.
@@ -250,9 +270,14 @@ impl Session {
                 break;
             }
         }
+        self.release_if_free(step);
         if self.hold_deadline().is_some_and(|deadline| step.now >= deadline) {
-            let is_in_doubt = matches!(&self.link, Link::Lost(loss) if loss.awaits_verdict());
-            self.end(if is_in_doubt { &Failure::OutcomeUnknown } else { &Failure::NoPrimary }, step);
+            let failure = match &self.link {
+                Link::Lost(loss) if loss.awaits_verdict() => Failure::OutcomeUnknown,
+                _ if self.awaits_pool() => Failure::PoolExhausted,
+                _ => Failure::NoPrimary,
+            };
+            self.end(&failure, step);
         } else if self.is_draining && (self.is_idle() || !self.holds(Rule::DrainBetweenTransactions)) {
             self.end(&Failure::Drained, step);
         }
@@ -264,13 +289,15 @@ impl Session {
 
     /// The client's next request waits for a primary.
     fn hold(&mut self, step: &mut Step<'_>) {
-        if self.held_since.is_none() {
-            self.held_since = Some(step.now);
-            step.act(Action::Report(Occurrence::Held));
-        }
         if matches!(self.link, Link::Detached) && self.primary.phase == Phase::Open {
             self.link = Link::Attaching(self.primary.run);
             step.act(Action::Attach(self.primary.run));
+        }
+        if self.held_since.is_none() {
+            self.held_since = Some(step.now);
+            if !self.awaits_pool() {
+                step.act(Action::Report(Occurrence::Held));
+            }
         }
     }
 

@@ -1,6 +1,8 @@
 //! What the proxy knows of a session's state: the last census, and the control statements since.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use crate::census::{Census, Holding};
 use crate::failure::Obstacle;
@@ -33,6 +35,7 @@ pub(crate) struct State {
     dirty: bool,
     census_due: bool,
     failed_censuses: usize,
+    script: OnceCell<Option<Rc<[u8]>>>,
 }
 
 impl State {
@@ -59,6 +62,7 @@ impl State {
     /// Follows a control statement whose transaction has committed.
     pub(crate) fn apply(&mut self, change: Change) {
         self.census_due |= self.dirty;
+        self.script.take();
         match change {
             Change::Set { setting, text } => {
                 self.changes.push((setting, text));
@@ -114,11 +118,14 @@ impl State {
     }
 
     pub(crate) fn deallocate(&mut self, name: &[u8]) {
-        self.census.prepared.remove(name);
+        if self.census.prepared.remove(name).is_some() {
+            self.script.take();
+        }
     }
 
     pub(crate) fn deallocate_all(&mut self) {
         self.census.prepared.clear();
+        self.script.take();
     }
 
     pub(crate) fn is_dirty(&self) -> bool {
@@ -153,6 +160,7 @@ impl State {
         self.failed_censuses = if census.is_some() { 0 } else { self.failed_censuses + 1 };
         self.dirty = census.is_none();
         self.census = census.unwrap_or_default();
+        self.script.take();
         self.changes.clear();
         self.census_due = false;
     }
@@ -179,8 +187,23 @@ impl State {
         self.census.roles.is_none() && self.changes.is_empty()
     }
 
-    /// Writes the statements that give a new connection this state. A census among them reads it back.
-    pub(crate) fn write_restore(&self, findings: &Findings, rules: Rules, out: &mut Vec<u8>) {
+    pub(crate) fn has_prepared(&self) -> bool {
+        !self.census.prepared.is_empty()
+    }
+
+    /// What [`Self::write_restore`] writes without a census. Sessions with equal scripts have equal states.
+    pub(crate) fn script(&self, rules: Rules) -> Option<Rc<[u8]>> {
+        let write = || {
+            let mut script = Vec::new();
+            self.write_restore(None, rules, &mut script);
+            (!script.is_empty()).then(|| script.into())
+        };
+        self.script.get_or_init(write).clone()
+    }
+
+    /// Writes the statements that give a new connection this state. With `findings`, a census among them reads
+    /// it back.
+    pub(crate) fn write_restore(&self, findings: Option<&Findings>, rules: Rules, out: &mut Vec<u8>) {
         let set = |out: &mut Vec<u8>, name: &[u8], value: &[u8]| {
             internal::run(out, internal::SET.as_bytes(), &[name, value]);
         };
@@ -200,7 +223,7 @@ impl State {
             set(out, b"session_authorization", &roles.session_user);
             set(out, b"role", &roles.role);
         }
-        if self.census.roles.is_some() {
+        if let Some(findings) = findings.filter(|_| self.census.roles.is_some()) {
             self.write_census(findings, out);
         }
         for (_, text) in self.changes.iter().filter(|_| rules.hold(Rule::RepeatChanges)) {

@@ -39,9 +39,13 @@ fn answer(mut requests: &[u8], scanned_kinds: &[&str]) -> Vec<u8> {
 /// Loses the primary during the first write of a block, and returns what the session reports.
 fn lose_first_write(scanned_kinds: &[&str]) -> Vec<Action> {
     let open = |run| Primary { run: RunId(run), phase: Phase::Open, term: Term::default() };
-    let config =
-        Config { hold_timeout: Duration::from_secs(30), resolve_commits: true, rules: Rules::default() };
-    let mut session = Session::new(config, Login { run: RunId(1), parameters: Vec::new() }, open(1));
+    let config = Config {
+        hold_timeout: Duration::from_secs(30),
+        resolve_commits: true,
+        is_pooled: false,
+        rules: Rules::default(),
+    };
+    let mut session = Session::new(config, Login::new(RunId(1), Vec::new()), open(1));
     let (mut database, mut output) = (Database::default(), Output::default());
     let mut step = |input: Input<'_>| {
         session.step(input, Duration::ZERO, &mut database, &mut output);

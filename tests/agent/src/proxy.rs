@@ -36,6 +36,7 @@ const TESTS: &[(&str, Test)] = &[
     ("port-and-slices", |it| Box::pin(agent_port::port_and_slices_follow_the_proxies(it))),
     ("logins", |it| Box::pin(logins::the_clients_address_is_judged(it))),
     ("protocol", |it| Box::pin(protocol::the_proxy_speaks_like_postgresql(it))),
+    ("pooling", |it| Box::pin(protocol::pooling::clients_share_a_connection(it))),
     ("protocol-limits", |it| Box::pin(protocol::limits::refusals_harm_no_other_session(it))),
     ("protocol-hold", |it| Box::pin(protocol::cancel::requests_and_logins_wait_for_a_primary(it))),
     ("protocol-guards", |it| Box::pin(protocol::guards::only_the_announced_primary_is_used(it))),
@@ -45,6 +46,7 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("dead-node", |it| Box::pin(agent_port::a_new_leader_removes_a_dead_proxy(it))),
     ("commits-same-run", |it| Box::pin(commits::the_same_run_gives_verdicts(it))),
     ("commits-restart", |it| Box::pin(commits::a_reused_id_proves_nothing(it))),
+    ("pooling-many", |it| Box::pin(protocol::pooling::many_clients_share_few_connections(it))),
     ("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it))),
 ];
 /// The tests mostly wait, so several run at once.

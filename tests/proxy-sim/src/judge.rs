@@ -148,14 +148,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
             } else if executed == [Sql::Commit { chain: false }]
                 && answers.peek().is_some_and(Message::is_from_model)
             {
-                // The cancel request has hit the ticket. Only a loss right afterwards leaves the block open.
-                let ready = answers.rest.iter().find(|answer| answer.tag == b'Z');
-                let is_open = ready.is_some_and(|ready| ready.body == b"E");
-                ensure!(
-                    !is_open || evidence.allowed.contains("40001"),
-                    "a COMMIT that fails must end its block"
-                );
-                direct.lose_transaction(is_open);
+                direct.lose_transaction(keeps_block_after_ticket(evidence, answers.rest)?);
             }
             expected = direct.refuse(message, sqlstate, answers.peek().is_some_and(Message::is_from_model));
             if !answers.take(&expected) {
@@ -207,6 +200,13 @@ fn keeps_block(direct: &Backend, executed: &[Sql], answers: &[Message]) -> Resul
         if wanted { "fail" } else { "end" }
     );
     Ok(wanted)
+}
+
+/// A cancel request has hit the ticket of a `COMMIT`. Only a loss right afterwards leaves the block open.
+fn keeps_block_after_ticket(evidence: &Evidence<'_>, answers: &[Message]) -> Result<bool> {
+    let is_open = answers.iter().find(|answer| answer.tag == b'Z').is_some_and(|ready| ready.body == b"E");
+    ensure!(!is_open || evidence.allowed.contains("40001"), "a COMMIT that fails must end its block");
+    Ok(is_open)
 }
 
 /// `rest` is what the client got instead of `expected`. It may only be the end of the session.

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use session::{Rule, Rules};
 
 use crate::explore::{Coverage, Plan, Violation};
+use crate::workload::FIRST_POOLED_SEED;
 
 /// Lists every rule: a new one does not compile until it is here.
 macro_rules! rules {
@@ -61,7 +62,10 @@ rules![
     ForkAboveTicket,
     TimelineEndsWithTicket,
     IdBeforeRestart,
-    RestartFollowsTicket
+    RestartFollowsTicket,
+    ResetPooled,
+    KeepPinned,
+    HideUnnamed
 ];
 
 pub fn without(name: &str) -> Result<Rules> {
@@ -83,6 +87,8 @@ fn promising_seed(rule: Rule) -> Option<u64> {
         Rule::NothingBehindCommit => Some(14),
         Rule::HistoryReachesTicket => Some(294),
         Rule::TimelineEndsWithTicket => Some(43),
+        Rule::ResetPooled => Some(FIRST_POOLED_SEED + 2),
+        Rule::KeepPinned | Rule::HideUnnamed => Some(FIRST_POOLED_SEED + 3),
         _ => None,
     }
 }

@@ -178,7 +178,9 @@ impl Sql {
             LOAD => Self::Load,
             COPY_IN => Self::CopyIn,
             COPY_OUT => Self::CopyOut,
-            "SELECT pg_advisory_unlock_all()" => Self::UnlockAll,
+            "SELECT pg_advisory_unlock_all()" | "SELECT pg_catalog.pg_advisory_unlock_all()" => {
+                Self::UnlockAll
+            }
             "BEGIN" | "START TRANSACTION" => Self::Begin { read_only: false },
             "BEGIN READ ONLY" | "START TRANSACTION READ ONLY" => Self::Begin { read_only: true },
             "COMMIT" | "END" => Self::Commit { chain: false },

@@ -26,7 +26,11 @@ pub enum Driver {
     Pipeline,
 }
 
+/// The workloads of this seed and of higher ones use transaction pooling.
+pub const FIRST_POOLED_SEED: u64 = 1_000_000;
+
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent choices")]
 pub struct Workload {
     /// Whether the database has a function that changes a setting from the start.
     pub has_function: bool,
@@ -34,6 +38,8 @@ pub struct Workload {
     pub has_dblink: bool,
     /// The proxy has `resolveCommits: false`.
     pub omits_tickets: bool,
+    /// The proxy has `mode: transaction`.
+    pub is_pooled: bool,
     pub steps: Vec<Step>,
     /// Another session of the same database, which only reads. It may take the scans.
     pub neighbour: Vec<Step>,
@@ -70,7 +76,10 @@ impl Workload {
             let messages = texts.iter().flat_map(|text| unnamed(text, &[])).chain([Message::sync()]);
             writer.steps.push(Step::send(messages.collect::<Vec<_>>()));
         }
-        Self { has_function, has_dblink, omits_tickets, steps: writer.steps, neighbour }
+        // A pool loses the state that a function sets before a scan has found it.
+        let hides_function = writer.steps.contains(&Step::Migrate(Migration::CreateFunction));
+        let is_pooled = seed >= FIRST_POOLED_SEED && !hides_function;
+        Self { has_function, has_dblink, omits_tickets, is_pooled, steps: writer.steps, neighbour }
     }
 
     pub fn resolves_commits(&self) -> bool {

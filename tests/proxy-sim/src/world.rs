@@ -4,6 +4,7 @@
 mod agents;
 mod connection;
 mod seat;
+mod stranger;
 
 use std::fmt::{Arguments, Write};
 use std::time::Duration;
@@ -57,6 +58,11 @@ pub struct Outcome {
 }
 
 impl Case<'_> {
+    fn config(&self) -> Config {
+        let (resolve_commits, is_pooled) = (!self.workload.omits_tickets, self.workload.is_pooled);
+        Config { hold_timeout: HOLD_TIMEOUT, resolve_commits, is_pooled, rules: self.rules }
+    }
+
     /// Fails if a check does.
     pub fn run(&self) -> Result<Outcome> {
         World::new(self, None).run()
@@ -89,6 +95,8 @@ struct World<'a> {
     database: Database,
     store: Store,
     cluster: Cluster,
+    /// The free connections of the pool.
+    pool: Vec<(Connection, Login)>,
     /// What the proxy has heard.
     primary: Primary,
     events: Vec<(Duration, Event)>,
@@ -111,13 +119,12 @@ impl<'a> World<'a> {
         let primary = Primary { run: RunId(1), phase: Phase::Open, term: Store::default().log.term() };
         let seat = |script| {
             let connection = Connection::new(1);
-            let login = Login { run: primary.run, parameters: connection.backend.parameters() };
-            let config = Config {
-                hold_timeout: HOLD_TIMEOUT,
-                resolve_commits: !workload.omits_tickets,
-                rules: case.rules,
-            };
-            Seat::new(Session::new(config, login, primary), connection, script)
+            let login = Login::new(primary.run, connection.backend.parameters());
+            Seat::new(
+                Session::new(case.config(), login, primary),
+                (!workload.is_pooled).then_some(connection),
+                script,
+            )
         };
         let mut seats = vec![seat(&workload.steps[..])];
         if !workload.neighbour.is_empty() {
@@ -135,6 +142,7 @@ impl<'a> World<'a> {
                 ..Store::default()
             },
             cluster: Cluster::new(),
+            pool: Vec::new(),
             primary,
             events: Vec::new(),
             faults: case.faults.clone(),

@@ -71,7 +71,7 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     }
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().to_string();
     println!("fresh seeds begin at {fresh}; whichever fails is printed with the command that replays it");
-    let runs: [&[&str]; 16] = [
+    let runs: [&[&str]; 17] = [
         &["--seeds", SEEDS],
         &["--asynchronous", "--seeds", ASYNCHRONOUS_SEEDS],
         &["--seeds", FRESH_SEEDS, "--from", &fresh],
@@ -87,6 +87,7 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
         &["--elector", "--mutations"],
         &["--proxy", "--seeds", "80"],
         &["--proxy", "--every-byte", "--seeds", "6", "--from", "151"],
+        &["--proxy", "--seeds", "20", "--from", "1000000"],
         &["--proxy", "--mutations"],
     ];
     let mut counts = Counts::default();

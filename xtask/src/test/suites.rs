@@ -1,5 +1,5 @@
-//! Runs the test suites of pgx, asyncpg and psycopg2 directly and through the proxy, and compares the outcomes.
-//! `tests/suites/differences.txt` must explain each test whose outcomes differ.
+//! Runs the test suites of pgx, asyncpg and psycopg2 directly and through the proxy in both its modes, and
+//! compares the outcomes. `tests/suites/differences.txt` must explain each test whose outcomes differ.
 
 mod outcomes;
 mod root;
@@ -30,16 +30,21 @@ pub(super) fn run(program: &OsStr, names: &[String]) -> Result<Counts> {
     let mut counts = Counts::default();
     for suite in SUITES.into_iter().filter(|suite| names.is_empty() || names.iter().any(|name| name == suite))
     {
-        let explained = explained_tests(&explanations, suite);
         let compare = || -> Result<BTreeSet<String>> {
             let direct = run_suite(&cache, &root, program, suite, "direct")?;
-            let proxied = run_suite(&cache, &root, program, suite, "proxy")?;
             ensure!(count(&direct, Outcome::Passed) >= MIN_PASSED, "{suite} does not work without the proxy");
-            let mut different = outcomes::differences(&direct, &proxied);
-            for test in explained.iter().filter(|test| !different.remove(**test)) {
-                println!("{suite}: {test} is explained, but did not differ this time");
+            let mut unexplained = BTreeSet::new();
+            for route in ["proxy", "pool"] {
+                let mut different =
+                    outcomes::differences(&direct, &run_suite(&cache, &root, program, suite, route)?);
+                let explained =
+                    [suite, &format!("{suite}/{route}")].map(|it| explained_tests(&explanations, it));
+                for test in explained.concat().iter().filter(|test| !different.remove(**test)) {
+                    println!("{suite}, {route}: {test} is explained, but did not differ this time");
+                }
+                unexplained.extend(different.iter().map(|test| format!("{suite}/{route} {test}")));
             }
-            Ok(different)
+            Ok(unexplained)
         };
         let mut unexplained = compare()?;
         if !unexplained.is_empty() {
@@ -67,8 +72,9 @@ fn run_suite(
     route: &str,
 ) -> Result<Outcomes> {
     let mut runner = root.runner()?;
-    runner.arg(program).args(["with-proxy", "--set=max_prepared_transactions=10", "--set=jit=off", "--"]);
-    runner.args(["sh", "-c", &read("run.sh")?, "run.sh", suite, route]);
+    runner.arg(program).args(["with-proxy", "--set=max_prepared_transactions=10", "--set=jit=off"]);
+    runner.args((route == "pool").then_some("--proxy-flag=--pool-size=40"));
+    runner.args(["--", "sh", "-c", &read("run.sh")?, "run.sh", suite, route]);
     let finished = runner.output().context("starting a suite")?;
     let output = String::from_utf8_lossy(&[finished.stdout, finished.stderr].concat()).into_owned();
     let log = cache.path(format!("suites/{suite}-{route}.log"));

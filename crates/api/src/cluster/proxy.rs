@@ -1,6 +1,7 @@
 //! `spec.proxy`: the session proxy, which keeps clients connected when the leader changes.
 
 use kube::KubeSchema;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Resources, Scheduling};
@@ -16,7 +17,17 @@ pub struct Proxy {
     #[schemars(range(min = 1, max = 32))]
     pub replicas: i32,
 
-    /// How long a login or a statement waits for a primary before it fails.
+    /// `session`: each client has a server connection of its own. `transaction`: clients share pools of them.
+    #[serde(default)]
+    pub mode: ProxyMode,
+
+    /// With `mode: transaction`: how many server connections each proxy may open for one database, role and set
+    /// of startup options.
+    #[serde(default = "default_pool_size")]
+    #[schemars(range(min = 1, max = 10_000))]
+    pub pool_size: i32,
+
+    /// How long a login or a statement waits for a primary, or for a connection of its pool, before it fails.
     #[serde(default = "default_hold_timeout")]
     #[x_kube(validation = Rule::new(cel_between("1s", "10m"))
         .message("proxy.holdTimeout: write a duration from 1s to 10m, such as 30s"))]
@@ -42,10 +53,23 @@ pub struct Proxy {
     pub scheduling: Option<Scheduling>,
 }
 
+/// For how long a client has a server connection.
+#[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ProxyMode {
+    /// For its whole session.
+    #[default]
+    Session,
+    /// For one transaction.
+    Transaction,
+}
+
 impl Default for Proxy {
     fn default() -> Self {
         Self {
             replicas: default_replicas(),
+            mode: ProxyMode::default(),
+            pool_size: default_pool_size(),
             hold_timeout: default_hold_timeout(),
             resolve_commits: default_resolve_commits(),
             is_default: false,
@@ -57,6 +81,10 @@ impl Default for Proxy {
 
 fn default_resolve_commits() -> bool {
     true
+}
+
+fn default_pool_size() -> i32 {
+    20
 }
 
 fn default_replicas() -> i32 {

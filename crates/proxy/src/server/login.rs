@@ -42,8 +42,8 @@ pub(super) async fn log_in(
         return Err(LoginError::OtherRun);
     }
     let Server { stream, parameters, notices } = server;
-    let connection = Connection { stream, run: target.run, key, address: target.server, name };
-    Ok(LoggedIn { connection, login: Login { run: target.id, parameters }, notices })
+    let connection = Connection { stream, run: target.run, permit: None, key, address: target.server, name };
+    Ok(LoggedIn { connection, login: Login::new(target.id, parameters), notices })
 }
 
 struct Server {

@@ -34,6 +34,11 @@ impl Keys {
         server.0.zeroize();
         keys
     }
+
+    /// Tells passwords apart, and is of no use for a login.
+    pub(crate) fn fingerprint(&self) -> digest::Digest {
+        digest::digest(&digest::SHA256, &self.server)
+    }
 }
 
 pub(super) struct Exchange {

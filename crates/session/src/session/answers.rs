@@ -6,14 +6,16 @@
 use super::commit::is_unreplicated;
 use super::{Block, Link, Session, Skip, Step, Tail};
 use crate::failure::Failure;
-use crate::message::{self, Fields, HEADER, Header, Severity, Status, error_field};
-use crate::prepared::Columns;
+use crate::message::{self, Fields, HEADER, Header, Severity, Status, Target, error_field};
+use crate::prepared::{Columns, Parsed};
 use crate::request::{Attempt, Commit, Flow, Unanswered};
 use crate::rules::Rule;
 use crate::sql::{Change, Kind};
 use crate::{internal, limits, parameters};
 
 const READ_ONLY_TRANSACTION: &[u8] = b"25006";
+const NO_SUCH_STATEMENT: &[u8] = b"26000";
+const STALE_STATEMENT: &[u8] = b"0A000";
 const NO_SUCH_SAVEPOINT: &[u8] = b"3B001";
 
 pub(super) fn is_fatal(tag: u8, body: &[u8]) -> bool {
@@ -169,6 +171,9 @@ impl Session {
             parameters::set(&mut login.parameters, name, value);
             return false;
         }
+        if let Some(loan) = &mut self.loan {
+            parameters::set(&mut loan.login.parameters, name, value);
+        }
         self.set_parameter(name, value);
         true
     }
@@ -178,7 +183,7 @@ impl Session {
         if !parameters::set(&mut self.parameters, name, value) {
             return false;
         }
-        self.dialect = parameters::dialect(&self.parameters);
+        (self.dialect, self.settings_digest) = (parameters::dialect(&self.parameters), None);
         match name {
             parameters::ENCODING => self.prepared.forget_texts(|text| !text.is_ascii()),
             parameters::STANDARD_STRINGS => self.prepared.forget_texts(|text| text.contains(&b'\\')),
@@ -237,7 +242,10 @@ impl Session {
     /// Returns whether the message was the client's, and only concerned a prepared statement.
     fn follow_completion(&mut self, message: Unanswered, body: &[u8], step: &mut Step<'_>) -> bool {
         match message {
-            Unanswered::Parse(parsed) => self.prepared.insert(parsed),
+            Unanswered::Parse(parsed) => {
+                self.note_shared(&parsed, None);
+                self.prepared.insert(parsed);
+            }
             Unanswered::CloseStatement(name) => {
                 self.prepared.remove(&name);
                 self.state.deallocate(&name);
@@ -259,12 +267,14 @@ impl Session {
                 return false;
             }
             Unanswered::Recheck(parsed) => {
+                self.note_shared(&parsed, Some(Columns::read(body)));
                 let is_same = parsed.columns.get().is_none_or(|columns| columns == Columns::read(body));
                 // PostgreSQL too lets the columns of `FETCH` and `EXECUTE` change.
                 let is_query =
                     parsed.statement.uses_prepared.is_empty() && parsed.statement.kind != Kind::Opaque;
                 if is_same || !is_query || !self.holds(Rule::CompareColumns) {
                     parsed.is_on_server.set(true);
+                    self.note_shared(&parsed, is_same.then(|| Columns::read(body)));
                 } else {
                     self.refuse(Failure::ColumnsChanged, step);
                 }
@@ -275,12 +285,25 @@ impl Session {
         true
     }
 
+    fn note_shared(&mut self, parsed: &Parsed, columns: Option<Columns>) {
+        if let Some((name, residue)) = parsed.shared_name.get().zip(self.residue()) {
+            residue.statements.insert(name, columns);
+        }
+    }
+
+    fn forget_all_shared(&mut self) {
+        if let Some(residue) = self.residue() {
+            residue.statements.clear();
+        }
+    }
+
     /// Follows the commands whose effect does not wait for a commit.
     fn follow_command_tag(&mut self, body: &[u8]) {
         match body {
             b"DEALLOCATE ALL\0" | b"DISCARD ALL\0" => {
                 self.prepared.remove_named();
                 self.state.deallocate_all();
+                self.forget_all_shared();
             }
             b"DEALLOCATE\0" => {
                 if let Some(name) = self.request.deallocates.pop_front() {
@@ -302,11 +325,27 @@ impl Session {
             return false;
         }
         let is_ticket = matches!(self.request.unanswered.front(), Some(Unanswered::Ticket));
+        match self.request.unanswered.front() {
+            // Its Close has succeeded.
+            Some(Unanswered::Parse(parsed)) => {
+                parsed.shared_name.get().into_iter().for_each(|name| self.forget_shared(name));
+            }
+            Some(Unanswered::Bind | Unanswered::DescribeStatement(_))
+                if matches!(sqlstate, Some(NO_SUCH_STATEMENT | STALE_STATEMENT)) =>
+            {
+                self.forget_all_shared();
+            }
+            _ => {}
+        }
+        if !self.request.deallocates.is_empty() {
+            self.spoil();
+        }
         let mut replacement = self.skip_after_error(step);
         // The client takes the error for that of its `COMMIT`, which would have ended the block.
         if is_ticket && self.request.effects.in_block {
             message::sync(&mut step.output.to_server);
-            self.request.unanswered.push_back(Unanswered::OwnSync);
+            message::close(&mut step.output.to_server, Target::Portal, internal::NAME);
+            self.request.unanswered.extend([Unanswered::OwnSync, Unanswered::Own]);
             self.run_own(internal::ROLLBACK, step);
         }
         if let Block::Lost { was_told } = &mut self.block {
@@ -379,6 +418,9 @@ impl Session {
             self.prepared.forget_portals();
         }
         self.status = status;
+        if let Some(loan) = &mut self.loan {
+            (loan.was_used, loan.was_written) = (true, loan.was_written || self.request.effects.writes);
+        }
         self.apply_effects(has_committed || !self.holds(Rule::ChangesNeedCommit), step);
         self.state.retry_census();
         self.request.reset();

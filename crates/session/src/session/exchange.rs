@@ -1,5 +1,6 @@
 //! The proxy's own requests between those of the client: census, scan, and what a new connection needs.
 
+use super::pooling::Loan;
 use super::{Block, Link, Session, Step};
 use crate::census::CensusReader;
 use crate::database::ScanNumber;
@@ -14,7 +15,10 @@ use crate::rules::Rule;
 enum Purpose {
     Census(CensusReader),
     Scan(Scan, ScanNumber, RunId),
-    Restore(CensusReader),
+    /// Removes the state of other sessions.
+    Reset,
+    /// Without a reader, the state is not read back.
+    Restore(Option<CensusReader>),
     /// Opens the client's transaction block, which must then have this status.
     Reopen(Status),
 }
@@ -27,6 +31,10 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
+    fn new(purpose: Purpose) -> Box<Self> {
+        Box::new(Self { purpose, error: None, is_outdated: false })
+    }
+
     pub(super) fn opens_block(&self) -> bool {
         matches!(self.purpose, Purpose::Reopen(_))
     }
@@ -53,19 +61,19 @@ impl Session {
             Link::Restoring(ref login) => {
                 let run = login.run;
                 let is_unscanned = !step.database.was_scanned_on(run) && self.holds(Rule::ScanNewRun);
+                let is_ready = self.state.is_as_at_login() || login.residue.suits(&self.wish());
                 if let Some(obstacle) = self.obstacle() {
                     self.end(&Failure::NotCarried(obstacle), step);
+                } else if self.write_reset(&mut step.output.to_server) {
+                    self.exchange = Some(Exchange::new(Purpose::Reset));
                 } else if self.last_write.is_some() && is_unscanned || step.database.lacks_scan() {
                     self.begin_scan(run, step);
-                } else if self.state.is_as_at_login() {
+                } else if is_ready {
                     self.finish_restore(step);
                 } else {
-                    self.state.write_restore(
-                        &step.database.findings,
-                        self.config.rules,
-                        &mut step.output.to_server,
-                    );
-                    self.begin_exchange(Purpose::Restore(CensusReader::default()), step);
+                    let findings = (run != self.last_run).then_some(&step.database.findings);
+                    self.state.write_restore(findings, self.config.rules, &mut step.output.to_server);
+                    self.begin_exchange(Purpose::Restore(findings.map(|_| CensusReader::default())), step);
                 }
             }
             _ => {}
@@ -102,7 +110,7 @@ impl Session {
 
     fn begin_exchange(&mut self, purpose: Purpose, step: &mut Step<'_>) {
         message::sync(&mut step.output.to_server);
-        self.exchange = Some(Box::new(Exchange { purpose, error: None, is_outdated: false }));
+        self.exchange = Some(Exchange::new(purpose));
     }
 
     pub(super) fn follow_exchange(&mut self, tag: u8, body: &[u8], whole: bool, step: &mut Step<'_>) {
@@ -110,13 +118,14 @@ impl Session {
         match tag {
             b'D' => {
                 let is_read = match (message::columns(body).filter(|_| whole), &mut exchange.purpose) {
-                    (Some(columns), Purpose::Census(reader) | Purpose::Restore(reader)) => {
+                    (Some(columns), Purpose::Census(reader) | Purpose::Restore(Some(reader))) => {
                         reader.read_row(&columns, self.dialect)
                     }
                     (Some(columns), Purpose::Scan(scan, ..)) => {
                         scan.read_row(&columns);
                         true
                     }
+                    (_, Purpose::Reset | Purpose::Restore(None)) => true,
                     _ => false,
                 };
                 if !is_read {
@@ -152,16 +161,20 @@ impl Session {
             (Purpose::Reopen(wanted), error) if status != wanted => {
                 return Err(error.unwrap_or_else(|| "its transaction did not begin".to_owned()));
             }
-            (Purpose::Reopen(_), _) => {}
+            (Purpose::Reopen(_), _) | (Purpose::Reset, None) => {}
             (Purpose::Census(_), _) if is_outdated => {}
             (Purpose::Census(_), Some(_)) => self.state.finish_census(None),
             (Purpose::Census(reader), None) => {
                 let (census, parsed) = reader.finish();
                 self.prepared.remove_missing(&parsed);
+                if let Some(residue) = self.residue() {
+                    residue.remove_missing(&parsed);
+                }
                 self.state.finish_census(Some(census));
             }
-            (Purpose::Scan(..), Some(_)) if matches!(self.link, Link::Attached(_)) => {}
-            (Purpose::Scan(..) | Purpose::Restore(_), Some(error)) => return Err(error),
+            (Purpose::Scan(..), Some(_))
+                if matches!(self.link, Link::Attached(_)) || self.last_write.is_none() => {}
+            (Purpose::Scan(..) | Purpose::Reset | Purpose::Restore(_), Some(error)) => return Err(error),
             (Purpose::Scan(scan, number, run), None) => {
                 if step.database.finish_scan(number, run, scan) {
                     self.review_findings(step.database);
@@ -169,8 +182,8 @@ impl Session {
                 }
             }
             (Purpose::Restore(reader), None) => {
-                let difference =
-                    self.state.difference(&reader.finish().0).filter(|_| self.holds(Rule::ReadBack));
+                let reader = reader.filter(|_| self.holds(Rule::ReadBack));
+                let difference = reader.and_then(|reader| self.state.difference(&reader.finish().0));
                 if let Some(difference) = difference {
                     return Err(difference);
                 }
@@ -184,13 +197,20 @@ impl Session {
     }
 
     fn finish_restore(&mut self, step: &mut Step<'_>) {
-        let Link::Restoring(login) = std::mem::replace(&mut self.link, Link::Detached) else { return };
+        let Link::Restoring(mut login) = std::mem::replace(&mut self.link, Link::Detached) else { return };
         self.link = Link::Attached(login.run);
-        for (name, value) in &login.parameters {
+        let changed = if login.parameters == self.parameters { &[][..] } else { &login.parameters };
+        for (name, value) in changed {
             if self.set_parameter(name, value) && self.holds(Rule::ReportParameters) {
                 message::parameter_status(&mut step.output.to_client, name, value);
             }
         }
-        step.act(Action::Report(Occurrence::Carried));
+        if std::mem::replace(&mut self.last_run, login.run) != login.run {
+            step.act(Action::Report(Occurrence::Carried));
+        }
+        if self.config.is_pooled {
+            login.residue.state.script = self.state.script(self.config.rules);
+            self.loan = Some(Loan { login, was_used: false, was_written: false });
+        }
     }
 }

@@ -105,6 +105,7 @@ impl Session {
             }
         }
         self.drop_exchange(step);
+        (self.loan, self.settings_digest) = (None, None);
         self.server_tail.size = 0;
         self.client_tail.is_passed_on = false;
         self.prepared.leave_server();

@@ -1,7 +1,5 @@
 //! Sends the client's messages to the server, and notes what each can do.
 
-use std::rc::Rc;
-
 use super::{Block, Link, Session, Skip, Step, Tail};
 use crate::failure::Failure;
 use crate::io::Phase;
@@ -39,7 +37,7 @@ fn validate(header: Header) -> Result<(), Failure> {
 
 /// What becomes of the client's next message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Route {
+pub(super) enum Route {
     Send,
     Drop,
     Wait,
@@ -68,7 +66,7 @@ impl Session {
         // As on a direct connection, what a client sent before it left still runs. But it waits for no primary.
         let unsent = self.inbox.unsent();
         let has_work = unsent.len() >= bytes_needed(unsent) && unsent.first() != Some(&b'X');
-        if self.is_client_closed && (!has_work || self.held_since.is_some()) {
+        if self.is_client_closed && (!has_work || self.held_since.is_some() && !self.awaits_pool()) {
             self.close(step);
         }
     }
@@ -96,7 +94,9 @@ impl Session {
         };
         match route {
             Route::Wait => return Ok(false),
-            Route::Send => step.output.to_server.extend_from_slice(&self.inbox.unsent()[..count]),
+            Route::Send => {
+                self.write_renamed(header, &self.inbox.unsent()[..count], &mut step.output.to_server);
+            }
             Route::Drop => {}
         }
         self.inbox.consume(count);
@@ -181,7 +181,7 @@ impl Session {
     }
 
     /// Lets the client's next message wait until all earlier ones are answered.
-    fn pause(&mut self, step: &mut Step<'_>) -> Route {
+    pub(super) fn pause(&mut self, step: &mut Step<'_>) -> Route {
         message::flush(&mut step.output.to_server);
         self.request.is_flushed = true;
         self.request.flow = Flow::Paused;
@@ -299,14 +299,15 @@ impl Session {
         step: &mut Step<'_>,
     ) -> Option<Unanswered> {
         let statement = self.classify(text);
-        // The server must know the name to refuse it as a duplicate.
-        let is_ready =
-            (name.is_empty() || self.ensure_parsed(name, step)) && self.ensure_used(&statement, step);
-        if !is_ready {
+        if !self.ensure_free(name, step) || !self.ensure_used(&statement, step) {
             return None;
         }
         self.request.parsed_bytes += text.map_or(0, <[u8]>::len) + types.len();
-        Some(Unanswered::Parse(Parsed::new(name, text, types, statement)))
+        let parsed = Parsed::new(name, text, types, statement);
+        if let Some(text) = text {
+            self.share(&parsed, text, types, step);
+        }
+        Some(Unanswered::Parse(parsed))
     }
 
     fn note_bind(&mut self, portal: &[u8], name: &[u8], step: &mut Step<'_>) -> Option<Unanswered> {
@@ -381,12 +382,7 @@ impl Session {
             return false;
         }
         for name in &statement.deallocates {
-            // `DEALLOCATE` needs only the name, and the statement's table may be gone.
-            if self.find_parsed(name).is_some_and(|parsed| !parsed.is_on_server.get()) {
-                message::close(&mut step.output.to_server, Target::Statement, name);
-                message::parse(&mut step.output.to_server, name, b"", NO_TYPES);
-                self.request.unanswered.extend([Unanswered::Own, Unanswered::Own]);
-            }
+            self.ensure_deallocatable(name, step);
         }
         self.add_statement(statement, step);
         // `EXECUTE` can name a Parse, which can hold any statement.
@@ -436,33 +432,5 @@ impl Session {
             ascii_safe: self.dialect.ascii_safe.filter(|_| is_unchanged(ENCODING)),
         };
         text.map_or_else(Statement::unreadable, |text| sql::classify(text, dialect))
-    }
-
-    fn find_parsed(&self, name: &[u8]) -> Option<Rc<Parsed>> {
-        self.request.unanswered_parse(name).or_else(|| self.prepared.statement(name)).cloned()
-    }
-
-    fn ensure_used(&mut self, statement: &Statement, step: &mut Step<'_>) -> bool {
-        statement.uses_prepared.iter().all(|name| self.ensure_parsed(name, step))
-    }
-
-    /// Returns true if the server knows as much of this statement as the client. Otherwise the client's message
-    /// waits while the Parse is sent again.
-    fn ensure_parsed(&mut self, name: &[u8], step: &mut Step<'_>) -> bool {
-        let is_missing = |parsed: &&Rc<Parsed>| !parsed.is_on_server.get() && self.holds(Rule::ParseAgain);
-        let Some(parsed) = self.prepared.statement(name).filter(is_missing).cloned() else { return true };
-        if self.request.unanswered_parse(name).is_some() {
-            return true;
-        }
-        if !self.request.unanswered.is_empty() {
-            // An earlier message may remove the statement.
-            self.pause(step);
-        } else if parsed.write_again(&mut step.output.to_server) {
-            self.request.unanswered.extend([Unanswered::Own, Unanswered::Own, Unanswered::Recheck(parsed)]);
-            self.pause(step);
-        } else {
-            self.refuse(Failure::ColumnsChanged, step);
-        }
-        false
     }
 }

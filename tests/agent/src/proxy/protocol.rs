@@ -3,6 +3,7 @@
 pub(super) mod cancel;
 pub(super) mod guards;
 pub(super) mod limits;
+pub(super) mod pooling;
 mod probes;
 mod raw_client;
 

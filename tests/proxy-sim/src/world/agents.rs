@@ -7,7 +7,7 @@ use session::verdict::{self, Ticket, Verdict};
 use session::{Action, Input, Login, Phase, Primary, RunId};
 
 use super::connection::{Connection, Health};
-use super::{MAIN, World};
+use super::{MAIN, World, stranger};
 use crate::fault::Mishap;
 use crate::table::CLOSED;
 
@@ -111,12 +111,16 @@ impl World<'_> {
                 self.suffer(Mishap::Crash)?;
                 self.events.retain(|(_, event)| *event != Event::RunOpens);
                 self.allow_all("57P03");
+                if self.case.workload.is_pooled {
+                    self.allow_all("53300");
+                }
                 self.cluster.has_no_leader = true;
             }
             Mishap::RefusedLogin | Mishap::AlteredSetting => {
                 self.suffer(Mishap::Crash)?;
                 self.cluster.refuses_logins = mishap == Mishap::RefusedLogin;
-                self.store.alters_setting = mishap == Mishap::AlteredSetting;
+                // A pool reads the state back only on the first connection to a run.
+                self.store.alters_setting = mishap == Mishap::AlteredSetting && !self.case.workload.is_pooled;
                 self.allow_all("57P01");
             }
             Mishap::Cancel => self.handle(Event::Cancel)?,
@@ -127,6 +131,8 @@ impl World<'_> {
                 if let Some(connection) = seat.connection.as_mut().filter(|_| seat.earlier_connections == 0) {
                     connection.cancel();
                 }
+                // A real pool gives no session a connection that has had a cancel request.
+                seat.allowed.extend(self.case.workload.is_pooled.then_some("57P01"));
                 // It may have hit the first scan.
                 self.function_may_appear |= self.store.has_function;
                 self.store.has_dblink = false;
@@ -182,6 +188,38 @@ impl World<'_> {
         }
     }
 
+    fn take_connection(&mut self, run: RunId) -> (Connection, Login) {
+        let index = self.dice.below(self.pool.len() + 1);
+        if index < self.pool.len() {
+            return self.pool.swap_remove(index);
+        }
+        let connection = Connection::new(run.0);
+        let login = Login::new(run, connection.backend.parameters());
+        (connection, login)
+    }
+
+    fn return_connection(&mut self, seat: usize) -> Result<()> {
+        let Some((used, mut login)) = self.seats[seat].released.take().filter(|(it, _)| it.is_idle()) else {
+            return Ok(());
+        };
+        let mut connection = Connection::new(login.run.0);
+        connection.backend = used.backend;
+        connection.backend.cancels_wait = false;
+        if self.dice.one_in(3) {
+            let primary = Primary { run: login.run, phase: Phase::Open, term: self.primary.term };
+            let config = self.case.config();
+            login = stranger::visit(
+                (&mut connection.backend, login),
+                config,
+                primary,
+                &self.store,
+                &mut self.dice,
+            )?;
+        }
+        self.pool.push((connection, login));
+        Ok(())
+    }
+
     fn allow_all(&mut self, sqlstate: &'static str) {
         self.seats.iter_mut().for_each(|seat| seat.allowed.extend([sqlstate]));
     }
@@ -190,6 +228,7 @@ impl World<'_> {
         self.seats.iter_mut().filter_map(|seat| seat.connection.as_mut()).for_each(end);
         (self.cluster.is_down, self.cluster.is_stopping, self.cluster.awaits_quiet) = (true, false, false);
         self.cluster.unreplicated = None;
+        self.pool.clear();
         if self.dice.one_in(3) {
             self.publish(Phase::Closed);
         }
@@ -267,8 +306,8 @@ impl World<'_> {
                 if self.cluster.refuses_logins {
                     return self.step(seat, Input::AttachRefused("the password has changed"));
                 }
-                let connection = Connection::new(run.0);
-                let login = Login { run, parameters: connection.backend.parameters() };
+                let (mut connection, login) = self.take_connection(run);
+                (connection.read_by_server, connection.read_by_proxy) = self.seats[seat].bytes_so_far;
                 (self.seats[seat].connection, self.seats[seat].run) = (Some(connection), run.0);
                 self.step(seat, Input::Attached(login))?;
             }
@@ -332,6 +371,7 @@ impl World<'_> {
                 // A session that is about to end takes no census.
                 seat.allowed.extend((index == MAIN && self.is_draining).then_some("57P01"));
             }
+            Action::Release => self.return_connection(index)?,
             Action::Confirm(run) => self.schedule(delay, Event::ConfirmationArrives { seat: index, run }),
             Action::Judge(ticket) => {
                 seat.awaits_verdict = true;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use session::internal::NAME;
 use session::verdict::Verdict;
-use session::{Action, Database, Input, Occurrence, Output, Phase, Session};
+use session::{Action, Database, Input, Login, Occurrence, Output, Phase, Session};
 
 use super::connection::{Connection, Health};
 use crate::client::{Client, Step};
@@ -39,7 +39,11 @@ pub(super) struct Seat<'a> {
     pub(super) progress_at: Duration,
     pub(super) to_client: Vec<u8>,
     pub(super) connection: Option<Connection>,
-    /// How many connections the session had before this one.
+    /// What the last step has returned to the pool.
+    pub(super) released: Option<(Connection, Login)>,
+    /// What the server and the proxy have read on the pool's connections since the last loss.
+    pub(super) bytes_so_far: (usize, usize),
+    /// How many connections the session has lost.
     pub(super) earlier_connections: usize,
     /// Counts the actions that make a login under way obsolete.
     pub(super) attempt: u64,
@@ -69,7 +73,7 @@ pub(super) struct Seat<'a> {
 }
 
 impl<'a> Seat<'a> {
-    pub(super) fn new(session: Session, connection: Connection, script: &'a [Step]) -> Self {
+    pub(super) fn new(session: Session, connection: Option<Connection>, script: &'a [Step]) -> Self {
         Self {
             session,
             client: Client::default(),
@@ -77,7 +81,9 @@ impl<'a> Seat<'a> {
             paused_until: Duration::ZERO,
             progress_at: Duration::ZERO,
             to_client: Vec::new(),
-            connection: Some(connection),
+            connection,
+            released: None,
+            bytes_so_far: (0, 0),
             earlier_connections: 0,
             attempt: 0,
             is_closed: false,
@@ -129,7 +135,18 @@ impl<'a> Seat<'a> {
         }
         if detaches {
             self.earlier_connections += usize::from(self.connection.take().is_some());
-            self.sent_to_server = Framer::default();
+            (self.sent_to_server, self.bytes_so_far) = (Framer::default(), (0, 0));
+        }
+        if let Some(login) = output.released.take() {
+            let connection = self.connection.take().context("the session has no connection to return")?;
+            ensure!(
+                !connection.backend.in_transaction(),
+                "a connection returns to the pool in a transaction"
+            );
+            self.observer.settle(false);
+            self.bytes_so_far = (connection.read_by_server, connection.read_by_proxy);
+            self.was_terminated = false;
+            self.released = Some((connection, login));
         }
         self.follow_to_server(&output.to_server, situation, log)?;
         if !output.to_client.is_empty() || !output.to_server.is_empty() {

@@ -13,7 +13,7 @@ use proxy_sim::backend::Migration;
 use proxy_sim::dice::Dice;
 use proxy_sim::protocol::Message;
 use proxy_sim::sql;
-use proxy_sim::workload::Workload;
+use proxy_sim::workload::{FIRST_POOLED_SEED, Workload};
 use relay::{Failover, Relay};
 use server::{Model, Real, Server};
 
@@ -26,7 +26,7 @@ fn observe(server: &mut impl Server, workload: &Workload, failovers: &[Failover]
     if workload.has_function {
         server.migrate(Migration::CreateFunction);
     }
-    let (mut relay, mut parameters) = (Relay::new(server), BTreeMap::new());
+    let (mut relay, mut parameters) = (Relay::in_mode(server, workload.is_pooled), BTreeMap::new());
     let mut lines = Vec::new();
     for (step, failover) in workload.steps.iter().zip(failovers) {
         let answers: Vec<_> = relay
@@ -66,7 +66,7 @@ fn proxy_sessions_get_the_same_from_the_model_and_from_a_real_server() {
     let workloads =
         if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { MANY_WORKLOADS } else { WORKLOADS };
     let (mut carried, mut differences) = (0, Vec::new());
-    for seed in 1..=workloads {
+    for seed in (1..=workloads).chain(FIRST_POOLED_SEED..FIRST_POOLED_SEED + workloads / 3) {
         let (workload, mut dice) = (Workload::generate(seed), Dice::new(seed));
         let choices = [Failover::Before, Failover::Before, Failover::During];
         let rarity = dice.pick(&[2, 5, 1000]);

@@ -38,11 +38,21 @@ pub(crate) struct Relay<'a, S> {
 
 impl<'a, S: Server> Relay<'a, S> {
     pub(crate) fn new(server: &'a mut S) -> Self {
+        Self::in_mode(server, false)
+    }
+
+    /// A pool has one connection.
+    pub(crate) fn in_mode(server: &'a mut S, is_pooled: bool) -> Self {
         let (run, config) = (
             RunId(1),
-            Config { hold_timeout: Duration::from_secs(30), resolve_commits: true, rules: Rules::default() },
+            Config {
+                hold_timeout: Duration::from_secs(30),
+                resolve_commits: true,
+                is_pooled,
+                rules: Rules::default(),
+            },
         );
-        let login = Login { run, parameters: server.connect() };
+        let login = Login::new(run, server.connect());
         let mut relay = Self {
             server,
             session: Session::new(config, login, Primary { run, phase: Phase::Open, term: Term::default() }),
@@ -100,8 +110,9 @@ impl<'a, S: Server> Relay<'a, S> {
         for action in std::mem::take(&mut self.output.actions) {
             match action {
                 Action::Attach(run) => {
-                    let parameters = self.server.connect();
-                    self.step(Input::Attached(Login { run, parameters }));
+                    let kept = self.output.released.take().filter(|login| login.run == run);
+                    let login = kept.unwrap_or_else(|| Login::new(run, self.server.connect()));
+                    self.step(Input::Attached(login));
                 }
                 Action::Detach => self.is_server_busy = false,
                 Action::Close => self.is_closed = true,

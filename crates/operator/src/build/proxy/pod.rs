@@ -146,5 +146,7 @@ fn secret_volume(name: &str, secret: String) -> Volume {
 
 /// A default has no flag, so that an operator upgrade replaces no proxy (K12), and an older proxy still starts.
 fn options(proxy: &api::Proxy) -> impl Iterator<Item = String> {
-    (!proxy.resolve_commits).then(|| "--resolve-commits=false".to_owned()).into_iter()
+    let pools =
+        (proxy.mode == api::ProxyMode::Transaction).then(|| format!("--pool-size={}", proxy.pool_size));
+    pools.into_iter().chain((!proxy.resolve_commits).then(|| "--resolve-commits=false".to_owned()))
 }

@@ -52,7 +52,7 @@ struct World {
 
 fn login(run: RunId) -> Login {
     let parameters = [("client_encoding", "UTF8"), ("standard_conforming_strings", "on")];
-    Login { run, parameters: parameters.map(|(name, value)| (name.into(), value.into())).to_vec() }
+    Login::new(run, parameters.map(|(name, value)| (name.into(), value.into())).to_vec())
 }
 
 impl World {
@@ -177,7 +177,7 @@ fn write_client(script: &mut Unstructured<'_>, out: &mut Vec<u8>) -> Result<()> 
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let primary = Primary { run: RunId(0), phase: Phase::Open, term: Term::default() };
-    let config = Config { hold_timeout: Duration::from_secs(30), resolve_commits: true, rules: Rules::default() };
+    let config = Config { hold_timeout: Duration::from_secs(30), resolve_commits: true, is_pooled: false, rules: Rules::default() };
     let mut world = World {
         session: Session::new(config, login(primary.run), primary),
         database: Database::default(),

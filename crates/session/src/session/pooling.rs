@@ -1,0 +1,90 @@
+//! Borrows a server connection of a pool for one transaction.
+
+use std::rc::Rc;
+
+use super::{Link, Session, Skip, Step, requests};
+use crate::internal;
+use crate::io::{Action, Login, Phase};
+use crate::message::{self, Status};
+use crate::residue::{Residue, Wish};
+use crate::rules::Rule;
+
+#[derive(Debug)]
+pub(super) struct Loan {
+    pub login: Login,
+    /// A request has ended on it.
+    pub was_used: bool,
+    pub was_written: bool,
+}
+
+impl Session {
+    /// A connection that suits this needs no reset.
+    pub fn wish(&self) -> Wish {
+        Wish { script: self.state.script(self.config.rules), last_write: self.last_pooled_write.clone() }
+    }
+
+    pub(super) fn awaits_pool(&self) -> bool {
+        let is_attaching = matches!(self.link, Link::Attaching(_) | Link::Restoring(_));
+        self.config.is_pooled && is_attaching && self.primary.phase == Phase::Open
+    }
+
+    /// What is known of the connection, if it belongs to a pool.
+    pub(super) fn residue(&mut self) -> Option<&mut Residue> {
+        self.loan.as_mut().map(|loan| &mut loan.login.residue)
+    }
+
+    /// Writes a Query that removes the state of other sessions from a new connection, if it has any.
+    pub(super) fn write_reset(&mut self, out: &mut Vec<u8>) -> bool {
+        let (wish, holds) = (self.wish(), self.holds(Rule::ResetPooled));
+        let Link::Restoring(Login { residue, .. }) = &mut self.link else { return false };
+        if residue.suits(&wish) || !residue.needs_reset(&wish) || !holds {
+            return false;
+        }
+        let text = if residue.needs_deallocation() { internal::DISCARD } else { internal::RESET };
+        let mut statements = std::mem::take(&mut residue.statements);
+        if text == internal::DISCARD {
+            statements.clear();
+        }
+        *residue = Residue { statements, ..Residue::default() };
+        message::write(out, b'Q', |out| message::put_string(out, text.as_bytes()));
+        true
+    }
+
+    /// A client that sends a pipeline takes a new turn for each transaction.
+    pub(super) fn release_if_free(&mut self, step: &mut Step<'_>) {
+        let Some(loan) = &self.loan else { return };
+        let unsent = self.inbox.unsent();
+        let is_needed = !loan.was_used && unsent.len() >= requests::bytes_needed(unsent);
+        let is_free = self.status == Status::Idle
+            && !self.request.is_open
+            && self.exchange.is_none()
+            && self.answers.is_empty()
+            && self.server_tail.size == 0
+            && !self.is_inside_request()
+            && self.skip == Skip::Nothing;
+        // Without a scan, any write may have changed the session.
+        let is_known = step.database.was_scanned() && !self.state.is_census_due();
+        if is_needed || !is_free || !is_known || self.is_closed() {
+            return;
+        }
+        if self.obstacle().is_some() && self.holds(Rule::KeepPinned) {
+            return;
+        }
+        let Some(Loan { mut login, was_written, .. }) = self.loan.take() else { return };
+        let residue = &mut login.residue;
+        if was_written {
+            self.last_pooled_write = Some(Rc::new(()));
+            residue.state.last_write.clone_from(&self.last_pooled_write);
+        }
+        let script = self.state.script(self.config.rules);
+        if script != residue.state.script {
+            (residue.state.script, self.settings_digest) = (script, None);
+        }
+        residue.has_client_names = self.state.has_prepared();
+        self.prepared.leave_server();
+        // What a function has set that no scan has found yet stays behind.
+        (self.link, self.last_write) = (Link::Detached, None);
+        step.output.released = Some(login);
+        step.act(Action::Release);
+    }
+}

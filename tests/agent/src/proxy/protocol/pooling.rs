@@ -1,0 +1,109 @@
+//! Clients share server connections in transaction mode.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use super::raw_client::{RawClient, Security};
+use crate::proxy::clients::{SqlClient, sqlstate};
+use crate::proxy::fixture::{LocalProxy, PASSWORD, ProxiedCluster, eventually};
+
+const BACKEND: &str = "SELECT pg_backend_pid()";
+const STATE: &str = "SELECT concat_ws(' ', current_user, current_setting('work_mem'),
+    nullif(current_setting('app.tenant', true), ''), (SELECT string_agg(name, ',') FROM pg_prepared_statements WHERE from_sql))";
+
+pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start().await?;
+    cluster.start_proxy(0, &["--pool-size=1"]).await?;
+    let admin = cluster.admin().await?;
+    admin.batch_execute("CREATE ROLE reader ROLE app").await?;
+    let (first, second) = (cluster.client().await?, cluster.client().await?);
+    first.batch_execute("CREATE TABLE turns (id serial, client int)").await?;
+    ensure!(first.text(BACKEND).await? == second.text(BACKEND).await?);
+
+    let insert = first.prepare("INSERT INTO turns (client) VALUES ($1) RETURNING id").await?;
+    first.execute(&insert, &[&-1]).await?;
+    ensure!(sqlstate(second.text("SELECT lastval()").await)? == "55000", "lastval has leaked");
+    let triple = first.prepare("SELECT 3 * $1::int").await?;
+    for sql in [
+        "SET work_mem = '7MB'",
+        "SELECT set_config('app.tenant', 'a', false)",
+        "PREPARE p AS SELECT 1",
+        "SET ROLE reader",
+    ] {
+        first.batch_execute(sql).await?;
+    }
+    let check_states = async || {
+        let states = [second.text(STATE).await?, first.text(STATE).await?];
+        ensure!(states == ["app 4MB", "reader 7MB a p"], "{states:?}");
+        second.batch_execute("DEALLOCATE ALL").await?;
+        ensure!(first.query_one(&triple, &[&4]).await?.get::<_, i32>(0) == 12);
+        Ok(())
+    };
+    check_states().await?;
+
+    // A session with a lock keeps the only connection, so the others form a queue.
+    second.batch_execute("SELECT pg_advisory_lock(1)").await?;
+    let mut queue = Vec::new();
+    for number in 0..5 {
+        let client = cluster.client().await?;
+        let sql = format!("INSERT INTO turns (client) VALUES ({number})");
+        queue.push(tokio::spawn(async move { client.batch_execute(&sql).await }));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    second.batch_execute("SELECT pg_advisory_unlock(1)").await?;
+    for client in queue {
+        client.await??;
+    }
+    let order = second.text("SELECT string_agg(client::text, ' ' ORDER BY id) FROM turns").await?;
+    ensure!(order == "-1 0 1 2 3 4", "{order}");
+
+    let backend = first.text(BACKEND).await?;
+    admin.batch_execute(&format!("SELECT pg_terminate_backend({backend}, 10000)")).await?;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    check_states().await.context("after the idle connection was terminated")?;
+
+    let impatient = cluster.start_proxy(1, &["--pool-size=1", "--hold-timeout-ms=1000"]).await?;
+    let holder = SqlClient::connect(impatient.address, "app").await?;
+    holder.batch_execute("BEGIN").await?;
+    ensure!(SqlClient::connect(impatient.address, "app").await?.last_error("SELECT 1").await? == "53300");
+
+    cluster.kill_leader();
+    check_states().await.context("after a failover")
+}
+
+pub(crate) async fn many_clients_share_few_connections(cluster: &ProxiedCluster) -> Result<()> {
+    const CLIENTS: usize = 10_000;
+    let maximum = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    rustix::process::setrlimit(
+        rustix::process::Resource::Nofile,
+        rustix::process::Rlimit { current: maximum, maximum },
+    )?;
+    cluster.start_leader().await?;
+    let admin = cluster.admin().await?;
+    // Otherwise the logins would take minutes.
+    admin.batch_execute(&format!("SET scram_iterations = 1; ALTER ROLE app PASSWORD '{PASSWORD}'")).await?;
+    let proxy = cluster.start_proxy(0, &["--pool-size=50"]).await?;
+    let before = resident_kib(&proxy)?;
+    let logins = (0..CLIENTS).map(|_| RawClient::logged_in(cluster, proxy.address, Security::Tls));
+    let mut clients: Vec<_> = futures::stream::iter(logins).buffer_unordered(16).try_collect().await?;
+    let asks = clients.iter_mut().map(|client| client.text("SELECT pg_backend_pid() FROM pg_sleep(0.001)"));
+    let backends: BTreeSet<_> = futures::future::try_join_all(asks).await?.into_iter().collect();
+    let each = (resident_kib(&proxy)? - before) / CLIENTS;
+    println!(
+        "{CLIENTS} clients have used {} server connections; {each} KiB for each idle TLS session",
+        backends.len()
+    );
+    ensure!((2..=50).contains(&backends.len()) && each <= 32);
+    drop(clients);
+    let connections = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'";
+    eventually("idle connections are closed", async || Ok(admin.text(connections).await? == "0")).await
+}
+
+fn resident_kib(proxy: &LocalProxy) -> Result<usize> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.lock().unwrap().id()))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
+    Ok(line.trim().trim_end_matches(" kB").parse()?)
+}
