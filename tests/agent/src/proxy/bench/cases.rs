@@ -75,7 +75,7 @@ impl Case {
         }));
         match &self.work {
             Work::Pgbench { script, options } => {
-                fs::write(&file, script)?;
+                fs::write(&file, format!("{script};\n"))?;
                 command.arg("--no-vacuum").arg("--file").arg(&file).args(options);
                 command.arg(format!("--client={}", self.clients));
                 command.arg(format!("--transactions={}", count / self.clients));
