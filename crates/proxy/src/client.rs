@@ -170,7 +170,10 @@ async fn log_in_to_server(hold: &mut Hold<'_>, credentials: &Credentials) -> Res
         let target = hold.open_target().await?;
         match hold.attempt(&target, proxy.servers.log_in(&target, credentials)).await {
             Some(Ok(server)) => return Ok(server),
-            Some(Err(error)) if proxy.servers.may_pass(&error, &target) => {
+            // Other pools give up their idle connections.
+            Some(Err(error))
+                if proxy.servers.may_pass(&error, &target) || error.is_full() && proxy.pools.is_some() =>
+            {
                 hold.obstacle = Some(telemetry::report(&error));
             }
             Some(Err(LoginError::Refused(error))) => return Err(Refusal::ByServer(error)),

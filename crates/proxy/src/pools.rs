@@ -23,6 +23,8 @@ use crate::process::Proxy;
 use crate::server::{Connection, Credentials, LoggedIn, Servers};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// For a pool without clients.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a session that cannot log in, for example because of `max_connections`, looks for an idle connection.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -77,12 +79,19 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let (run, mut idle, mut used) = (proxy.agents.primary().map(|primary| primary.run), 0, 0);
+        let is_server_full = proxy.servers.was_full.take();
         pools.by_login.borrow_mut().retain(|_, pool| {
+            let has_clients = Rc::strong_count(pool) > 1;
+            let limit = match (is_server_full, has_clients) {
+                (true, _) => SWEEP_INTERVAL,
+                (false, false) => UNUSED_TIMEOUT,
+                (false, true) => IDLE_TIMEOUT,
+            };
             let mut servers = pool.idle.borrow_mut();
-            servers.retain_mut(|(since, server)| since.elapsed() < IDLE_TIMEOUT && is_usable(server, run));
+            servers.retain_mut(|(since, server)| since.elapsed() < limit && is_usable(server, run));
             idle += servers.len();
             used += pool.size - pool.permits.available_permits();
-            !servers.is_empty() || Rc::strong_count(pool) > 1
+            !servers.is_empty() || has_clients
         });
         proxy.metrics.pool_idle.set(i64::try_from(idle).unwrap_or(i64::MAX));
         proxy.metrics.pool_used.set(i64::try_from(used).unwrap_or(i64::MAX));

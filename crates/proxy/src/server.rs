@@ -3,7 +3,7 @@
 mod login;
 pub(crate) mod scram;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -80,6 +80,10 @@ impl LoginError {
         if let Self::Refused(body) = self { error_field(body, b'C') } else { None }
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        self.sqlstate() == Some(b"53300")
+    }
+
     /// Whether another attempt can succeed without anybody's correction.
     fn may_pass(&self, has_just_changed: bool) -> bool {
         match self {
@@ -100,13 +104,22 @@ pub(crate) struct Servers {
     certificates: Rc<Certificates>,
     metrics: Metrics,
     attaching: Semaphore,
+    /// A login has found no free connection slot since this was last taken.
+    pub(crate) was_full: Cell<bool>,
     last_logged: RefCell<(Option<RunId>, String)>,
 }
 
 impl Servers {
     pub(crate) fn new(agents: Rc<Agents>, certificates: Rc<Certificates>, metrics: Metrics) -> Self {
         let attaching = Semaphore::new(ATTACHING_AT_ONCE);
-        Self { agents, certificates, metrics, attaching, last_logged: RefCell::default() }
+        Self {
+            agents,
+            certificates,
+            metrics,
+            attaching,
+            was_full: Cell::new(false),
+            last_logged: RefCell::default(),
+        }
     }
 
     /// Makes one attempt. The caller has to apply a timeout.
@@ -118,6 +131,7 @@ impl Servers {
         let outcome = login::log_in(target, credentials, &self.certificates.current().to_postgres).await;
         if let Err(error) = &outcome {
             self.metrics.server_login_failures.inc();
+            self.was_full.set(self.was_full.get() || error.is_full());
             // The server's text can quote the client's parameters, and is in the server's own log.
             let error = error
                 .sqlstate()
@@ -151,7 +165,7 @@ impl Servers {
             match if let Ok(outcome) = early { outcome } else { attempt.await } {
                 Ok(Ok(server)) => return Ok(server),
                 // A connection slot can become free while the request is held.
-                Ok(Err(error)) if !self.may_pass(&error, &target) && error.sqlstate() != Some(b"53300") => {
+                Ok(Err(error)) if !self.may_pass(&error, &target) && !error.is_full() => {
                     return Err(error.to_string());
                 }
                 _ => backoff.pause(&self.agents).await,

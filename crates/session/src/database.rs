@@ -6,6 +6,7 @@ use crate::functions::{Findings, Scan};
 use crate::io::RunId;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
+const FIRST_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Scans are numbered from 1, in the order in which they begin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +25,8 @@ pub struct Database {
 
 impl Database {
     pub(crate) fn is_scan_due(&self, now: Duration) -> bool {
-        self.begun_at.is_none_or(|begun| now.saturating_sub(begun) >= SCAN_INTERVAL)
+        let interval = if self.was_scanned() { SCAN_INTERVAL } else { FIRST_SCAN_INTERVAL };
+        self.begun_at.is_none_or(|begun| now.saturating_sub(begun) >= interval)
     }
 
     /// Whether the last scan was abandoned.

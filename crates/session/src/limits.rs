@@ -15,7 +15,7 @@ pub const CUSTOM_SETTINGS: usize = 256;
 pub const CHANGES: usize = 32;
 /// The messages of one request that may wait for their answers.
 pub const UNANSWERED: usize = 1024;
-/// The prepared statements that a connection of a pool keeps for all sessions. Beyond that, it drops them all.
+/// The prepared statements that a connection of a pool keeps for all sessions.
 pub const SHARED_STATEMENTS: usize = 1000;
 /// The capacity that an empty buffer may keep.
 pub const IDLE_BUFFER: usize = 4 * 1024;

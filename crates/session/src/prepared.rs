@@ -55,6 +55,8 @@ pub(crate) struct Parsed {
     pub types: RefCell<Vec<u8>>,
     /// The columns that the client was told.
     pub columns: Cell<Option<Columns>>,
+    /// A digest of `types`, once a server has described them.
+    pub described_types: Cell<Option<u64>>,
     pub is_on_server: Cell<bool>,
     /// Of the text and the types, if sessions share the statement.
     pub digest: Cell<Option<u64>>,
@@ -71,6 +73,7 @@ impl Parsed {
             types: RefCell::new(types.to_vec()),
             columns: Cell::new(None),
             is_on_server: Cell::new(true),
+            described_types: Cell::new(None),
             digest: Cell::new(None),
             shared_name: Cell::new(None),
         })

@@ -1,10 +1,9 @@
 //! What earlier sessions have left on a server connection of a pool.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
-use crate::limits;
-use crate::prepared::{Columns, SharedName};
+use crate::prepared::{Columns, Parsed, SharedName};
 use crate::sql::Name;
 
 /// The state that a session expects on a connection.
@@ -20,26 +19,43 @@ pub struct Wish {
 #[derive(Debug, Clone, Default)]
 pub struct Residue {
     pub(crate) state: Wish,
-    /// It has statements under names that clients have chosen.
-    pub(crate) has_client_names: bool,
-    /// It has something that no session expects.
+    pub(crate) was_used: bool,
+    /// It may have a statement under a name that a client has chosen.
     pub(crate) is_spoiled: bool,
-    /// The statements that all sessions share, with their columns if those are known.
-    pub(crate) statements: BTreeMap<SharedName, Option<Columns>>,
+    /// A reset or a restore has failed on it.
+    pub(crate) is_broken: bool,
+    /// The statements that all sessions share.
+    pub(crate) statements: BTreeMap<SharedName, Shared>,
+}
+
+/// One text can give other types before and after a table was changed, so sessions must compare those.
+#[derive(Debug, Clone)]
+pub(crate) enum Shared {
+    /// From this Parse of a client.
+    Of(Weak<Parsed>),
+    /// With a digest of the parameters' types.
+    Described(u64, Columns),
+}
+
+impl Shared {
+    pub(crate) fn serves(&self, parsed: &Rc<Parsed>) -> bool {
+        match self {
+            Self::Of(origin) => origin.as_ptr() == Rc::as_ptr(parsed),
+            Self::Described(types, columns) => {
+                (parsed.described_types.get(), parsed.columns.get()) == (Some(*types), Some(*columns))
+            }
+        }
+    }
 }
 
 impl Residue {
     /// Whether a session with this wish can use the connection as it is.
     pub fn suits(&self, wish: &Wish) -> bool {
-        self.state.script == wish.script && !self.has_foreign_write(wish) && !self.is_spoiled()
+        self.state.script == wish.script && !self.has_foreign_write(wish) && !self.is_spoiled
     }
 
     pub(crate) fn needs_reset(&self, wish: &Wish) -> bool {
-        self.state.script.is_some() || self.has_foreign_write(wish) || self.is_spoiled()
-    }
-
-    pub(crate) fn needs_deallocation(&self) -> bool {
-        self.has_client_names || self.is_spoiled()
+        self.state.script.is_some() || self.has_foreign_write(wish) || self.is_spoiled
     }
 
     /// A write may have set state unseen. Even the session's own is outdated if it has written elsewhere since,
@@ -50,10 +66,6 @@ impl Residue {
             .as_ref()
             .map(Rc::as_ptr)
             .is_some_and(|ours| wish.last_write.as_ref().map(Rc::as_ptr) != Some(ours))
-    }
-
-    fn is_spoiled(&self) -> bool {
-        self.is_spoiled || self.statements.len() > limits::SHARED_STATEMENTS
     }
 
     /// Forgets the statements that a census did not find, for example because a function removed them.

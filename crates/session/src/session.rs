@@ -209,7 +209,7 @@ impl Session {
         let loss = match &self.link {
             Link::Closed => return None,
             Link::Lost(loss) => loss.deadline(self.primary),
-            _ => None,
+            _ => self.loan.as_ref().and_then(|loan| loan.deadline),
         };
         loss.into_iter().chain(self.hold_deadline()).min()
     }

@@ -77,7 +77,7 @@ impl Workload {
             writer.steps.push(Step::send(messages.collect::<Vec<_>>()));
         }
         // A pool loses the state that a function sets before a scan has found it.
-        let hides_function = writer.steps.contains(&Step::Migrate(Migration::CreateFunction));
+        let hides_function = writer.steps.iter().any(Step::creates_function);
         let is_pooled = seed >= FIRST_POOLED_SEED && !hides_function;
         Self { has_function, has_dblink, omits_tickets, is_pooled, steps: writer.steps, neighbour }
     }

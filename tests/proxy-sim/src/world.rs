@@ -429,10 +429,7 @@ impl<'a> World<'a> {
                     .iter()
                     .rfind(|answer| answer.tag == b'S' && answer.body.starts_with(&version.0));
                 let wanted = Message::new(b'S').text(&version.0).text(&version.1);
-                ensure!(
-                    seat.earlier_connections == 0 || told == Some(&wanted),
-                    "the client was not told {wanted}"
-                );
+                ensure!(seat.run == 1 || told == Some(&wanted), "the client was not told {wanted}");
             }
         }
         let seat = self.seats.swap_remove(MAIN);

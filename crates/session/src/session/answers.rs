@@ -3,14 +3,17 @@
 //! Answers are withheld until their request is complete, so that it can still run again. A withheld answer is
 //! not even interpreted, so the session always knows exactly as much as the client.
 
+use std::rc::Rc;
+
 use super::commit::is_unreplicated;
 use super::{Block, Link, Session, Skip, Step, Tail};
 use crate::failure::Failure;
 use crate::message::{self, Fields, HEADER, Header, Severity, Status, Target, error_field};
-use crate::prepared::{Columns, Parsed};
+use crate::prepared::{Columns, digest};
 use crate::request::{Attempt, Commit, Flow, Unanswered};
+use crate::residue::Shared;
 use crate::rules::Rule;
-use crate::sql::{Change, Kind};
+use crate::sql::{Change, Kind, Statement};
 use crate::{internal, limits, parameters};
 
 const READ_ONLY_TRANSACTION: &[u8] = b"25006";
@@ -207,9 +210,7 @@ impl Session {
         }
         let completes = match (tag, first) {
             (b't', _) => {
-                if !is_own {
-                    request.parameter_description = body.to_vec();
-                }
+                request.parameter_description = body.to_vec();
                 return false;
             }
             (b'G', _) => {
@@ -243,7 +244,7 @@ impl Session {
     fn follow_completion(&mut self, message: Unanswered, body: &[u8], step: &mut Step<'_>) -> bool {
         match message {
             Unanswered::Parse(parsed) => {
-                self.note_shared(&parsed, None);
+                self.note_shared(&parsed, Shared::Of(Rc::downgrade(&parsed)));
                 self.prepared.insert(parsed);
             }
             Unanswered::CloseStatement(name) => {
@@ -254,6 +255,7 @@ impl Session {
                 let types = std::mem::take(&mut self.request.parameter_description);
                 message::write(&mut step.output.to_client, b't', |out| out.extend_from_slice(&types));
                 if let Some(parsed) = parsed {
+                    parsed.described_types.set(Some(digest(&types)));
                     parsed.types.replace(types);
                     parsed.columns.set(Some(Columns::read(body)));
                 }
@@ -267,14 +269,18 @@ impl Session {
                 return false;
             }
             Unanswered::Recheck(parsed) => {
-                self.note_shared(&parsed, Some(Columns::read(body)));
+                let types = digest(std::mem::take(&mut self.request.parameter_description));
+                self.note_shared(&parsed, Shared::Described(types, Columns::read(body)));
                 let is_same = parsed.columns.get().is_none_or(|columns| columns == Columns::read(body));
                 // PostgreSQL too lets the columns of `FETCH` and `EXECUTE` change.
                 let is_query =
                     parsed.statement.uses_prepared.is_empty() && parsed.statement.kind != Kind::Opaque;
                 if is_same || !is_query || !self.holds(Rule::CompareColumns) {
                     parsed.is_on_server.set(true);
-                    self.note_shared(&parsed, is_same.then(|| Columns::read(body)));
+                    if parsed.shared_name.get().is_some() {
+                        parsed.described_types.set(Some(types));
+                        parsed.columns.set(Some(Columns::read(body)));
+                    }
                 } else {
                     self.refuse(Failure::ColumnsChanged, step);
                 }
@@ -283,18 +289,6 @@ impl Session {
             _ => return false,
         }
         true
-    }
-
-    fn note_shared(&mut self, parsed: &Parsed, columns: Option<Columns>) {
-        if let Some((name, residue)) = parsed.shared_name.get().zip(self.residue()) {
-            residue.statements.insert(name, columns);
-        }
-    }
-
-    fn forget_all_shared(&mut self) {
-        if let Some(residue) = self.residue() {
-            residue.statements.clear();
-        }
     }
 
     /// Follows the commands whose effect does not wait for a commit.
@@ -419,7 +413,10 @@ impl Session {
         }
         self.status = status;
         if let Some(loan) = &mut self.loan {
-            (loan.was_used, loan.was_written) = (true, loan.was_written || self.request.effects.writes);
+            // A read can call a function through a view or a policy.
+            let has_functions = step.database.findings.reach(&Statement::plain(Kind::Write)).dirties;
+            loan.was_written |= self.request.effects.writes || has_functions;
+            loan.was_used = true;
         }
         self.apply_effects(has_committed || !self.holds(Rule::ChangesNeedCommit), step);
         self.state.retry_census();

@@ -15,7 +15,7 @@ use crate::rules::Rule;
 enum Purpose {
     Census(CensusReader),
     Scan(Scan, ScanNumber, RunId),
-    /// Removes the state of other sessions.
+    /// Removes the state of other sessions, or ends a request, so that the connection can change hands.
     Reset,
     /// Without a reader, the state is not read back.
     Restore(Option<CensusReader>),
@@ -58,6 +58,11 @@ impl Session {
                     step.act(Action::Report(Occurrence::Census));
                 }
             }
+            Link::Restoring(ref login) if login.residue.is_broken => {
+                step.act(Action::Detach);
+                self.answers.clear();
+                (self.link, self.server_tail.size) = (Link::Detached, 0);
+            }
             Link::Restoring(ref login) => {
                 let run = login.run;
                 let is_unscanned = !step.database.was_scanned_on(run) && self.holds(Rule::ScanNewRun);
@@ -92,6 +97,13 @@ impl Session {
             internal::fail(out);
             self.begin_exchange(Purpose::Reopen(Status::Failed), step);
         }
+    }
+
+    /// The client's own Sync will then be a request of its own.
+    pub(super) fn end_request_early(&mut self, step: &mut Step<'_>) {
+        self.request.reset();
+        self.inbox.unmark();
+        self.begin_exchange(Purpose::Reset, step);
     }
 
     /// Gives up the exchange in flight, because its connection ends.
@@ -157,6 +169,14 @@ impl Session {
         step: &mut Step<'_>,
     ) -> Result<(), String> {
         let Exchange { purpose, error, is_outdated } = exchange;
+        // The error may be due to an earlier session, so only that on a new connection counts.
+        if let (Link::Restoring(login), Purpose::Reset | Purpose::Restore(_), Some(_)) =
+            (&mut self.link, &purpose, &error)
+            && login.residue.was_used
+        {
+            login.residue.is_broken = true;
+            return Ok(());
+        }
         match (purpose, error) {
             (Purpose::Reopen(wanted), error) if status != wanted => {
                 return Err(error.unwrap_or_else(|| "its transaction did not begin".to_owned()));
@@ -176,7 +196,9 @@ impl Session {
                 if matches!(self.link, Link::Attached(_)) || self.last_write.is_none() => {}
             (Purpose::Scan(..) | Purpose::Reset | Purpose::Restore(_), Some(error)) => return Err(error),
             (Purpose::Scan(scan, number, run), None) => {
-                if step.database.finish_scan(number, run, scan) {
+                // Pooled sessions keep their connections until the first scan has ended.
+                let is_awaited = self.config.is_pooled && !step.database.was_scanned();
+                if step.database.finish_scan(number, run, scan) || is_awaited {
                     self.review_findings(step.database);
                     step.act(Action::WakeDatabase);
                 }
@@ -210,7 +232,7 @@ impl Session {
         }
         if self.config.is_pooled {
             login.residue.state.script = self.state.script(self.config.rules);
-            self.loan = Some(Loan { login, was_used: false, was_written: false });
+            self.loan = Some(Loan { login, was_used: false, was_written: false, deadline: None });
         }
     }
 }

@@ -7,11 +7,12 @@ use std::rc::Rc;
 use super::{Session, Step};
 use crate::failure::Failure;
 use crate::message::{self, HEADER, Header, NO_TYPES, Target};
-use crate::parameters;
 use crate::prepared::{Parsed, SharedName, digest};
 use crate::request::Unanswered;
+use crate::residue::Shared;
 use crate::rules::Rule;
 use crate::sql::Statement;
+use crate::{limits, parameters};
 
 /// The reported settings by which the server reads the text of a statement.
 const LITERAL_SETTINGS: [&[u8]; 5] =
@@ -76,6 +77,7 @@ impl Session {
         parsed.digest.set(Some(digest((text, types))));
         if let Some(name) = parsed.choose_shared_name(self.settings_digest()) {
             self.forget_shared(name);
+            self.make_room(step);
             self.close_own(&name.bytes(), step);
         }
     }
@@ -154,6 +156,7 @@ impl Session {
             message::describe(&mut step.output.to_server, Target::Statement, name);
             shared.inspect(|name| self.forget_shared(*name));
             self.request.unanswered.extend([Unanswered::Own, Unanswered::Own, Unanswered::Recheck(parsed)]);
+            self.make_room(step);
             self.pause(step);
         } else {
             self.refuse(Failure::ColumnsChanged, step);
@@ -161,14 +164,32 @@ impl Session {
         false
     }
 
-    /// Another session may have prepared a shared statement before its table was changed, or afterwards.
-    fn is_on_server(&mut self, parsed: &Parsed, shared: Option<SharedName>) -> bool {
+    fn is_on_server(&mut self, parsed: &Rc<Parsed>, shared: Option<SharedName>) -> bool {
         let Some((name, residue)) = shared.zip(self.residue()) else { return parsed.is_on_server.get() };
-        residue.statements.get(&name).is_some_and(|columns| {
-            parsed
-                .columns
-                .get()
-                .is_none_or(|told| *columns == Some(told) || columns.is_none() && parsed.is_on_server.get())
-        })
+        residue.statements.get(&name).is_some_and(|shared| shared.serves(parsed))
+    }
+
+    /// The names are digests, so the first is a random choice.
+    fn make_room(&mut self, step: &mut Step<'_>) {
+        while let Some((name, _)) = self
+            .residue()
+            .filter(|residue| residue.statements.len() >= limits::SHARED_STATEMENTS)
+            .and_then(|residue| residue.statements.pop_first())
+        {
+            self.close_own(&name.bytes(), step);
+        }
+    }
+
+    /// Notes what the server has under the statement's shared name, if it has one.
+    pub(super) fn note_shared(&mut self, parsed: &Parsed, shared: Shared) {
+        if let Some((name, residue)) = parsed.shared_name.get().zip(self.residue()) {
+            residue.statements.insert(name, shared);
+        }
+    }
+
+    pub(super) fn forget_all_shared(&mut self) {
+        if let Some(residue) = self.residue() {
+            residue.statements.clear();
+        }
     }
 }

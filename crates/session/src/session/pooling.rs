@@ -1,6 +1,7 @@
 //! Borrows a server connection of a pool for one transaction.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::{Link, Session, Skip, Step, requests};
 use crate::internal;
@@ -9,12 +10,17 @@ use crate::message::{self, Status};
 use crate::residue::{Residue, Wish};
 use crate::rules::Rule;
 
+/// How long a request that has only prepared statements may keep its connection. asyncpg leaves such requests open.
+const PREPARING_TIMEOUT: Duration = Duration::from_millis(100);
+
 #[derive(Debug)]
 pub(super) struct Loan {
     pub login: Login,
     /// A request has ended on it.
     pub was_used: bool,
     pub was_written: bool,
+    /// See [`PREPARING_TIMEOUT`].
+    pub deadline: Option<Duration>,
 }
 
 impl Session {
@@ -40,19 +46,25 @@ impl Session {
         if residue.suits(&wish) || !residue.needs_reset(&wish) || !holds {
             return false;
         }
-        let text = if residue.needs_deallocation() { internal::DISCARD } else { internal::RESET };
+        let text = if residue.is_spoiled { internal::DISCARD } else { internal::RESET };
         let mut statements = std::mem::take(&mut residue.statements);
         if text == internal::DISCARD {
             statements.clear();
         }
-        *residue = Residue { statements, ..Residue::default() };
+        *residue = Residue { statements, was_used: true, ..Residue::default() };
         message::write(out, b'Q', |out| message::put_string(out, text.as_bytes()));
         true
     }
 
     /// A client that sends a pipeline takes a new turn for each transaction.
     pub(super) fn release_if_free(&mut self, step: &mut Step<'_>) {
-        let Some(loan) = &self.loan else { return };
+        let is_preparing = self.request.is_open && self.is_idle() && !self.is_inside_request();
+        let Some(loan) = &mut self.loan else { return };
+        loan.deadline = is_preparing.then(|| loan.deadline.unwrap_or(step.now + PREPARING_TIMEOUT));
+        if loan.deadline.take_if(|deadline| step.now >= *deadline).is_some() {
+            loan.was_used = true;
+            return self.end_request_early(step);
+        }
         let unsent = self.inbox.unsent();
         let is_needed = !loan.was_used && unsent.len() >= requests::bytes_needed(unsent);
         let is_free = self.status == Status::Idle
@@ -67,7 +79,8 @@ impl Session {
         if is_needed || !is_free || !is_known || self.is_closed() {
             return;
         }
-        if self.obstacle().is_some() && self.holds(Rule::KeepPinned) {
+        // A `PREPARE` could not be repeated once its table is gone, and the session would end.
+        if (self.obstacle().is_some() || self.state.has_prepared()) && self.holds(Rule::KeepPinned) {
             return;
         }
         let Some(Loan { mut login, was_written, .. }) = self.loan.take() else { return };
@@ -80,7 +93,7 @@ impl Session {
         if script != residue.state.script {
             (residue.state.script, self.settings_digest) = (script, None);
         }
-        residue.has_client_names = self.state.has_prepared();
+        residue.was_used = true;
         self.prepared.leave_server();
         // What a function has set that no scan has found yet stays behind.
         (self.link, self.last_write) = (Link::Detached, None);

@@ -31,7 +31,7 @@ pub(super) fn visit(
         vec![Message::query("SET application_name = 'stranger'")],
         vec![Message::query("SET ROLE auditor")],
         vec![Message::query(sql::set_config("app.tenant", "stranger"))],
-        vec![Message::query(format!("PREPARE q{} AS SELECT 77", 1 + dice.below(4)))],
+        vec![Message::query(format!("PREPARE q{0} AS SELECT 77; DEALLOCATE q{0}", 1 + dice.below(4)))],
         vec![Message::query(sql::insert(77))],
         vec![Message::query("DEALLOCATE ALL")],
         extended(vec![Message::parse(&name, dice.pick(&["SELECT 7", sql::PROBE, sql::SHAPE]))]),

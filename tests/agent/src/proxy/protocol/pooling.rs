@@ -6,13 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::raw_client::{RawClient, Security};
+use super::raw_client::{RawClient, Security, message};
 use crate::proxy::clients::{SqlClient, sqlstate};
 use crate::proxy::fixture::{LocalProxy, PASSWORD, ProxiedCluster, eventually};
 
 const BACKEND: &str = "SELECT pg_backend_pid()";
-const STATE: &str = "SELECT concat_ws(' ', current_user, current_setting('work_mem'),
-    nullif(current_setting('app.tenant', true), ''), (SELECT string_agg(name, ',') FROM pg_prepared_statements WHERE from_sql))";
+const STATE: &str = "SELECT concat_ws(' ', current_user, current_setting('work_mem'), nullif(current_setting('app.tenant', true), ''))";
 
 pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start().await?;
@@ -27,22 +26,34 @@ pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Resu
     first.execute(&insert, &[&-1]).await?;
     ensure!(sqlstate(second.text("SELECT lastval()").await)? == "55000", "lastval has leaked");
     let triple = first.prepare("SELECT 3 * $1::int").await?;
-    for sql in [
-        "SET work_mem = '7MB'",
-        "SELECT set_config('app.tenant', 'a', false)",
-        "PREPARE p AS SELECT 1",
-        "SET ROLE reader",
-    ] {
+    for sql in ["SET work_mem = '7MB'", "SELECT set_config('app.tenant', 'a', false)", "SET ROLE reader"] {
         first.batch_execute(sql).await?;
     }
     let check_states = async || {
         let states = [second.text(STATE).await?, first.text(STATE).await?];
-        ensure!(states == ["app 4MB", "reader 7MB a p"], "{states:?}");
+        ensure!(states == ["app 4MB", "reader 7MB a"], "{states:?}");
         second.batch_execute("DEALLOCATE ALL").await?;
         ensure!(first.query_one(&triple, &[&4]).await?.get::<_, i32>(0) == 12);
         Ok(())
     };
     check_states().await?;
+
+    let third = cluster.client().await?;
+    third.batch_execute("CREATE TABLE changing (x int8)").await?;
+    let old = second.prepare("INSERT INTO changing VALUES ($1)").await?;
+    third.batch_execute("ALTER TABLE changing ALTER x TYPE float8").await?;
+    let new = third.prepare("INSERT INTO changing VALUES ($1)").await?;
+    second.execute(&old, &[&1_i64]).await?;
+    third.execute(&new, &[&2.0]).await?;
+    ensure!(third.text("SELECT sum(x) FROM changing").await? == "3", "a parameter has got another type");
+
+    let mut preparing = RawClient::logged_in(cluster, cluster.proxy(0).address, Security::Plain).await?;
+    preparing.send(&[message(b'P', b"s\0SELECT 1\0\0\0"), message(b'H', b"")].concat()).await?;
+    preparing.read_until(b'1').await?;
+    for number in 0..1100 {
+        third.prepare(&format!("SELECT {number}")).await?;
+    }
+    ensure!(third.text("SELECT count(*) BETWEEN 900 AND 1001 FROM pg_prepared_statements").await? == "t");
 
     // A session with a lock keeps the only connection, so the others form a queue.
     second.batch_execute("SELECT pg_advisory_lock(1)").await?;
