@@ -11,7 +11,6 @@ use std::time::Duration;
 use listener::ConnectionSlot;
 use session::Login;
 use session::message::{self, Status};
-use session::startup::CancelKey;
 use session::startup::{Packet, Startup};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -51,7 +50,6 @@ struct Admission {
     credentials: Credentials,
     source: Source,
     login: Login,
-    key: CancelKey,
     notices: Vec<u8>,
 }
 
@@ -144,15 +142,15 @@ async fn log_in(
     let credentials = Credentials { startup, keys };
     let Some(pool) = proxy.pools.as_ref().map(|pools| pools.of(&credentials)) else {
         let LoggedIn { connection, login, notices } = log_in_to_server(&mut hold, &credentials).await?;
-        let (key, source) = (connection.key.clone(), Source::Own(connection));
-        return Ok(Box::new(Admission { slot, credentials, source, login, key, notices }));
+        let source = Source::Own(connection);
+        return Ok(Box::new(Admission { slot, credentials, source, login, notices }));
     };
     // A pool without a connection to this run has a free permit soon. Its first login finds mistakes in options.
     let mut permit = None;
     loop {
-        if let Some((login, key)) = pool.greeting(hold.open_target().await?.id) {
+        if let Some(login) = pool.greeting(hold.open_target().await?.id) {
             let source = Source::Pool(pool);
-            return Ok(Box::new(Admission { slot, credentials, source, login, key, notices: Vec::new() }));
+            return Ok(Box::new(Admission { slot, credentials, source, login, notices: Vec::new() }));
         }
         match permit {
             None => {
@@ -187,11 +185,12 @@ async fn log_in_to_server(hold: &mut Hold<'_>, credentials: &Credentials) -> Res
 fn begin_session(
     proxy: &Rc<Proxy>,
     connection: &mut Connection,
-    Admission { slot, credentials, source, login, key, notices }: Admission,
+    Admission { slot, credentials, source, login, notices }: Admission,
 ) -> Result<(Box<Relay>, SessionSlot), Refusal> {
     let (startup, primary) = (&credentials.startup, proxy.agents.primary().ok_or(Refusal::NoPrimary(None))?);
     let stream = connection.take_stream()?;
-    let mailbox = proxy.sessions.add(&startup.database, &key, startup.cancel_secret_length());
+    let key = if let Source::Own(server) = &source { Some(&server.key) } else { None };
+    let mailbox = proxy.sessions.add(&startup.database, key, startup.cancel_secret_length());
     let mailbox = mailbox.ok_or(Refusal::Abandoned)?;
     let mut greeting = notices;
     for (name, value) in &login.parameters {

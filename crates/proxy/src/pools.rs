@@ -12,7 +12,6 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
-use session::startup::CancelKey;
 use session::{Login, RunId, Wish};
 use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -23,8 +22,8 @@ use crate::process::Proxy;
 use crate::server::{Connection, Credentials, LoggedIn, Servers};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// For a pool without clients.
-const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
+/// For a pool without clients. `DROP DATABASE` waits five seconds for its connections.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a session that cannot log in, for example because of `max_connections`, looks for an idle connection.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +42,7 @@ pub(crate) struct Pool {
     /// The one that was used last is at the end.
     idle: RefCell<Vec<(Instant, LoggedIn)>>,
     /// What the server has told the last new connection.
-    greeting: RefCell<Option<(Login, CancelKey)>>,
+    greeting: RefCell<Option<Login>>,
 }
 
 /// Counts as a waiting session until it is dropped.
@@ -100,8 +99,8 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
 
 impl Pool {
     /// Lets a client log in without a connection.
-    pub(crate) fn greeting(&self, run: RunId) -> Option<(Login, CancelKey)> {
-        self.greeting.borrow().clone().filter(|(login, _)| login.run == run)
+    pub(crate) fn greeting(&self, run: RunId) -> Option<Login> {
+        self.greeting.borrow().clone().filter(|login| login.run == run)
     }
 
     pub(crate) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
@@ -145,7 +144,7 @@ impl Pool {
     }
 
     fn remember_greeting(&self, server: &LoggedIn) {
-        self.greeting.replace(Some((server.login.clone(), server.connection.key.clone())));
+        self.greeting.replace(Some(server.login.clone()));
     }
 
     fn take_idle(&self, run: RunId, wish: &Wish) -> Option<LoggedIn> {

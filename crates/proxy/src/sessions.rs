@@ -40,13 +40,23 @@ pub(crate) struct Mailbox {
 
 impl Sessions {
     /// The new session's cancel key has a random secret. It begins with the process id of `server_key`, which
-    /// drivers compare with `pg_backend_pid()` and with the sender of a notification.
-    pub(crate) fn add(&self, database: &str, server_key: &CancelKey, secret: usize) -> Option<Rc<Mailbox>> {
+    /// drivers compare with `pg_backend_pid()` and with the sender of a notification. Without one, the id is
+    /// that of no process, so that terminating it hits no other client of a pool.
+    pub(crate) fn add(
+        &self,
+        database: &str,
+        server_key: Option<&CancelKey>,
+        secret: usize,
+    ) -> Option<Rc<Mailbox>> {
         let mut by_key = self.by_key.borrow_mut();
         let random_key = || {
-            let mut random = vec![0; secret];
+            let mut random = vec![0; 4 + secret];
             SystemRandom::new().fill(&mut random).ok()?;
-            CancelKey::new(&[server_key.bytes().get(..4)?, &random].concat())
+            match server_key {
+                Some(key) => random[..4].copy_from_slice(key.bytes().get(..4)?),
+                None => random[0] = random[0] & 0x3f | 0x40,
+            }
+            CancelKey::new(&random)
         };
         let key = std::iter::from_fn(random_key).find(|key| !by_key.contains_key(key))?;
         let mut databases = self.databases.borrow_mut();

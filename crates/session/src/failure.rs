@@ -19,8 +19,8 @@ pub(crate) enum Failure {
     NoPrimary,
     #[error("no server connection of the pool became free in time")]
     PoolExhausted,
-    #[error("a prepared statement of this name already exists")]
-    DuplicateStatement,
+    #[error("prepared statement \"{}\" already exists", .0.escape_ascii())]
+    DuplicateStatement(Vec<u8>),
     #[error("canceling statement due to user request")]
     Cancelled,
     /// Drivers match this text to prepare the statement again.
@@ -66,7 +66,7 @@ impl Failure {
             Self::NotCarried(_) | Self::Drained => "57P01",
             Self::NoPrimary => "57P03",
             Self::PoolExhausted => "53300",
-            Self::DuplicateStatement => "42P05",
+            Self::DuplicateStatement(_) => "42P05",
             Self::Cancelled => "57014",
             Self::ColumnsChanged => "0A000",
             Self::UnknownMessage(_) | Self::InvalidLength | Self::InvalidFormat => "08P01",
@@ -86,7 +86,7 @@ impl Failure {
             ),
             Self::ColumnsChanged => Some("Prepare the statement again."),
             Self::Cancelled
-            | Self::DuplicateStatement
+            | Self::DuplicateStatement(_)
             | Self::UnknownMessage(_)
             | Self::InvalidLength
             | Self::InvalidFormat => None,

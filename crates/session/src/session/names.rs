@@ -62,7 +62,7 @@ impl Session {
             return true;
         }
         if self.request.unanswered.is_empty() {
-            self.refuse(Failure::DuplicateStatement, step);
+            self.refuse(Failure::DuplicateStatement(name.to_vec()), step);
         } else {
             self.pause(step);
         }
