@@ -1772,13 +1772,29 @@ spec:
                     type: boolean
                   holdTimeout:
                     default: 30s
-                    description: How long a login or a statement waits for a primary before it fails.
+                    description: How long a login or a statement waits for a primary, or for a connection of its pool, before it fails.
                     maxLength: 32
                     minLength: 2
                     type: string
                     x-kubernetes-validations:
                     - message: 'proxy.holdTimeout: write a duration from 1s to 10m, such as 30s'
                       rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('1s') && duration(self) <= duration('10m')
+                  mode:
+                    default: session
+                    description: '`session`: each client has a server connection of its own. `transaction`: clients share pools of them.'
+                    enum:
+                    - session
+                    - transaction
+                    type: string
+                  poolSize:
+                    default: 20
+                    description: |-
+                      With `mode: transaction`: how many server connections each proxy may open for one database, role and set
+                      of startup options.
+                    format: int32
+                    maximum: 10000.0
+                    minimum: 1.0
+                    type: integer
                   replicas:
                     default: 2
                     description: Number of proxies. Each uses at most one core.

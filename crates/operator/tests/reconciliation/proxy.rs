@@ -71,6 +71,9 @@ fn k12_only_a_proved_agent_image_or_the_proxy_s_own_fields_replace_proxies() {
         podTemplate: {spec: {imagePullSecrets: [{name: mine}]}}";
     assert_eq!(template(edits, &running, &now), before);
     assert_ne!(template("  proxy: {holdTimeout: 5s}", &running, &now), before);
+    let pooled = template("  proxy: {mode: transaction, poolSize: 7, resolveCommits: false}", &running, &now);
+    let command = pooled.spec.unwrap().containers.remove(0).command.unwrap();
+    assert_eq!(command[command.len() - 2..], ["--pool-size=7", "--resolve-commits=false"]);
 
     let mut updated = accepted("");
     updated.choices.agent_image.clone_from(&next.agent_image);

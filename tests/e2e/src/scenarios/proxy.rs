@@ -6,6 +6,7 @@ mod logins;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use api::ProxyMode;
 use api::conditions::types;
 use api::names::{self, labels};
 use api::requests::{Request as _, Restart};
@@ -80,7 +81,7 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
 }
 
 pub(crate) async fn run_pgbench(world: &E2eWorld) -> Result<()> {
-    let cluster = create(world).await?;
+    let cluster = create(world, ProxyMode::Session).await?;
     let bench = Workbench::start(world, &cluster, None).await?;
     let uri = bench.uri(PROXIED).await?;
     bench.create_tables(&uri).await?;
@@ -101,8 +102,8 @@ pub(crate) async fn run_pgbench(world: &E2eWorld) -> Result<()> {
 }
 
 /// The pools read the ordinary keys of the Secret, and retry nothing.
-pub(crate) async fn use_pools(world: &E2eWorld) -> Result<()> {
-    let cluster = create(world).await?;
+pub(crate) async fn use_pools(world: &E2eWorld, mode: ProxyMode) -> Result<()> {
+    let cluster = create(world, mode).await?;
     set_secret(world, &cluster.namespace, "environment", &json!({"WITHOUT_RETRIES": "yes"})).await?;
     let environment = json!([{"secretRef": {"name": "environment"}}]);
     let printed =
@@ -113,7 +114,7 @@ pub(crate) async fn use_pools(world: &E2eWorld) -> Result<()> {
 }
 
 pub(crate) async fn survive_faults(world: &E2eWorld) -> Result<()> {
-    let cluster = create(world).await?;
+    let cluster = create(world, ProxyMode::Session).await?;
     for fault in [Fault::Postmaster, Fault::NodePower, Fault::NodeNetwork] {
         let (before, survivor) = lead_beside_a_proxy(world, &cluster).await?;
         let bench = Workbench::start(world, &cluster, survivor.node.as_deref()).await?;
@@ -138,7 +139,7 @@ pub(crate) async fn survive_faults(world: &E2eWorld) -> Result<()> {
 /// Two clients write through the same switchovers, one directly and one through the proxy. The figure is only
 /// printed, but the second client must see no error.
 pub(crate) async fn measure_gap(world: &E2eWorld) -> Result<()> {
-    let cluster = create(world).await?;
+    let cluster = create(world, ProxyMode::Session).await?;
     let kept = ClientOptions { only_kept: true, ..ClientOptions::default() };
     let direct = ClientOptions { host: Some(cluster.write_host()), ..kept.clone() };
     let direct = ClientPod::start(world, &cluster, &direct).await?;
@@ -164,9 +165,9 @@ pub(crate) async fn measure_gap(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&cluster.namespace).await
 }
 
-async fn create(world: &E2eWorld) -> Result<Cluster> {
+async fn create(world: &E2eWorld, mode: ProxyMode) -> Result<Cluster> {
     let namespace = world.namespace("proxy").await?;
-    let change = json!({"spec": {"proxy": {"default": true}}});
+    let change = json!({"spec": {"proxy": {"default": true, "mode": mode}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     wait_for_proxies(world, &cluster).await?;
