@@ -404,3 +404,10 @@ fn a_write_that_fails_just_before_a_stop_is_answered_whole() {
         assert!(case.run().is_ok(), "{}", case.transcript());
     }
 }
+
+#[test]
+fn a_session_that_cannot_be_carried_gets_its_verdict_first() {
+    let commit = || story(&["LISTEN news", "BEGIN", &insert(1)], Moment::Committed, &["COMMIT"]);
+    commit().expect(&["57P01"], &[1]);
+    commit().with(&[Mishap::CrashLosingCommits]).expect(&["40001", "57P01"], &[]);
+}

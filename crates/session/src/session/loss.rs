@@ -145,7 +145,14 @@ impl Session {
                 self.acknowledge(step);
                 self.unless_obstacle(Fate::Continue)
             }
-            Verdict::NotCommitted => self.decide_fate(withheld, step),
+            Verdict::NotCommitted => {
+                let fate = self.decide_fate(withheld, step);
+                // A client takes a FATAL error alone for a commit with unknown outcome.
+                if matches!(fate, Fate::End(Failure::NotCarried(_))) {
+                    Failure::RolledBack.send(Severity::Error, step.output);
+                }
+                fate
+            }
             Verdict::Unknown => Fate::End(Failure::OutcomeUnknown),
         }
     }
