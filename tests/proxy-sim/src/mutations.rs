@@ -88,7 +88,8 @@ fn promising_seed(rule: Rule) -> Option<u64> {
         Rule::HistoryReachesTicket => Some(294),
         Rule::TimelineEndsWithTicket => Some(43),
         Rule::ResetPooled => Some(FIRST_POOLED_SEED + 2),
-        Rule::KeepPinned | Rule::HideUnnamed => Some(FIRST_POOLED_SEED + 3),
+        Rule::KeepPinned => Some(FIRST_POOLED_SEED + 3),
+        Rule::HideUnnamed => Some(FIRST_POOLED_SEED + 5),
         _ => None,
     }
 }
