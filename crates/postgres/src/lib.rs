@@ -23,7 +23,6 @@ pub mod binaries;
 pub mod checkpoint;
 pub mod checks;
 pub mod command;
-pub mod commit_status;
 pub mod conninfo;
 pub mod databases;
 mod deadline;

@@ -3,6 +3,7 @@
 //!
 //! In a pod, the supervisor runs the start command. The tests are in `tests/servers/lifecycle.rs`.
 
+pub mod commit_status;
 mod connection_probe;
 mod prober;
 

@@ -107,7 +107,11 @@ pub(super) async fn start_primary(
     launch_postmaster(context, &binaries).await?;
     wait_until_up(context).await?;
     // This must come before the agent's first commit, which can take the id of a transaction that was lost.
-    let next_xid = postgres::commit_status::first_xid(&*context.server.session().await?).await?;
+    let next_xid = postgres::server::commit_status::first_xid(&*context.server.session().await?).await;
+    let next_xid = next_xid.unwrap_or_else(|error| {
+        tracing::warn!(error = telemetry::report(&error), "commits that were in flight may stay unknown");
+        None
+    });
     let restart = next_xid.map(|next_xid| session::verdict::Restart { epoch: fence.epoch().0, next_xid });
     context.server.facts.update(|facts| facts.restart = restart);
     super::replication::standby_names::verify_at_start(context, names).await

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use postgres::commit_status::{CommitInspector, CommitStatus};
+use postgres::server::commit_status::{CommitInspector, CommitStatus};
 use postgres::server::primary_start_time;
 use postgres::timeline_history::History;
 use session::Rules;

@@ -1,7 +1,8 @@
 //! What becomes of a session whose server connection has ended.
 //!
-//! Its fate is decided at once, or by the verdict on its commit, but the client hears of it only when it is known whether the run has ended too.
-//! If the run goes on, somebody has ended this session on purpose, and it must not continue.
+//! Its fate is decided at once, or by the verdict on its commit, but the client hears of it only when it is
+//! known whether the run has ended too. If the run goes on, somebody has ended this session on purpose, and it
+//! must not continue.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Borrows a server connection of a pool for one transaction.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -46,11 +47,11 @@ impl Session {
         if residue.suits(&wish) || !residue.needs_reset(&wish) || !holds {
             return false;
         }
-        let text = if residue.is_spoiled { internal::DISCARD } else { internal::RESET };
-        let mut statements = std::mem::take(&mut residue.statements);
-        if text == internal::DISCARD {
-            statements.clear();
-        }
+        let (text, statements) = if residue.is_spoiled {
+            (internal::DISCARD, BTreeMap::new())
+        } else {
+            (internal::RESET, std::mem::take(&mut residue.statements))
+        };
         *residue = Residue { statements, was_used: true, ..Residue::default() };
         message::write(out, b'Q', |out| message::put_string(out, text.as_bytes()));
         true

@@ -1,21 +1,24 @@
 //! Clients share server connections in transaction mode.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::raw_client::{RawClient, Security, message};
+use super::probes::{memory, metric};
+use super::raw_client::{RawClient, Security, V3_0, message};
 use crate::proxy::clients::{SqlClient, sqlstate};
-use crate::proxy::fixture::{LocalProxy, PASSWORD, ProxiedCluster, eventually};
+use crate::proxy::fixture::{PASSWORD, ProxiedCluster, eventually};
 
 const BACKEND: &str = "SELECT pg_backend_pid()";
 const STATE: &str = "SELECT concat_ws(' ', current_user, current_setting('work_mem'), nullif(current_setting('app.tenant', true), ''))";
 
 pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start().await?;
-    cluster.start_proxy(0, &["--pool-size=1"]).await?;
+    let proxy = cluster.start_proxy(0, &["--pool-size=1"]).await?;
+    let wait_for = async |series: &str, value: u64| {
+        eventually(series, async || Ok(metric(&proxy, series).await? == value)).await
+    };
     let admin = cluster.admin().await?;
     admin.batch_execute("CREATE ROLE reader ROLE app").await?;
     let (first, second) = (cluster.client().await?, cluster.client().await?);
@@ -47,7 +50,9 @@ pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Resu
     third.execute(&new, &[&2.0]).await?;
     ensure!(third.text("SELECT sum(x) FROM changing").await? == "3", "a parameter has got another type");
 
-    let mut preparing = RawClient::logged_in(cluster, cluster.proxy(0).address, Security::Plain).await?;
+    let mut preparing = RawClient::connect(cluster, proxy.address, Security::Plain).await?;
+    // With the options of the other clients, it takes the connection of their pool.
+    preparing.log_in(V3_0, &[("client_encoding", "UTF8")]).await?;
     preparing.send(&[message(b'P', b"s\0SELECT 1\0\0\0"), message(b'H', b"")].concat()).await?;
     preparing.read_until(b'1').await?;
     for number in 0..1100 {
@@ -62,7 +67,7 @@ pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Resu
         let client = cluster.client().await?;
         let sql = format!("INSERT INTO turns (client) VALUES ({number})");
         queue.push(tokio::spawn(async move { client.batch_execute(&sql).await }));
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        wait_for("pool_waiting_sessions", number + 1).await?;
     }
     second.batch_execute("SELECT pg_advisory_unlock(1)").await?;
     for client in queue {
@@ -72,8 +77,9 @@ pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Resu
     ensure!(order == "-1 0 1 2 3 4", "{order}");
 
     let backend = first.text(BACKEND).await?;
+    wait_for("pool_idle_connections", 1).await?;
     admin.batch_execute(&format!("SELECT pg_terminate_backend({backend}, 10000)")).await?;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    wait_for("pool_idle_connections", 0).await?;
     check_states().await.context("after the idle connection was terminated")?;
 
     let impatient = cluster.start_proxy(1, &["--pool-size=1", "--hold-timeout-ms=1000"]).await?;
@@ -97,12 +103,12 @@ pub(crate) async fn many_clients_share_few_connections(cluster: &ProxiedCluster)
     // Otherwise the logins would take minutes.
     admin.batch_execute(&format!("SET scram_iterations = 1; ALTER ROLE app PASSWORD '{PASSWORD}'")).await?;
     let proxy = cluster.start_proxy(0, &["--pool-size=50"]).await?;
-    let before = resident_kib(&proxy)?;
+    let before = memory(&proxy)?;
     let logins = (0..CLIENTS).map(|_| RawClient::logged_in(cluster, proxy.address, Security::Tls));
     let mut clients: Vec<_> = futures::stream::iter(logins).buffer_unordered(16).try_collect().await?;
     let asks = clients.iter_mut().map(|client| client.text("SELECT pg_backend_pid() FROM pg_sleep(0.001)"));
     let backends: BTreeSet<_> = futures::future::try_join_all(asks).await?.into_iter().collect();
-    let each = (resident_kib(&proxy)? - before) / CLIENTS;
+    let each = (memory(&proxy)? - before) / 1024 / CLIENTS;
     println!(
         "{CLIENTS} clients have used {} server connections; {each} KiB for each idle TLS session",
         backends.len()
@@ -111,10 +117,4 @@ pub(crate) async fn many_clients_share_few_connections(cluster: &ProxiedCluster)
     drop(clients);
     let connections = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'";
     eventually("idle connections are closed", async || Ok(admin.text(connections).await? == "0")).await
-}
-
-fn resident_kib(proxy: &LocalProxy) -> Result<usize> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.lock().unwrap().id()))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
-    Ok(line.trim().trim_end_matches(" kB").parse()?)
 }
