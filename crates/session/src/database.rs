@@ -1,5 +1,6 @@
 //! What the sessions of one database share: the scans of its functions.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::functions::{Findings, Scan};
@@ -7,6 +8,7 @@ use crate::io::RunId;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 const FIRST_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_RUNS: usize = 32;
 
 /// Scans are numbered from 1, in the order in which they begin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +20,8 @@ pub struct Database {
     begun: ScanNumber,
     begun_at: Option<Duration>,
     finished: ScanNumber,
-    finished_on: Option<RunId>,
+    /// The runs of the last scans, without repetitions. Sessions that read use several runs at once.
+    finished_on: VecDeque<RunId>,
     /// For each scan that found more, the last scan that had finished before it.
     surprises: Vec<ScanNumber>,
 }
@@ -35,11 +38,11 @@ impl Database {
     }
 
     pub fn was_scanned(&self) -> bool {
-        self.finished_on.is_some()
+        !self.finished_on.is_empty()
     }
 
     pub(crate) fn was_scanned_on(&self, run: RunId) -> bool {
-        self.finished_on == Some(run)
+        self.finished_on.contains(&run)
     }
 
     pub(crate) fn last_scan(&self) -> ScanNumber {
@@ -64,7 +67,10 @@ impl Database {
             self.surprises.push(self.finished);
         }
         self.finished = self.finished.max(number);
-        self.finished_on = Some(run);
+        if !self.was_scanned_on(run) {
+            self.finished_on.truncate(MAX_RUNS - 1);
+            self.finished_on.push_front(run);
+        }
         found_more
     }
 

@@ -5,17 +5,18 @@ use crate::message::{self, Severity};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    #[error("the transaction was rolled back, because the primary changed")]
+    #[error("the transaction was rolled back, because its server has stopped or was replaced")]
     RolledBack,
-    #[error(
-        "the connection to the primary was lost, and it is unknown whether the transaction has committed"
-    )]
+    /// The session ends right after this error.
+    #[error("{}", Self::RolledBack)]
+    RolledBackLast,
+    #[error("the connection to the server was lost, and it is unknown whether the transaction has committed")]
     OutcomeUnknown,
-    #[error("the connection to the primary was lost")]
+    #[error("the connection to the server was lost")]
     Interrupted,
-    #[error("the connection to the primary was lost, and the session cannot continue, because {0}")]
+    #[error("the connection to the server was lost, and the session cannot continue, because {0}")]
     NotCarried(Obstacle),
-    #[error("no primary accepted the request in time")]
+    #[error("no server accepted the request in time")]
     NoPrimary,
     #[error("no server connection of the pool became free in time")]
     PoolExhausted,
@@ -51,16 +52,16 @@ pub(crate) enum Obstacle {
     Cursors,
     #[error("it was listening for notifications")]
     Channels,
-    #[error("the new primary refused its login: {0}")]
+    #[error("the new server refused its login: {0}")]
     Login(String),
-    #[error("its state could not be restored on the new primary: {0}")]
+    #[error("its state could not be restored on the new server: {0}")]
     Restore(String),
 }
 
 impl Failure {
     fn sqlstate(&self) -> &'static str {
         match self {
-            Self::RolledBack => "40001",
+            Self::RolledBack | Self::RolledBackLast => "40001",
             Self::OutcomeUnknown => "08007",
             Self::Interrupted => "08006",
             Self::NotCarried(_) | Self::Drained => "57P01",
@@ -76,6 +77,7 @@ impl Failure {
     fn hint(&self) -> Option<&'static str> {
         match self {
             Self::RolledBack => Some("Run the whole transaction again. The session is still usable."),
+            Self::RolledBackLast => Some("Connect again, and run the whole transaction again."),
             Self::OutcomeUnknown => {
                 Some("Connect again, and check the data before you repeat the transaction.")
             }

@@ -16,7 +16,7 @@ pub enum Phase {
     Stopping,
 }
 
-/// The run that the proxy follows.
+/// The run that a session follows. For a session of the read Service, it can be that of a standby.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Primary {
     pub run: RunId,

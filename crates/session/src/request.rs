@@ -232,6 +232,10 @@ impl Request {
 
     /// Notes that `statement` is sent for execution. `status` is the one at the request's start.
     pub(crate) fn add(&mut self, statement: &Statement, status: Status, findings: &Findings, rules: Rules) {
+        if statement.kind == Kind::Opaque && statement.starts_with_begin && !statement.may_end_block {
+            // The rest of the string runs inside the block, where it cannot commit.
+            self.add(&Statement::plain(Kind::Begin), status, findings, rules);
+        }
         let has_work = self.effects.statements > 0 || status == Status::InBlock;
         if statement.kind == Kind::Commit && has_work {
             self.pass_commit_point(Rule::CommitIsUnknown, rules);

@@ -231,6 +231,16 @@ impl Session {
         }
     }
 
+    /// Whether the server connection has ended, and it is not known yet whether its run has.
+    pub fn is_lost(&self) -> bool {
+        matches!(self.link, Link::Lost(_))
+    }
+
+    /// Whether the session would continue on another run, as far as its state decides that.
+    pub fn can_be_carried(&self) -> bool {
+        self.obstacle().is_none()
+    }
+
     fn is_closed(&self) -> bool {
         matches!(self.link, Link::Closed)
     }

@@ -91,6 +91,8 @@ pub struct Statement {
     pub loads: bool,
     /// An opaque text that may end a transaction block in which it runs.
     pub may_end_block: bool,
+    /// Its first statement is `BEGIN` or `START TRANSACTION`.
+    pub starts_with_begin: bool,
     /// Its first statement is `ROLLBACK` or `ABORT`, without a chain or a savepoint.
     pub starts_with_rollback: bool,
     /// It may make the server ask for `COPY` data.
@@ -113,6 +115,7 @@ impl Statement {
             hides_setting: false,
             loads: false,
             may_end_block: false,
+            starts_with_begin: false,
             starts_with_rollback: false,
             may_copy_in: false,
             may_define: false,
@@ -191,6 +194,7 @@ impl Statement {
         other.custom_settings.iter().for_each(|name| self.add_setting(name));
         self.hides_setting |= other.hides_setting;
         self.loads |= other.loads;
+        self.starts_with_begin &= other.starts_with_begin;
         self.may_end_block |= other.may_end_block;
         self.may_copy_in |= other.may_copy_in;
         self.may_define |= other.may_define;
@@ -247,6 +251,7 @@ fn classify_as(text: &[u8], syntax: Syntax) -> Result<Statement, Flaw> {
             });
         if index == 0 {
             found.kind = kind;
+            found.starts_with_begin = kind == Kind::Begin;
             found.starts_with_rollback = kind == Kind::Rollback;
         } else if (found.kind, kind) != (Kind::Control, Kind::Control) {
             found.may_end_block |=

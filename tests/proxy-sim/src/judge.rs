@@ -142,7 +142,11 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
             let executed;
             (direct, store, executed) = before;
             if sqlstate == "40001" {
-                ensure!(executed != [Sql::Rollback], "ROLLBACK got 40001");
+                let is_last = answers.rest.get(1).is_some_and(Message::is_fatal);
+                ensure!(
+                    executed != [Sql::Rollback] || is_last,
+                    "ROLLBACK got 40001, and the session goes on"
+                );
                 let keeps_block = keeps_block(&direct, &executed, answers.rest)?;
                 direct.lose_transaction(keeps_block);
             } else if executed == [Sql::Commit { chain: false }]

@@ -16,12 +16,23 @@ pub(super) fn is_unreplicated(tag: u8, body: &[u8]) -> bool {
     tag == b'N' && message::error_field(body, b'R') == Some(b"SyncRepWaitForLSN")
 }
 
+/// Another server commits by itself, so with `dblink` a verdict would tell only a part.
+fn commits_only_here(step: &Step<'_>) -> bool {
+    let reach = step.database.findings.reach(&Statement::plain(Kind::Write));
+    step.database.was_scanned() && !reach.commits_elsewhere
+}
+
 impl Session {
-    /// Another server commits by itself, so with `dblink` a verdict would tell only a part.
     pub(super) fn resolves_commits(&self, step: &Step<'_>) -> bool {
-        let reach = step.database.findings.reach(&Statement::plain(Kind::Write));
-        let commits_only_here = step.database.was_scanned() && !reach.commits_elsewhere;
-        self.config.resolve_commits && !self.request.effects.may_commit && commits_only_here
+        self.config.resolve_commits && !self.request.effects.may_commit && commits_only_here(step)
+    }
+
+    /// Whether the request may have committed without a ticket. Nothing commits on a standby, and its sessions
+    /// are ended before its promotion (P21).
+    pub(super) fn may_have_committed(&self, step: &Step<'_>) -> bool {
+        let is_on_standby =
+            self.parameters.iter().any(|(name, value)| name == b"in_hot_standby" && value == b"on");
+        self.request.effects.may_commit && !(is_on_standby && commits_only_here(step))
     }
 
     /// Returns false if `statement` is a commit point that must wait for its ticket.

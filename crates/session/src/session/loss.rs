@@ -29,6 +29,9 @@ enum Fate {
     Abort,
     /// The verdict decides. These answers to the earlier messages of the request are withheld.
     AwaitVerdict(Vec<u8>),
+    /// Like [`Self::End`], but the client first gets 40001 if it waits for an answer. It would take a FATAL error
+    /// alone for a commit with unknown outcome.
+    AbortAndEnd(Obstacle),
     End(Failure),
 }
 
@@ -55,7 +58,7 @@ impl Loss {
     }
 
     fn end_at(&self) -> Option<Duration> {
-        matches!(self.fate, Fate::End(_)).then(|| self.since + END_AFTER)
+        matches!(self.fate, Fate::End(_) | Fate::AbortAndEnd(_)).then(|| self.since + END_AFTER)
     }
 }
 
@@ -146,14 +149,7 @@ impl Session {
                 self.acknowledge(step);
                 self.unless_obstacle(Fate::Continue)
             }
-            Verdict::NotCommitted => {
-                let fate = self.decide_fate(withheld, step);
-                // A client takes a FATAL error alone for a commit with unknown outcome.
-                if matches!(fate, Fate::End(Failure::NotCarried(_))) {
-                    Failure::RolledBack.send(Severity::Error, step.output);
-                }
-                fate
-            }
+            Verdict::NotCommitted => self.decide_fate(withheld, step),
             Verdict::Unknown => Fate::End(Failure::OutcomeUnknown),
         }
     }
@@ -172,12 +168,17 @@ impl Session {
 
     /// For a request of which nothing with a ticket has committed. `withheld` are the answers before its commit.
     fn decide_fate(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
+        let was_committing = self.request.commit != Commit::NotDue;
         let fate = self.repeat_or_abort(withheld, step);
-        self.unless_obstacle(fate)
+        let is_work_lost = was_committing || self.block == Block::Lost { was_told: false };
+        match self.unless_obstacle(fate) {
+            Fate::End(Failure::NotCarried(obstacle)) if is_work_lost => Fate::AbortAndEnd(obstacle),
+            fate => fate,
+        }
     }
 
     fn repeat_or_abort(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
-        if self.request.effects.may_commit {
+        if self.may_have_committed(step) {
             return Fate::End(Failure::OutcomeUnknown);
         }
         let is_work_lost = self.status != Status::Idle && self.block != Block::Begun;
@@ -262,6 +263,12 @@ impl Session {
         match std::mem::replace(&mut loss.fate, Fate::Continue) {
             Fate::Continue => {}
             Fate::End(failure) => self.end(&failure, step),
+            Fate::AbortAndEnd(obstacle) => {
+                if (self.request.is_open || !self.inbox.unsent().is_empty()) && !self.request.has_failed {
+                    Failure::RolledBackLast.send(Severity::Error, step.output);
+                }
+                self.end(&Failure::NotCarried(obstacle), step);
+            }
             Fate::AwaitVerdict(_) => self.end(&Failure::OutcomeUnknown, step),
             Fate::Abort => {
                 if !self.request.has_failed {

@@ -30,6 +30,7 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
     carried.batch_execute("PREPARE twice (int) AS SELECT 2 * $1").await?;
     let parsed = carried.prepare("SELECT 3 * $1::int").await?;
     let in_block = session(cluster, &["BEGIN", "INSERT INTO rows VALUES (1)"]).await?;
+    let unfit_block = session(cluster, &["LISTEN news", "BEGIN", "INSERT INTO rows VALUES (2)"]).await?;
     let mut doomed = Vec::new();
     for sql in ["CREATE TEMP TABLE scratch ()", "SELECT pg_advisory_lock(1)", "LISTEN news"] {
         doomed.push((sql, session(cluster, &[sql]).await?));
@@ -48,18 +49,23 @@ pub(super) async fn sessions_are_carried_or_ended(cluster: &ProxiedCluster) -> R
 
     let (reader, writer, opaque) =
         (cluster.client().await?, cluster.client().await?, cluster.client().await?);
+    let beginner = cluster.client().await?;
     let kill = async {
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event IN ('PgSleep', 'relation')";
-        eventually("three statements in flight", async || Ok(admin.text(waiting).await? == "3")).await?;
+        eventually("five statements in flight", async || Ok(admin.text(waiting).await? == "5")).await?;
         cluster.kill_leader();
         Ok(())
     };
-    let (selected, inserted, done, ()) = tokio::try_join!(
+    let (selected, inserted, done, begun, aborted, ()) = tokio::try_join!(
         reader.text("SELECT x FROM locked"),
         writer.text("INSERT INTO rows SELECT x FROM locked RETURNING x"),
         opaque.last_error("DO 'BEGIN PERFORM pg_sleep(600); END'"),
+        beginner.text("BEGIN; SET LOCAL work_mem = '9MB'; SELECT x FROM locked"),
+        unfit_block.last_error("SELECT x FROM locked"),
         kill,
     )?;
+    ensure!([&begun, &aborted] == ["7", "40001"], "{begun}, {aborted}");
+    ensure!(beginner.text("SHOW work_mem").await? == "9MB");
     ensure!([&selected, &inserted, &done] == ["7", "7", "08007"], "{selected}, {inserted}, {done}");
 
     ensure!(psql.line(server).await? == on("pg-1"));
