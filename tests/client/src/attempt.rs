@@ -35,6 +35,9 @@ pub(crate) struct LoggedAttempt {
     /// For an append to a list: the position that the server returned for the new entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<i64>,
+    /// The address of the proxy that served the session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) via: Option<IpAddr>,
     /// The SQLSTATE of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<Box<str>>,
@@ -75,6 +78,7 @@ impl LoggedAttempt {
             timeline: answer.timeline,
             in_recovery: answer.in_recovery,
             position: answer.position,
+            via: None,
             code: failure.as_ref().and_then(Failure::code).map(String::into_boxed_str),
             text: failure.as_ref().map(Failure::text).map(String::into_boxed_str),
         }

@@ -31,6 +31,8 @@ pub(crate) struct SessionTimeouts {
 pub(crate) struct Connector {
     pub(crate) target: DatabaseUri,
     pub(crate) timeouts: SessionTimeouts,
+    /// Whether each session asks for [`ClientSession::via`].
+    pub(crate) asks_for_proxy: bool,
     tls: Option<CaFile>,
     resolver: Resolver,
 }
@@ -38,7 +40,7 @@ pub(crate) struct Connector {
 impl Connector {
     pub(crate) fn new(target: DatabaseUri, tls: Option<CaFile>, timeouts: SessionTimeouts) -> Result<Self> {
         anyhow::ensure!(!target.verify || tls.is_some(), "sslmode=verify-full needs --ca-file");
-        Ok(Self { target, timeouts, tls, resolver: Resolver::default() })
+        Ok(Self { target, timeouts, asks_for_proxy: false, tls, resolver: Resolver::default() })
     }
 
     #[cfg(test)]
@@ -52,6 +54,7 @@ impl Connector {
         Self {
             target: self.target.through(host),
             timeouts: self.timeouts,
+            asks_for_proxy: false,
             tls: self.tls.clone(),
             resolver: Resolver::default(),
         }
@@ -103,7 +106,13 @@ impl Connector {
                 (client, tokio::spawn(drive(connection, warnings.clone())))
             }
         };
-        Ok(ClientSession { client, driver, warnings, timeout: self.timeouts.statement })
+        let mut session =
+            ClientSession { client, driver, warnings, timeout: self.timeouts.statement, via: None };
+        if self.asks_for_proxy {
+            let rows = session.client.query_typed("SELECT inet_client_addr()", &[]).await?;
+            session.via = rows.first().and_then(|row| row.try_get(0).ok());
+        }
+        Ok(session)
     }
 }
 
@@ -139,6 +148,8 @@ pub(crate) struct ClientSession {
     driver: JoinHandle<()>,
     warnings: Warnings,
     timeout: Duration,
+    /// The address of the proxy that serves the session, if that was asked for.
+    pub(crate) via: Option<IpAddr>,
 }
 
 impl ClientSession {

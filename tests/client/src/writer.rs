@@ -48,9 +48,11 @@ impl PacedWriter {
             n += 1;
             let start = Instant::now();
             let began = clock::now();
+            let mut via = None;
             let result = match self.connector.reuse_or_open(kept.take()).await {
                 Err(error) => Err(Failure::NotSent(error)),
                 Ok(session) => {
+                    via = session.via;
                     let result = self.plan.attempt(&session, n).await;
                     // Drop the session after a failure, because its state is unknown.
                     if result.is_ok() && self.journal.identity.mode != ConnectionMode::Fresh {
@@ -60,7 +62,7 @@ impl PacedWriter {
                 }
             };
             let refused = matches!(result, Err(Failure::NotSent(_)));
-            self.journal.add(LoggedAttempt::ended_now(n, began, result))?;
+            self.journal.add(LoggedAttempt { via, ..LoggedAttempt::ended_now(n, began, result) })?;
             sleep_until(start + if refused { self.every.max(RECONNECT_INTERVAL) } else { self.every }).await;
         }
         self.journal.finish()
@@ -84,11 +86,11 @@ impl PacedWriter {
             let one = Arc::clone(&writer);
             running.spawn(async move {
                 let began = clock::now();
-                let result = match one.connector.open().await {
-                    Err(error) => Err(Failure::NotSent(error)),
-                    Ok(session) => one.plan.attempt(&session, n).await,
+                let (via, result) = match one.connector.open().await {
+                    Err(error) => (None, Err(Failure::NotSent(error))),
+                    Ok(session) => (session.via, one.plan.attempt(&session, n).await),
                 };
-                one.journal.add(LoggedAttempt::ended_now(n, began, result))
+                one.journal.add(LoggedAttempt { via, ..LoggedAttempt::ended_now(n, began, result) })
             });
             // Do not catch up on missed attempts.
             due = (due + writer.every).max(Instant::now());

@@ -24,6 +24,7 @@ mod system;
 mod table;
 mod targets;
 mod timeline;
+mod unknown;
 
 use std::fmt::Write as _;
 use std::io::Write as _;

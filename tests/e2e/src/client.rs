@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, HANG_LIMIT, report_duration};
 use crate::wait;
 use crate::world::{E2eWorld, now};
-pub(crate) use verdict::{Judgement, Verdict, gaps, list};
+pub(crate) use verdict::{Judgement, UnknownAttempt, Verdict, gaps, list};
 
 const PORT: u16 = 8080;
 /// Timeout from the creation of the pod to its first acknowledged writes.
@@ -66,6 +66,8 @@ pub(crate) struct ClientOptions {
     pub(crate) returns: bool,
     /// Stores the password with a single SCRAM iteration, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,
+    /// Logs which session proxy serves each attempt.
+    pub(crate) proxied: bool,
     /// The hosts of members on which the client continuously polls and records `pg_is_in_recovery()`.
     pub(crate) observe: Vec<String>,
     /// Connects with this Secret instead of the cluster's application Secret.
@@ -289,6 +291,9 @@ fn manifest(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions, id: &s
     }
     if options.cheap_logins {
         arguments.push("--cheap-logins");
+    }
+    if options.proxied {
+        arguments.push("--proxied");
     }
     let observed = options.observe.join(",");
     if !observed.is_empty() {

@@ -34,6 +34,9 @@ pub(crate) struct ConnectOptions {
     /// Timeout for one statement.
     #[arg(long, default_value = "10s", value_parser = duration)]
     statement_timeout: Duration,
+    /// The URI leads to session proxies. Each session asks which one it has, and the log names it.
+    #[arg(long)]
+    proxied: bool,
 }
 
 impl ConnectOptions {
@@ -50,6 +53,8 @@ impl ConnectOptions {
         let authority = self.ca_file.as_deref().or(target.authority.as_deref().filter(|_| target.verify));
         let tls = authority.map(CaFile::of).transpose()?;
         let timeouts = SessionTimeouts { connect: self.connect_timeout, statement: self.statement_timeout };
-        Connector::new(target, tls, timeouts)
+        let mut connector = Connector::new(target, tls, timeouts)?;
+        connector.asks_for_proxy = self.proxied;
+        Ok(connector)
     }
 }

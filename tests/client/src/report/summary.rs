@@ -27,6 +27,8 @@ pub(crate) struct Summary {
     /// The number of refused attempts.
     pub(crate) error: u64,
     pub(crate) unknown: u64,
+    /// Those of the unknown attempts that went through a proxy.
+    pub(crate) unknown_through_proxy: Vec<LoggedAttempt>,
     /// The longest gap that overlaps the window.
     pub(crate) longest_gap: Gap,
     /// Acknowledged attempts that *began* within the window.
@@ -52,6 +54,7 @@ pub(crate) fn summarize(
         ok: 0,
         error: 0,
         unknown: 0,
+        unknown_through_proxy: Vec::new(),
         longest_gap: Gap::default(),
         ok_begun: 0,
         servers: BTreeMap::new(),
@@ -76,6 +79,9 @@ pub(crate) fn summarize(
             AttemptOutcome::Ok => summary.ok += 1,
             AttemptOutcome::Error => summary.error += 1,
             AttemptOutcome::Unknown => summary.unknown += 1,
+        }
+        if attempt.outcome == AttemptOutcome::Unknown && attempt.via.is_some() {
+            summary.unknown_through_proxy.push(attempt.clone());
         }
         summary.from_primary += u64::from(attempt.in_recovery == Some(false));
         if let Some(server) = attempt.server {

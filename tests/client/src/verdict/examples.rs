@@ -18,6 +18,7 @@ pub(crate) fn attempt(n: i64, outcome: AttemptOutcome, at: u64) -> LoggedAttempt
         timeline: None,
         in_recovery: None,
         position: None,
+        via: None,
         code: None,
         text: None,
     }

@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::isolated::Isolated;
 use super::machine::Machine;
 use super::timeline::FaultTimeline;
+use super::unknown::Cause;
 
 /// The conditions of a measurement. Repetitions are comparable only if their conditions are equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,6 +94,9 @@ pub(crate) struct ResultLine {
     pub(crate) acknowledged: u64,
     /// Attempts whose outcome the clients do not know.
     pub(crate) doubtful: u64,
+    /// Their causes, if the clients use the session proxy.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) causes: BTreeMap<Cause, u64>,
     /// Acknowledged rows missing from the database. They fail the repetition unless the durability mode
     /// allows loss.
     pub(crate) lost: u64,

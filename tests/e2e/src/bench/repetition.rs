@@ -18,6 +18,7 @@ use super::machine::Machine;
 use super::speed;
 use super::system::System;
 use super::timeline::{self, ViewHistory};
+use super::unknown::Proxies;
 use crate::client::{ClientOptions, ClientPod, Judgement, Verdict};
 use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT};
 use crate::faults::{self, Expected, Fault, FaultSequence, Victim};
@@ -111,7 +112,9 @@ pub(crate) async fn measure_once<S: System>(
             Some(load) => Some(load.begin(world, system, &victim).await?),
             None => None,
         };
+        let proxies = Proxies::read(world, system.cluster(), &conditions.settings, (fault, &victim)).await?;
         let options = ClientOptions {
+            proxied: proxies.is_some(),
             node: Some(world.node_besides(&[&victim.node]).await?),
             all_workloads: conditions.more_clients,
             observe: if conditions.more_clients { members.collect() } else { Vec::new() },
@@ -146,6 +149,7 @@ pub(crate) async fn measure_once<S: System>(
             conditions,
             observed: &observed,
             victim: &victim,
+            proxies,
             term,
             at,
         };
@@ -169,6 +173,7 @@ struct InjectedFault<'a, S> {
     conditions: &'a Conditions,
     observed: &'a ViewHistory,
     victim: &'a Victim,
+    proxies: Option<Proxies>,
     /// The term in which the fault was injected.
     term: u64,
     /// The time of the injection, in microseconds since 1970.
@@ -225,6 +230,12 @@ impl<S: System> InjectedFault<'_, S> {
             Ok(judged) => {
                 add_counts(line, &judged.writers);
                 problems.extend(judged.wrong());
+                if let Some((causes, unexplained)) =
+                    self.proxies.as_ref().map(|it| it.explain(&judged.writers))
+                {
+                    line.causes = causes;
+                    problems.extend(unexplained);
+                }
             }
             Err(error) => note_error(problems, Err(error)),
         }

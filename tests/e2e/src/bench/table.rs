@@ -72,8 +72,8 @@ fn figures(values: &[u64], ranks: &[(&str, usize)]) -> String {
 /// Renders what became of the clients' writes. The clients retry nothing, and no write is idempotent.
 pub(crate) fn commits(lines: &[ResultLine]) -> String {
     let mut out = String::from(
-        "| fault | system | repetitions | acknowledged | lost | duplicated | wrongly reported | unknown | failures |\n\
-         |---|---|---|---|---|---|---|---|---|\n",
+        "| fault | system | repetitions | acknowledged | lost | duplicated | wrongly reported | unknown | causes | failures |\n\
+         |---|---|---|---|---|---|---|---|---|---|\n",
     );
     for ((series, fault), lines) in grouped(lines) {
         let sum =
@@ -90,8 +90,18 @@ pub(crate) fn commits(lines: &[ResultLine]) -> String {
             *failures.entry(kind).or_default() += count;
         }
         let failures: Vec<String> = failures.iter().map(|(kind, count)| format!("{kind}: {count}")).collect();
-        let (counts, failures) = (counts.join(" | "), failures.join(", "));
-        let _ = writeln!(out, "| {fault} | {} | {} | {counts} | {failures} |", system(&series), lines.len());
+        let mut causes = BTreeMap::<_, u64>::new();
+        for (cause, count) in lines.iter().flat_map(|line| &line.causes) {
+            *causes.entry(cause).or_default() += count;
+        }
+        let causes: Vec<String> = causes.iter().map(|(cause, count)| format!("{cause:?}: {count}")).collect();
+        let (counts, causes, failures) = (counts.join(" | "), causes.join(", "), failures.join(", "));
+        let _ = writeln!(
+            out,
+            "| {fault} | {} | {} | {counts} | {causes} | {failures} |",
+            system(&series),
+            lines.len()
+        );
     }
     out
 }
@@ -230,9 +240,12 @@ mod tests {
         let failures = [("unknown 08007".to_owned(), 3)].into();
         let bad =
             ResultLine { duplicated: 1, wrongly_reported: 2, doubtful: 3, failures, ..line("delete", 1) };
+        let bad = ResultLine { causes: [(super::super::unknown::Cause::NoProof, 3)].into(), ..bad };
         let table = commits(&[bad.clone(), bad]);
         assert!(
-            table.ends_with("| delete | matriarch | 2 | 20 | 0 | 2 | 4 | 6 | unknown 08007: 6 |\n"),
+            table.ends_with(
+                "| delete | matriarch | 2 | 20 | 0 | 2 | 4 | 6 | NoProof: 6 | unknown 08007: 6 |\n"
+            ),
             "{table}"
         );
     }

@@ -20,6 +20,17 @@ pub(crate) struct Gap {
     pub(crate) ms: u64,
 }
 
+/// An attempt through a proxy whose outcome the client does not know. Times are in microseconds.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct UnknownAttempt {
+    /// The proxy's address.
+    pub(crate) via: String,
+    pub(crate) began: u64,
+    pub(crate) ended: u64,
+    pub(crate) code: Option<String>,
+    pub(crate) text: String,
+}
+
 /// The summary of one writer's log. `lost` and the fields below it are filled in only when the log is
 /// compared with the database.
 #[derive(Debug, Clone, Deserialize)]
@@ -34,6 +45,8 @@ pub(crate) struct Judgement {
     /// The number of refused attempts.
     pub(crate) error: u64,
     pub(crate) unknown: u64,
+    #[serde(default)]
+    pub(crate) unknown_through_proxy: Vec<UnknownAttempt>,
     /// Acknowledged attempts that began within the period that this summary covers.
     pub(crate) ok_begun: u64,
     pub(crate) longest_gap: Gap,
