@@ -1761,7 +1761,7 @@ spec:
                 type: object
               proxy:
                 description: |-
-                  Adds the Service `<cluster>-pgproxy`, whose sessions continue through switchovers and failovers. Write
+                  Adds the Services `<cluster>-pgproxy` and `<cluster>-pgproxy-read`, whose sessions continue through switchovers and failovers. Write
                   `{}` for the defaults. Adding or removing this field leaves direct connections alone.
                 properties:
                   default:

@@ -48,7 +48,7 @@ impl Drop for Transition<'_> {
     fn drop(&mut self) {
         if matches!(self.0.role.borrow().transition, Some(Phase::Stopping(_))) {
             // After a failed stop the server may still be shutting down, so only a new probe opens it again.
-            self.0.server.facts.update(|facts| facts.primary_started = None);
+            self.0.server.facts.update(|facts| (facts.primary_started, facts.standby_started) = (None, None));
         }
         self.0.update_role(|role| role.transition = None);
     }
@@ -75,18 +75,23 @@ impl Proxies {
         tokio::spawn(port.follow_settings());
     }
 
-    /// Updates the role events. `host` is the name in PostgreSQL's certificate.
+    /// Updates the role events. `host` is the name in PostgreSQL's certificate. `readers` are the targets of
+    /// `pgread`, if this member serves as the leader.
     pub(crate) fn publish(
         &self,
         wanted: &MemberSettings,
         view: &View,
         host: String,
         members: impl Iterator<Item = IpAddr>,
+        readers: Option<Vec<EndpointTarget>>,
     ) {
+        let at_port = |address| SocketAddr::new(address, ports::PROXY_EVENTS);
         self.update_role(|role| {
             role.cluster_uid = Some(wanted.cluster.uid.clone());
             role.member.clone_from(&view.member.name.0);
-            role.members = members.map(|address| SocketAddr::new(address, ports::PROXY_EVENTS)).collect();
+            role.members = members.map(at_port).collect();
+            role.readers =
+                readers.map(|all| all.into_iter().flat_map(|it| it.addresses).map(at_port).collect());
             role.term = Term::of(view);
             role.host = host;
         });
@@ -106,10 +111,12 @@ impl Proxies {
     }
 
     /// Makes proxies hold new transactions until the guard is dropped, and waits for their open ones to end.
-    /// Does nothing unless this member serves as the leader.
+    /// Does nothing unless this member serves as the leader, or as a standby that streams. A failover may be waiting
+    /// for the stop of any other standby.
     pub(crate) async fn hold_transactions(&self) -> Option<Transition<'_>> {
         self.update_role(|_| {});
-        self.role.borrow().open_run()?;
+        let standby = self.open_standby().filter(|_| self.server.facts.get().is_streaming);
+        self.open_run().or(standby)?;
         // The clock gives a number that no earlier process of this agent has used.
         let began = clock::now();
         let transition = self.begin_transition(Phase::Stopping(began.0));
@@ -124,6 +131,11 @@ impl Proxies {
     fn open_run(&self) -> Option<Run> {
         self.server.postmaster.current_state().pid()?;
         self.role.borrow().open_run()
+    }
+
+    fn open_standby(&self) -> Option<Run> {
+        self.server.postmaster.current_state().pid()?;
+        self.role.borrow().open_standby()
     }
 
     fn begin_transition(&self, phase: Phase) -> Transition<'_> {

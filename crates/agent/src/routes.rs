@@ -59,7 +59,8 @@ pub(crate) struct RoutePublisher {
     running: Option<(&'static str, JoinHandle<anyhow::Result<CompletedCall>>)>,
     not_before: Instant,
     slice_prefetch: SlicePrefetch,
-    proxies: ProxySlice,
+    /// In the order of [`DesiredRoutes::proxies`].
+    proxies: [ProxySlice; 2],
     readers: DebouncedSlice,
     leaderless_status: LeaderlessStatus,
     written: WrittenInEpoch,
@@ -91,8 +92,8 @@ enum StoredFailover {
 enum CompletedCall {
     WriteSlice(Epoch),
     Retraction,
-    /// `None` if the write failed.
-    ProxySlice(Epoch, Option<Vec<EndpointTarget>>),
+    /// With the index in [`DesiredRoutes::proxies`]. `None` if the write failed.
+    ProxySlice(usize, Epoch, Option<Vec<EndpointTarget>>),
     ReadSlice(Epoch, Vec<EndpointTarget>),
     Label {
         epoch: Epoch,
@@ -126,7 +127,7 @@ impl RoutePublisher {
             running: None,
             not_before: Instant::default(),
             slice_prefetch: SlicePrefetch::default(),
-            proxies: ProxySlice::default(),
+            proxies: Default::default(),
             readers: DebouncedSlice::default(),
             leaderless_status: LeaderlessStatus::default(),
             written: WrittenInEpoch::default(),
@@ -157,12 +158,25 @@ impl RoutePublisher {
     }
 
     /// `serving` are the proxies that belong in their Service. It is empty while they are unknown.
-    pub(crate) fn set_proxies(&mut self, wanted: &api::MemberSettings, serving: Vec<EndpointTarget>) {
-        if wanted.proxy.is_some() {
-            self.proxies.serving = serving;
-        } else {
-            self.proxies = ProxySlice::default();
+    pub(crate) fn set_proxies(&mut self, wanted: &api::MemberSettings, serving: &[EndpointTarget]) {
+        for slice in &mut self.proxies {
+            if wanted.proxy.is_some() {
+                serving.clone_into(&mut slice.serving);
+            } else {
+                *slice = ProxySlice::default();
+            }
         }
+    }
+
+    /// The targets that `pgread` should have, if this member serves as the leader.
+    pub(crate) fn readers(
+        &self,
+        view: &View,
+        wanted: &api::MemberSettings,
+        pods: &BTreeMap<String, PodFacts>,
+        now: Instant,
+    ) -> Option<Vec<EndpointTarget>> {
+        Some(desired::readers(&ServingLeader::of(view)?, view, wanted, pods, &self.own_pod.target(), now))
     }
 
     /// Watches the slices of the Service `pgwrite`. The Service's name and IP families may change.
@@ -275,7 +289,7 @@ impl RoutePublisher {
         if now.since(self.written.since) < SECONDARY_WRITES_DELAY {
             return;
         }
-        if self.start_proxy_call(epoch, &routes, now) {
+        if (0..self.proxies.len()).any(|index| self.start_proxy_call(index, epoch, &routes, now)) {
             return;
         }
         let readers = desired::readers(leading, view, wanted, pods, &self.own_pod.target(), now);
@@ -339,22 +353,24 @@ impl RoutePublisher {
     }
 
     /// Returns whether a write of the proxy's slices was due.
-    fn start_proxy_call(&mut self, epoch: Epoch, routes: &DesiredRoutes, now: Instant) -> bool {
-        let Some(route) = routes.proxy.clone() else { return false };
-        let families = self.proxies.families(&routes.families);
-        self.proxies.watch(&self.watches, &route, &families);
-        let Some(targets) = self.proxies.due(epoch, now) else { return false };
+    fn start_proxy_call(&mut self, index: usize, epoch: Epoch, routes: &DesiredRoutes, now: Instant) -> bool {
+        let (Some(route), slice) = (routes.proxies[index].clone(), &mut self.proxies[index]) else {
+            return false;
+        };
+        let families = slice.families(&routes.families);
+        slice.watch(&self.watches, &route, &families);
+        let Some(targets) = slice.due(epoch, now) else { return false };
         let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
         self.spawn_call("pgproxy", async move {
             let written = publish(&slices, &route, &families, epoch, boot, &targets).await;
             if let Err(error) = &written {
                 tracing::warn!(
-                    what = "pgproxy",
+                    what = route.service,
                     error = format!("{error:#}"),
                     "could not write to the API server"
                 );
             }
-            Ok(CompletedCall::ProxySlice(epoch, written.ok().map(|()| targets)))
+            Ok(CompletedCall::ProxySlice(index, epoch, written.ok().map(|()| targets)))
         });
         true
     }
@@ -383,7 +399,9 @@ impl RoutePublisher {
     fn record_completed_call(&mut self, call: CompletedCall, now: Instant) {
         match call {
             CompletedCall::WriteSlice(epoch) => tracing::info!(%epoch, "pgwrite points here"),
-            CompletedCall::ProxySlice(epoch, written) => self.proxies.set_outcome(epoch, written, now),
+            CompletedCall::ProxySlice(index, epoch, written) => {
+                self.proxies[index].set_outcome(epoch, written, now);
+            }
             CompletedCall::ReadSlice(epoch, readers) => self.readers.set_written(epoch, readers, now),
             CompletedCall::Label { epoch, pod, uid, role } if self.written.epoch == epoch => {
                 self.written.labels.insert(pod, (uid, role, now));

@@ -194,7 +194,7 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub services: Services,
 
-    /// Adds the Service `<cluster>-pgproxy`, whose sessions continue through switchovers and failovers. Write
+    /// Adds the Services `<cluster>-pgproxy` and `<cluster>-pgproxy-read`, whose sessions continue through switchovers and failovers. Write
     /// `{}` for the defaults. Adding or removing this field leaves direct connections alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<Proxy>,

@@ -50,7 +50,7 @@ pub mod types {
     pub const RESTORED: &str = "Restored";
     /// True when the last restore drill has passed.
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
-    /// True when the Service `<cluster>-pgproxy` routes to as many session proxies as the spec asks for.
+    /// True when the Services `<cluster>-pgproxy` and `<cluster>-pgproxy-read` route to as many session proxies as the spec asks for.
     pub const PROXY_READY: &str = "ProxyReady";
     /// True unless a certificate is missing or expired, or the certificate from `spec.tls` cannot be used.
     pub const CERTIFICATES_VALID: &str = "CertificatesValid";

@@ -21,6 +21,8 @@ pub const INSTALL_CONTAINER: &str = "install-agent";
 pub const POOL_VARIABLE: &str = "MATRIARCH_POOL";
 /// The environment variable that has the role of a member's pool. It is unset in the default pool.
 pub const POOL_ROLE_VARIABLE: &str = "MATRIARCH_POOL_ROLE";
+/// The key of the cluster's UID in the Secret [`proxy_sidecar_secret`].
+pub const CLUSTER_UID_KEY: &str = "cluster-uid";
 /// The key of [`crate::MemberSettings`] in the ConfigMap `<cluster>-settings`.
 pub const SETTINGS_KEY: &str = "settings.json";
 /// The key of [`crate::databases::WantedObjects`] in the Secret `<cluster>-databases`. In the ConfigMap
@@ -82,6 +84,21 @@ pub fn read_service(cluster: &str) -> String {
 /// The name shared by the Service, Deployment and other objects of the session proxy.
 pub fn proxy(cluster: &str) -> String {
     format!("{cluster}-pgproxy")
+}
+
+/// The Service of the session proxy that leads to the members of [`read_service`].
+pub fn proxy_read_service(cluster: &str) -> String {
+    format!("{}-read", proxy(cluster))
+}
+
+/// Both Services of the session proxy. The one for the primary is first.
+pub fn proxy_services(cluster: &str) -> [String; 2] {
+    [proxy(cluster), proxy_read_service(cluster)]
+}
+
+/// The Secret with all that a proxy in an application's pod needs.
+pub fn proxy_sidecar_secret(cluster: &str) -> String {
+    format!("{}-sidecar", proxy(cluster))
 }
 
 /// The Secret with the certificate that proxies show to agents, and the authorities that proxies trust. Its
@@ -239,6 +256,7 @@ mod tests {
             client_secret(&cluster),
             member_role(&cluster),
             proxy_client_secret(&cluster),
+            format!("{}-ipv4", proxy_read_service(&cluster)),
             shown_backup(&cluster, "20261220-010000F_20261224-010000I"),
             format!("{}-{}", pool(&cluster, "p123456789"), "0123456789"),
         ] {

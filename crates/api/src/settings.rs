@@ -108,6 +108,9 @@ pub struct ProxySettings {
     /// The Service that routes to the proxies. Its EndpointSlices have the same owner, labels, port and IP
     /// families as those of [`ServiceSettings::write`].
     pub service: String,
+    /// Like `service`, but its EndpointSlices have the port [`crate::names::ports::PROXY_READ`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_service: Option<String>,
 }
 
 /// Asks the leader of `epoch` to hand over. That ends the epoch, so the request takes effect at most once.

@@ -258,7 +258,11 @@ async fn write_objects(
         .chain([names::headless_service(&cluster.name)])
         .chain(reporting.iter().map(Service::name_any))
         .chain(repository.iter().map(|_| names::repository(&cluster.name)))
-        .chain((cluster.has_proxy || changes.proxy_error.is_some()).then(|| names::proxy(&cluster.name)))
+        .chain(
+            names::proxy_services(&cluster.name)
+                .into_iter()
+                .filter(|_| cluster.has_proxy || changes.proxy_error.is_some()),
+        )
         .collect();
     delete_unwanted_services(calls, cluster, &services)
         .await

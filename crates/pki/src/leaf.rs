@@ -20,6 +20,9 @@ pub const PEER_USAGE: [u64; 3] = [2, 25, 4_712_036_839_105_528_871];
 /// neither PostgreSQL nor the peer channel accepts the certificate. Like [`PEER_USAGE`], it must never change.
 pub const PROXY_USAGE: [u64; 3] = [2, 25, 6_093_417_558_270_431_907];
 
+/// Like [`PROXY_USAGE`], for a proxy in an application's pod.
+pub const SIDECAR_USAGE: [u64; 3] = [2, 25, 6_093_417_558_270_431_908];
+
 /// The kind and names of a certificate to issue. The operator stores a digest of this type's `Debug` output
 /// to detect changes. So renaming a variant or field would make the operator reissue every certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +48,11 @@ pub enum Leaf {
         /// The subject.
         name: String,
     },
+    /// Like [`Self::Proxy`] with only [`SIDECAR_USAGE`]. Its owner cannot join the proxies' Services.
+    Sidecar {
+        /// The subject.
+        name: String,
+    },
 }
 
 impl Leaf {
@@ -64,6 +72,10 @@ impl Leaf {
 
     pub fn proxy(name: impl Into<String>) -> Self {
         Self::Proxy { name: name.into() }
+    }
+
+    pub fn sidecar(name: impl Into<String>) -> Self {
+        Self::Sidecar { name: name.into() }
     }
 
     pub(crate) fn params(
@@ -87,6 +99,9 @@ impl Leaf {
             Self::Client { role } => (role, Vec::new(), vec![ExtendedKeyUsagePurpose::ClientAuth]),
             Self::Proxy { name } => {
                 (name, Vec::new(), vec![ExtendedKeyUsagePurpose::Other(PROXY_USAGE.to_vec())])
+            }
+            Self::Sidecar { name } => {
+                (name, Vec::new(), vec![ExtendedKeyUsagePurpose::Other(SIDECAR_USAGE.to_vec())])
             }
         };
         let mut params = CertificateParams::new(names)

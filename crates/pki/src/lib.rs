@@ -22,9 +22,12 @@ pub use bundle::{Bundle, BundleError, Fingerprint};
 pub use foreign::{
     ForeignCertificateError, LibpqFault, covers_host, find_libpq_fault, verify_foreign_certificate,
 };
-pub use leaf::{IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE, PROXY_USAGE, shorten_common_name};
+pub use leaf::{
+    IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE, PROXY_USAGE, SIDECAR_USAGE, shorten_common_name,
+};
 pub use rotation::{RotationState, RotationStep, next_rotation_step};
 pub use tls::{
-    TlsError, keys_match, peer_client_config, peer_server_config, proxy_client_config, proxy_server_config,
+    TlsError, is_sidecar, keys_match, peer_client_config, peer_server_config, proxy_client_config,
+    proxy_server_config,
 };
 pub use validity::{Validity, ValidityError, needs_renewal, validity};

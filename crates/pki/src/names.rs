@@ -15,8 +15,8 @@ pub fn server_names(cluster: &str, namespace: &str, services: &[&str]) -> Vec<St
 
 /// The names of the session proxy's server certificate. With a member's name in it, a proxy could pose as the
 /// leader to a standby (P20).
-pub fn proxy_names(service: &str, namespace: &str) -> Vec<String> {
-    all_forms(service, namespace).into()
+pub fn proxy_names(services: &[String], namespace: &str) -> Vec<String> {
+    services.iter().flat_map(|service| all_forms(service, namespace)).collect()
 }
 
 /// `domain` is the Kubernetes cluster domain.

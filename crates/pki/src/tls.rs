@@ -5,11 +5,14 @@
 //! certificates of roles. Those certificates lack this usage, so the peer channel refuses them.
 //!
 //! The *proxy channel* leads from a session proxy to an agent. The agent shows its peer certificate, and the
-//! proxy one with [`PROXY_USAGE`](crate::PROXY_USAGE), which no other port accepts.
+//! proxy one with [`PROXY_USAGE`] or [`SIDECAR_USAGE`](crate::SIDECAR_USAGE), which no other port accepts.
 
 mod proxy_verifier;
 
-use crate::{bundle::Bundle, leaf::PEER_USAGE};
+use crate::{
+    bundle::Bundle,
+    leaf::{PEER_USAGE, PROXY_USAGE},
+};
 use proxy_verifier::ProxyClientVerifier;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error as RustlsError,
@@ -125,9 +128,18 @@ pub fn peer_client_config(
 
 /// Whether the certificate has [`PEER_USAGE`]. This does not verify the signature; the caller must do that.
 fn is_peer(certificate: &CertificateDer<'_>) -> bool {
+    has_usage(certificate, PEER_USAGE)
+}
+
+/// Whether a certificate that the proxy channel has accepted is that of a side-car.
+pub fn is_sidecar(certificate: &CertificateDer<'_>) -> bool {
+    !has_usage(certificate, PROXY_USAGE)
+}
+
+fn has_usage(certificate: &CertificateDer<'_>, wanted: [u64; 3]) -> bool {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(Some(usage)) = parsed.extended_key_usage() else { return false };
-    usage.value.other.iter().any(|oid| oid.iter().is_some_and(|arcs| arcs.eq(PEER_USAGE)))
+    usage.value.other.iter().any(|oid| oid.iter().is_some_and(|arcs| arcs.eq(wanted)))
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
@@ -353,6 +365,8 @@ mod tests {
         let (peer, leaf) = (cluster.peer(), Leaf::proxy("pg"));
         let connect = |with| handshake(cluster.proxy_client(&with), cluster.proxy_server(&peer), POD);
         connect(cluster.issue(&leaf)).unwrap();
+        connect(cluster.issue(&Leaf::sidecar("pg"))).unwrap();
+        assert!(connect(ClusterPki::new().issue(&Leaf::sidecar("pg"))).is_err());
         let long_ago = Timestamp::now() - jiff::SignedDuration::from_hours(24 * 91);
         assert!(connect(cluster.authority.issue(&leaf, long_ago).unwrap()).is_err());
         assert!(connect(ClusterPki::new().issue(&leaf)).is_err());

@@ -95,6 +95,13 @@ pub async fn primary_start_time(session: &Session) -> Result<Option<i64>, SqlErr
     session.value("read the start time", QUERY, &[]).await
 }
 
+/// Like [`primary_start_time`], but `None` unless the server is in recovery.
+pub async fn standby_start_time(session: &Session) -> Result<Option<i64>, SqlError> {
+    const QUERY: &str = "SELECT CASE WHEN pg_is_in_recovery()
+        THEN (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint END";
+    session.value("read the start time", QUERY, &[]).await
+}
+
 /// Sends a signal. A process that has already exited is not an error.
 pub(crate) fn signal(pid: i32, signal: Signal) -> std::io::Result<()> {
     let Some(pid) = Pid::from_raw(pid) else { return Ok(()) };

@@ -3,7 +3,9 @@
 mod confirmation;
 mod discovery;
 mod follower;
+mod readers;
 mod subscription;
+mod target;
 mod verdict;
 
 use std::cell::{Cell, RefCell};
@@ -13,7 +15,7 @@ use std::rc::Rc;
 
 use rustls_pki_types::ServerName;
 use session::{Primary, RunId};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 use wire::proxy::{Phase, ProxyState, RoleEvent};
@@ -22,9 +24,12 @@ use crate::Flags;
 use crate::certificates::Certificates;
 use crate::metrics::Metrics;
 use crate::sessions::Mailbox;
+use confirmation::Unconfirmed;
 use follower::Follower;
-pub(crate) use follower::Target;
+pub(crate) use readers::Activity;
+use readers::Readers;
 pub(crate) use subscription::Link;
+pub(crate) use target::{Route, Target};
 
 pub(crate) struct Agents {
     cluster_uid: String,
@@ -36,14 +41,19 @@ pub(crate) struct Agents {
     /// The connections on which events arrive, each with its last event.
     heard: RefCell<BTreeMap<SocketAddr, (Rc<Link>, RoleEvent)>>,
     follower: RefCell<Follower>,
-    target: watch::Sender<Option<Target>>,
+    /// The primary.
+    target: RefCell<Option<Target>>,
+    readers: RefCell<Readers>,
+    /// Tells of each change of `target` or `readers`.
+    news: watch::Sender<()>,
     /// A copy of a part of `target`, which the relay reads at every turn.
     primary: Cell<Option<Primary>>,
+    /// Also tells of each change of [`Self::quiet_for`].
     state: watch::Sender<ProxyState>,
-    /// How many sessions have a transaction on the server.
+    /// How many sessions have a transaction on the primary, without those of `readers`.
     busy_sessions: Cell<usize>,
-    unconfirmed: RefCell<Vec<(RunId, Rc<Mailbox>)>>,
-    confirmation_wanted: Notify,
+    unconfirmed_writers: Unconfirmed,
+    unconfirmed_readers: Unconfirmed,
 }
 
 impl Agents {
@@ -61,41 +71,88 @@ impl Agents {
             named: RefCell::default(),
             heard: RefCell::default(),
             follower: RefCell::default(),
-            target: watch::Sender::new(None),
+            target: RefCell::default(),
+            readers: RefCell::default(),
+            news: watch::Sender::default(),
             primary: Cell::new(None),
             state: watch::Sender::new(state),
             busy_sessions: Cell::new(0),
-            unconfirmed: RefCell::default(),
-            confirmation_wanted: Notify::new(),
+            unconfirmed_writers: Unconfirmed::default(),
+            unconfirmed_readers: Unconfirmed::default(),
         });
         for name in &flags.members {
             spawn_local(discovery::keep_resolving(Rc::clone(&agents), name.clone()));
         }
-        spawn_local(confirmation::keep_confirming(Rc::clone(&agents)));
+        for route in [Route::Write, Route::Read] {
+            spawn_local(confirmation::keep_confirming(Rc::clone(&agents), route));
+        }
         agents
     }
 
-    pub(crate) fn primary(&self) -> Option<Primary> {
-        self.primary.get()
-    }
-
-    pub(crate) fn watch_target(&self) -> watch::Receiver<Option<Target>> {
-        self.target.subscribe()
-    }
-
-    /// Waits until the proxy follows a run for which `is_wanted` holds.
-    pub(crate) async fn wait_for_target(&self, is_wanted: impl Fn(&Target) -> bool) -> Target {
-        let mut targets = self.watch_target();
-        let found = targets.wait_for(|target| target.as_ref().is_some_and(&is_wanted)).await;
-        match found.ok().and_then(|target| target.clone()) {
-            Some(target) => target,
-            None => std::future::pending().await,
+    /// What a session must follow that has followed `current` so far. `None` until there was a primary.
+    pub(crate) fn direct(
+        &self,
+        route: Route,
+        current: RunId,
+        activity: impl Fn() -> Activity,
+    ) -> Option<Primary> {
+        match route {
+            Route::Write => self.primary.get(),
+            Route::Read => Some(self.readers.borrow_mut().direct(current, activity)),
         }
+    }
+
+    /// The run with this number, unless it is over.
+    pub(crate) fn find(&self, route: Route, id: RunId) -> Option<Target> {
+        match route {
+            Route::Write => self.target.borrow().clone().filter(|target| target.id == id),
+            Route::Read => self.readers.borrow().find(id).cloned(),
+        }
+    }
+
+    /// Whether the run of `target` still has its phase and term.
+    pub(crate) fn is_unchanged(&self, target: &Target) -> bool {
+        self.find(target.route, target.id).is_some_and(|now| now.primary() == target.primary())
+    }
+
+    pub(crate) fn watch_news(&self) -> watch::Receiver<()> {
+        self.news.subscribe()
+    }
+
+    /// Tries `look` at once, and again after each change of a run.
+    pub(crate) async fn wait_for<T>(&self, look: impl Fn() -> Option<T>) -> T {
+        let mut news = self.watch_news();
+        loop {
+            if let Some(found) = look() {
+                return found;
+            }
+            // The sender lives as long as `self`.
+            let _ = news.changed().await;
+        }
+    }
+
+    /// Waits for a run that takes new sessions.
+    pub(crate) async fn wait_for_open(&self, route: Route) -> Target {
+        self.wait_for(|| match route {
+            Route::Write => self.target.borrow().clone().filter(Target::is_open),
+            Route::Read => self.readers.borrow_mut().choose().cloned(),
+        })
+        .await
     }
 
     /// Waits until what was begun with `target` is in vain.
     pub(crate) async fn wait_for_loss(&self, target: &Target) {
-        self.wait_for_target(|now| now.id != target.id).await;
+        self.wait_for(|| self.find(target.route, target.id).is_none().then_some(())).await;
+    }
+
+    /// Waits until a login that was begun with `target` should begin anew.
+    pub(crate) async fn wait_for_withdrawal(&self, target: &Target) {
+        match target.route {
+            Route::Write => self.wait_for_loss(target).await,
+            Route::Read => {
+                self.wait_for(|| (!self.readers.borrow().takes_sessions(target.id)).then_some(())).await;
+            }
+        }
     }
 
     /// The connection to the agent of `target`, if that is heard.
@@ -109,31 +166,51 @@ impl Agents {
     }
 
     /// Posts exactly one [`crate::sessions::Notice::Confirmed`] to `mailbox`.
-    pub(crate) fn confirm(&self, run: RunId, mailbox: Rc<Mailbox>) {
-        self.unconfirmed.borrow_mut().push((run, mailbox));
-        self.confirmation_wanted.notify_one();
+    pub(crate) fn confirm(&self, route: Route, run: RunId, mailbox: Rc<Mailbox>) {
+        self.unconfirmed(route).add(run, mailbox);
+    }
+
+    fn unconfirmed(&self, route: Route) -> &Unconfirmed {
+        match route {
+            Route::Write => &self.unconfirmed_writers,
+            Route::Read => &self.unconfirmed_readers,
+        }
     }
 
     pub(crate) fn stop_serving(&self) {
         self.state.send_modify(|state| state.serving = false);
     }
 
-    /// A session calls this when it begins or ceases to have a transaction on the server.
-    pub(crate) fn count_busy(&self, is_busy: bool) {
-        let before = self.busy_sessions.get();
-        self.busy_sessions.set(if is_busy { before + 1 } else { before - 1 });
-        if self.primary().is_some_and(|primary| primary.phase == session::Phase::Stopping) {
-            self.update_quiet();
+    /// A session calls this when it begins or ceases to have a transaction on the run `id`.
+    pub(crate) fn count_busy(&self, route: Route, id: RunId, is_busy: bool) {
+        let is_awaited = match route {
+            Route::Read => self.readers.borrow_mut().count_busy(id, is_busy),
+            Route::Write => {
+                self.busy_sessions.update(|before| if is_busy { before + 1 } else { before - 1 });
+                let is_stopping = |primary: Primary| primary.phase == session::Phase::Stopping;
+                self.busy_sessions.get() == 0 && self.primary.get().is_some_and(is_stopping)
+            }
+        };
+        if is_awaited {
+            self.state.send_modify(|_| {});
         }
     }
 
-    /// A session looks at the phase before it reads its client, so an idle one need not have seen it yet.
-    fn update_quiet(&self) {
-        let quiet_for = match self.target.borrow().as_ref().map(|target| target.phase) {
-            Some(Phase::Stopping(attempt)) if self.busy_sessions.get() == 0 => Some(attempt),
-            _ => None,
+    /// The stop of `member`, if that need not wait for this proxy. A session looks at the phase before it reads its
+    /// client, so an idle one need not have seen it yet.
+    fn quiet_for(&self, member: SocketAddr) -> Option<u64> {
+        let (heard, primary) = (self.heard.borrow(), self.target.borrow());
+        let event = &heard.get(&member)?.1;
+        let of_leader = event.leader.as_ref().map(|leader| (leader.run, leader.phase));
+        let of_server = event.server.as_ref().map(|server| (server.run, server.phase));
+        let (Some(run), phase @ Phase::Stopping(stop)) =
+            of_leader.filter(|it| it.0.is_some()).or(of_server)?
+        else {
+            return None;
         };
-        self.state.send_if_modified(|state| std::mem::replace(&mut state.quiet_for, quiet_for) != quiet_for);
+        let primary = primary.as_ref().filter(|primary| primary.run == run);
+        let are_writers_quiet = primary.is_none_or(|it| it.phase == phase && self.busy_sessions.get() == 0);
+        (are_writers_quiet && self.readers.borrow().are_quiet(run, stop)).then_some(stop)
     }
 
     fn receive_event(self: &Rc<Self>, from: SocketAddr, link: &Rc<Link>, event: RoleEvent) {
@@ -143,8 +220,19 @@ impl Agents {
         let mut follower = self.follower.borrow_mut();
         let is_heard = |address| self.heard.borrow().contains_key(&address);
         follower.observe(from, event.leader.as_ref(), is_heard, Instant::now());
-        if follower.target() != self.target.borrow().as_ref() {
+        let has_primary_changed = follower.target() != self.target.borrow().as_ref();
+        if has_primary_changed {
             self.follow(follower.target(), &event.member);
+        }
+        let have_readers_changed = self.readers.borrow_mut().observe(
+            from,
+            event.server.as_ref(),
+            follower.readers(),
+            Instant::now(),
+        );
+        if has_primary_changed || have_readers_changed {
+            self.news.send_replace(());
+            self.state.send_modify(|_| {});
         }
         if self.heard.borrow_mut().insert(from, (Rc::clone(link), event)).is_none() {
             self.count_members();
@@ -159,8 +247,7 @@ impl Agents {
             self.metrics.primary_changes.inc();
         }
         self.metrics.primary_open.set((target.phase == Phase::Open).into());
-        self.target.send_replace(Some(target.clone()));
-        self.update_quiet();
+        self.target.replace(Some(target.clone()));
     }
 
     /// Returns whether the member was heard until now.

@@ -30,7 +30,8 @@ pub(crate) async fn deliver_or_forward(proxy: &Proxy, key: &CancelKey, tls: bool
     proxy.metrics.count_cancel("forwarded");
     let (mut others, certificates) = (JoinSet::new(), proxy.certificates.current());
     for address in proxy.agents.other_proxies() {
-        let name = certificates.own_name.clone().unwrap_or_else(|| address.ip().into());
+        let name = certificates.for_clients.as_ref().and_then(|tls| tls.own_name.clone());
+        let name = name.unwrap_or_else(|| address.ip().into());
         let tls = tls.then(|| (name, certificates.to_postgres.clone()));
         others.spawn_local(send(address, tls, key.forwarded_request()));
     }

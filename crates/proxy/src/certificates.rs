@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use pki::Bundle;
 use ring::digest;
 use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
@@ -26,20 +27,26 @@ use crate::metrics::Metrics;
 pub(crate) const ALPN: &[u8] = b"postgresql";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The paths or the contents of the files, in the order in which `Tls::new` takes them.
+/// The paths or the contents of the files, in the order in which `Tls::new` takes them. A side-car has none for its
+/// clients.
 type Files<T> = [T; 6];
 
 pub(crate) struct Certificates {
-    paths: Files<PathBuf>,
+    paths: Files<Option<PathBuf>>,
     loaded: RefCell<(Files<Zeroizing<String>>, Rc<Tls>)>,
 }
 
-pub(crate) struct Tls {
-    pub(crate) for_clients: TlsAcceptor,
-    /// The channel binding of the certificate that `for_clients` shows.
+pub(crate) struct ClientTls {
+    pub(crate) acceptor: TlsAcceptor,
+    /// The channel binding of the certificate that `acceptor` shows.
     pub(crate) end_point: Option<digest::Digest>,
     /// A name in that certificate. The other proxies show the same one.
     pub(crate) own_name: Option<ServerName<'static>>,
+}
+
+pub(crate) struct Tls {
+    /// `None` in a side-car.
+    pub(crate) for_clients: Option<ClientTls>,
     pub(crate) to_agents: TlsConnector,
     /// Also verifies the other proxies, whose certificate has the same issuer as PostgreSQL's.
     pub(crate) to_postgres: TlsConnector,
@@ -47,16 +54,18 @@ pub(crate) struct Tls {
 
 impl Certificates {
     pub(crate) fn load(flags: &Flags) -> anyhow::Result<Self> {
+        let of_agents = |name| Some(flags.agent_tls.join(name));
+        let of_clients = |name| Some(flags.server_tls.as_ref()?.join(name));
         let paths = [
-            flags.agent_tls.join("tls.crt"),
-            flags.agent_tls.join("tls.key"),
-            flags.agent_tls.join("ca.crt"),
-            flags.server_tls.join("tls.crt"),
-            flags.server_tls.join("tls.key"),
-            flags.postgres_ca.clone(),
+            of_agents("tls.crt"),
+            of_agents("tls.key"),
+            of_agents("ca.crt"),
+            of_clients("tls.crt"),
+            of_clients("tls.key"),
+            Some(flags.postgres_ca.clone()),
         ];
         let contents = read(&paths)?;
-        let tls = Rc::new(Tls::new(&contents)?);
+        let tls = Rc::new(Tls::new(&contents, &paths)?);
         Ok(Self { paths, loaded: RefCell::new((contents, tls)) })
     }
 
@@ -81,7 +90,7 @@ impl Certificates {
         let paths = self.paths.clone();
         let contents = tokio::task::spawn_blocking(move || read(&paths)).await??;
         if contents != self.loaded.borrow().0 {
-            let tls = Rc::new(Tls::new(&contents)?);
+            let tls = Rc::new(Tls::new(&contents, &self.paths)?);
             self.loaded.replace((contents, tls));
             tracing::info!("loaded new certificates");
         }
@@ -89,59 +98,69 @@ impl Certificates {
     }
 }
 
-fn read(paths: &Files<PathBuf>) -> anyhow::Result<Files<Zeroizing<String>>> {
+fn read(paths: &Files<Option<PathBuf>>) -> anyhow::Result<Files<Zeroizing<String>>> {
     let mut contents = Files::<Zeroizing<String>>::default();
     for (content, path) in contents.iter_mut().zip(paths) {
+        let Some(path) = path else { continue };
         **content = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     }
     Ok(contents)
 }
 
 impl Tls {
-    fn new(files: &Files<Zeroizing<String>>) -> anyhow::Result<Self> {
+    fn new(
+        files: &Files<Zeroizing<String>>,
+        [.., server_key_path, _]: &Files<Option<PathBuf>>,
+    ) -> anyhow::Result<Self> {
         let [own_certificate, own_key, cluster_ca, server_certificate, server_key, postgres_ca] = files;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-
         let cluster_ca = Bundle::from_pem(cluster_ca).context("use ca.crt of --agent-tls")?;
         let mut to_agents =
             pki::proxy_client_config(&cluster_ca, own_certificate, own_key).context("use --agent-tls")?;
         to_agents.resumption = Resumption::disabled();
 
-        let chain: Result<Vec<_>, _> =
-            CertificateDer::pem_slice_iter(server_certificate.as_bytes()).collect();
-        let chain = chain.context("use tls.crt of --server-tls")?;
-        let shown = chain.first().context("tls.crt of --server-tls has no certificate")?;
-        let (end_point, own_name) = (end_point(shown), first_name(shown));
-        let key =
-            PrivateKeyDer::from_pem_slice(server_key.as_bytes()).context("use tls.key of --server-tls")?;
-        let mut for_clients = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_single_cert(chain, key)
-            .context("use --server-tls")?;
-        for_clients.alpn_protocols = vec![ALPN.to_vec()];
-        // A resumed connection could have seen another certificate than the one that `end_point` describes.
-        for_clients.session_storage = Arc::new(NoServerSessionStorage {});
-        for_clients.send_tls13_tickets = 0;
+        let for_clients =
+            server_key_path.as_ref().map(|_| ClientTls::new(server_certificate, server_key)).transpose()?;
 
         let mut roots = RootCertStore::empty();
         for authority in Bundle::from_pem(postgres_ca).context("use --postgres-ca")?.certificates() {
             roots.add(authority.clone()).context("use --postgres-ca")?;
         }
-        let mut to_postgres = ClientConfig::builder_with_provider(provider)
+        let mut to_postgres = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
         to_postgres.resumption = Resumption::disabled();
 
         Ok(Self {
-            for_clients: Arc::new(for_clients).into(),
-            end_point,
-            own_name,
+            for_clients,
             to_agents: Arc::new(to_agents).into(),
             to_postgres: Arc::new(to_postgres).into(),
         })
     }
+}
+
+impl ClientTls {
+    fn new(certificate: &str, key: &str) -> anyhow::Result<Self> {
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
+        let chain = chain.context("use tls.crt of --server-tls")?;
+        let shown = chain.first().context("tls.crt of --server-tls has no certificate")?;
+        let (end_point, own_name) = (end_point(shown), first_name(shown));
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).context("use tls.key of --server-tls")?;
+        let mut config = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, key)
+            .context("use --server-tls")?;
+        config.alpn_protocols = vec![ALPN.to_vec()];
+        // A resumed connection could have seen another certificate than the one that `end_point` describes.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Self { acceptor: Arc::new(config).into(), end_point, own_name })
+    }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// The channel binding `tls-server-end-point` of RFC 5929: the certificate's digest, with the hash function of

@@ -15,7 +15,7 @@ use session::startup::{Packet, Startup};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::agents::Target;
+use crate::agents::{Activity, Route, Target};
 use crate::limits::SessionSlot;
 use crate::process::Proxy;
 use crate::relay::{Relay, Source};
@@ -31,9 +31,9 @@ const EVICTED_LINGER: Duration = Duration::from_millis(50);
 /// Tells another proxy that its cancel request has found the session.
 const CANCEL_DELIVERED: &[u8] = b"C";
 
-pub(crate) async fn serve(proxy: Rc<Proxy>, socket: TcpStream, address: IpAddr) {
+pub(crate) async fn serve(proxy: Rc<Proxy>, route: Route, socket: TcpStream, address: IpAddr) {
     // The box frees the login's memory when the session begins.
-    if let Some((relay, _slot)) = Box::pin(receive(&proxy, socket, address)).await {
+    if let Some((relay, _slot)) = Box::pin(receive(&proxy, route, socket, address)).await {
         relay.run().await;
     }
 }
@@ -53,9 +53,14 @@ struct Admission {
     notices: Vec<u8>,
 }
 
-async fn receive(proxy: &Rc<Proxy>, socket: TcpStream, address: IpAddr) -> Option<(Box<Relay>, SessionSlot)> {
+async fn receive(
+    proxy: &Rc<Proxy>,
+    route: Route,
+    socket: TcpStream,
+    address: IpAddr,
+) -> Option<(Box<Relay>, SessionSlot)> {
     let slot = proxy.limits.begin_login();
-    let mut connection = Connection::new(address, proxy.flags.login_timeout);
+    let mut connection = Connection::new(route, address, proxy.flags.login_timeout);
     let outcome = tokio::select! {
         biased;
         outcome = open(proxy, socket, &mut connection, &slot) => outcome,
@@ -73,7 +78,10 @@ async fn receive(proxy: &Rc<Proxy>, socket: TcpStream, address: IpAddr) -> Optio
         Err(refusal) => refusal,
     };
     proxy.metrics.count_login(refusal.result());
-    if matches!(refusal, Refusal::ByAgent { .. } | Refusal::ByServer(_) | Refusal::NoPrimary(_)) {
+    if matches!(
+        refusal,
+        Refusal::ByAgent { .. } | Refusal::ByServer(_) | Refusal::NoPrimary(_) | Refusal::NoReader(_)
+    ) {
         tracing::info!(client = %address, result = refusal.result(), "refused a login");
     } else {
         tracing::debug!(client = %address, result = refusal.result(), "refused a login");
@@ -139,33 +147,37 @@ async fn log_in(
     }
     let slot = proxy.limits.admit(slot).ok_or(full)?;
     connection.send(&accepted).await?;
-    let credentials = Credentials { startup, keys };
+    let credentials = Credentials { route: connection.route, startup, keys };
+    let target = hold.open_target(credentials.route).await?;
     let Some(pool) = proxy.pools.as_ref().map(|pools| pools.of(&credentials)) else {
-        let LoggedIn { connection, login, notices } = log_in_to_server(&mut hold, &credentials).await?;
+        let LoggedIn { connection, login, notices } =
+            log_in_to_server(&mut hold, target, &credentials).await?;
         let source = Source::Own(connection);
         return Ok(Box::new(Admission { slot, credentials, source, login, notices }));
     };
     // A pool without a connection to this run has a free permit soon. Its first login finds mistakes in options.
     let mut permit = None;
-    loop {
-        if let Some(login) = pool.greeting(hold.open_target().await?.id) {
-            let source = Source::Pool(pool);
-            return Ok(Box::new(Admission { slot, credentials, source, login, notices: Vec::new() }));
+    let login = loop {
+        if let Some(login) = pool.greeting(target.id) {
+            break login;
         }
-        match permit {
-            None => {
-                permit =
-                    timeout_at(hold.deadline, pool.permit()).await.map_err(|_| Refusal::NoPrimary(None))?;
-            }
-            Some(_) => pool.add(log_in_to_server(&mut hold, &credentials).await?),
+        if permit.is_some() {
+            break pool.add(log_in_to_server(&mut hold, target, &credentials).await?);
         }
-    }
+        permit =
+            timeout_at(hold.deadline, pool.permit()).await.map_err(|_| hold.refusal(credentials.route))?;
+    };
+    Ok(Box::new(Admission { slot, credentials, source: Source::Pool(pool), login, notices: Vec::new() }))
 }
 
-async fn log_in_to_server(hold: &mut Hold<'_>, credentials: &Credentials) -> Result<LoggedIn, Refusal> {
+/// Tries `target` first.
+async fn log_in_to_server(
+    hold: &mut Hold<'_>,
+    mut target: Target,
+    credentials: &Credentials,
+) -> Result<LoggedIn, Refusal> {
     let proxy = hold.proxy;
     loop {
-        let target = hold.open_target().await?;
         match hold.attempt(&target, proxy.servers.log_in(&target, credentials)).await {
             Some(Ok(server)) => return Ok(server),
             // Other pools give up their idle connections.
@@ -178,7 +190,8 @@ async fn log_in_to_server(hold: &mut Hold<'_>, credentials: &Credentials) -> Res
             Some(Err(error)) => return Err(Refusal::Unsupported("28000", error.to_string())),
             None => hold.obstacle = Some("PostgreSQL did not answer".to_owned()),
         }
-        hold.pause().await?;
+        hold.pause(credentials.route).await?;
+        target = hold.open_target(credentials.route).await?;
     }
 }
 
@@ -187,10 +200,12 @@ fn begin_session(
     connection: &mut Connection,
     Admission { slot, credentials, source, login, notices }: Admission,
 ) -> Result<(Box<Relay>, SessionSlot), Refusal> {
-    let (startup, primary) = (&credentials.startup, proxy.agents.primary().ok_or(Refusal::NoPrimary(None))?);
+    let (route, startup) = (credentials.route, &credentials.startup);
+    let primary =
+        proxy.agents.direct(route, login.run, || Activity::Quiet).ok_or(Refusal::NoPrimary(None))?;
     let stream = connection.take_stream()?;
     let key = if let Source::Own(server) = &source { Some(&server.key) } else { None };
-    let mailbox = proxy.sessions.add(&startup.database, key, startup.cancel_secret_length());
+    let mailbox = proxy.sessions.add((route, &startup.database), key, startup.cancel_secret_length());
     let mailbox = mailbox.ok_or(Refusal::Abandoned)?;
     let mut greeting = notices;
     for (name, value) in &login.parameters {
@@ -204,7 +219,7 @@ fn begin_session(
     Ok((Box::new(relay), slot))
 }
 
-/// A login's wait for a leader, which the hold timeout ends.
+/// A login's wait for a leader and for its server, which the hold timeout ends.
 struct Hold<'a> {
     proxy: &'a Proxy,
     deadline: Instant,
@@ -214,9 +229,18 @@ struct Hold<'a> {
 }
 
 impl Hold<'_> {
-    async fn open_target(&mut self) -> Result<Target, Refusal> {
-        let target = timeout_at(self.deadline, self.proxy.agents.wait_for_target(Target::is_open)).await;
-        target.map_err(|_| Refusal::NoPrimary(None))
+    async fn open_target(&mut self, route: Route) -> Result<Target, Refusal> {
+        timeout_at(self.deadline, self.proxy.agents.wait_for_open(route)).await.map_err(|_| {
+            self.obstacle = None;
+            self.refusal(route)
+        })
+    }
+
+    fn refusal(&mut self, route: Route) -> Refusal {
+        match route {
+            Route::Write => Refusal::NoPrimary(self.obstacle.take()),
+            Route::Read => Refusal::NoReader(self.obstacle.take()),
+        }
     }
 
     /// `None` if `work` takes too long, or `target` is replaced meanwhile.
@@ -224,13 +248,13 @@ impl Hold<'_> {
         tokio::select! {
             biased;
             done = timeout_at(self.deadline.max(Instant::now() + MIN_ATTEMPT), work) => done.ok(),
-            () = self.proxy.agents.wait_for_loss(target) => None,
+            () = self.proxy.agents.wait_for_withdrawal(target) => None,
         }
     }
 
-    async fn pause(&mut self) -> Result<(), Refusal> {
+    async fn pause(&mut self, route: Route) -> Result<(), Refusal> {
         if Instant::now() >= self.deadline {
-            return Err(Refusal::NoPrimary(self.obstacle.take()));
+            return Err(self.refusal(route));
         }
         self.backoff.pause(&self.proxy.agents).await;
         Ok(())

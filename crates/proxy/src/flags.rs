@@ -38,6 +38,12 @@ pub struct Flags {
     /// The port for clients.
     #[arg(long, env = "MATRIARCH_LISTEN_PORT", default_value_t = 5432)]
     pub listen_port: u16,
+    /// The port for clients that only read, and go to the members of the read Service.
+    #[arg(long, env = "MATRIARCH_READ_PORT", default_value_t = 5433)]
+    pub read_port: u16,
+    /// Serves only the clients in this pod: on the loopback address, and without TLS.
+    #[arg(long, env = "MATRIARCH_SIDECAR", conflicts_with = "server_tls")]
+    pub sidecar: bool,
     /// The port of /livez, /readyz and /metrics.
     #[arg(long, env = "MATRIARCH_HTTP_PORT", default_value_t = 8008)]
     pub http_port: u16,
@@ -49,7 +55,8 @@ pub struct Flags {
     pub agent_tls: PathBuf,
     /// Has tls.crt and tls.key, which are shown to clients.
     #[arg(long, env = "MATRIARCH_SERVER_TLS", value_name = "DIR")]
-    pub server_tls: PathBuf,
+    #[arg(required_unless_present = "sidecar")]
+    pub server_tls: Option<PathBuf>,
     /// The authorities that PostgreSQL's certificate is verified with.
     #[arg(long, env = "MATRIARCH_POSTGRES_CA", value_name = "FILE")]
     pub postgres_ca: PathBuf,

@@ -2,7 +2,7 @@
 //!
 //! One thread serves everything, so tasks share `Proxy` without locks. A connection goes through `client`
 //! (negotiation and login), then `server` (the proxy's own login), and stays in `relay`. `agents` knows which
-//! primary to follow.
+//! server each session must follow.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -25,6 +25,7 @@ mod process;
 mod relay;
 mod server;
 mod sessions;
+mod sidecar;
 mod stream;
 
 pub use flags::Flags;

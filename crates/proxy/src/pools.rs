@@ -1,7 +1,7 @@
 //! The server connections that sessions share in transaction mode.
 //!
 //! A permit is the right to use one connection. A session with a permit logs in only if no connection is idle, so
-//! there are never more connections than permits. Permits go to waiting sessions in order.
+//! there are never more connections to one server than permits. Permits go to waiting sessions in order.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::agents::Route;
 use crate::metrics::Metrics;
 use crate::process::Proxy;
 use crate::server::{Connection, Credentials, LoggedIn, Servers};
@@ -28,21 +29,23 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a session that cannot log in, for example because of `max_connections`, looks for an idle connection.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
+type PoolKey = (Route, Vec<u8>);
+
 pub(crate) struct Pools {
     size: usize,
     waiting: Gauge,
-    by_login: RefCell<HashMap<Vec<u8>, Rc<Pool>>>,
+    by_login: RefCell<HashMap<PoolKey, Rc<Pool>>>,
 }
 
-/// For the sessions with one database, role, password and set of startup parameters.
+/// For the sessions with one route, database, role, password and set of startup parameters.
 pub(crate) struct Pool {
     size: usize,
     permits: Arc<Semaphore>,
     waiting: Gauge,
     /// The one that was used last is at the end.
     idle: RefCell<Vec<(Instant, LoggedIn)>>,
-    /// What the server has told the last new connection.
-    greeting: RefCell<Option<Login>>,
+    /// What each server has told its last new connection.
+    greetings: RefCell<HashMap<RunId, Login>>,
 }
 
 /// Counts as a waiting session until it is dropped.
@@ -66,9 +69,11 @@ impl Pools {
             permits: Arc::new(Semaphore::new(self.size)),
             waiting: self.waiting.clone(),
             idle: RefCell::default(),
-            greeting: RefCell::default(),
+            greetings: RefCell::default(),
         };
-        Rc::clone(self.by_login.borrow_mut().entry(key).or_insert_with(|| Rc::new(new())))
+        Rc::clone(
+            self.by_login.borrow_mut().entry((credentials.route, key)).or_insert_with(|| Rc::new(new())),
+        )
     }
 }
 
@@ -77,9 +82,11 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
     let Some(pools) = &proxy.pools else { return };
     loop {
         sleep(SWEEP_INTERVAL).await;
-        let (run, mut idle, mut used) = (proxy.agents.primary().map(|primary| primary.run), 0, 0);
+        let (mut idle, mut used) = (0, 0);
         let is_server_full = proxy.servers.was_full.take();
-        pools.by_login.borrow_mut().retain(|_, pool| {
+        pools.by_login.borrow_mut().retain(|(route, _), pool| {
+            let is_current = |run| proxy.agents.find(*route, run).is_some();
+            pool.greetings.borrow_mut().retain(|run, _| is_current(*run));
             let has_clients = Rc::strong_count(pool) > 1;
             let limit = match (is_server_full, has_clients) {
                 (true, _) => SWEEP_INTERVAL,
@@ -87,7 +94,9 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
                 (false, true) => IDLE_TIMEOUT,
             };
             let mut servers = pool.idle.borrow_mut();
-            servers.retain_mut(|(since, server)| since.elapsed() < limit && is_usable(server, run));
+            servers.retain_mut(|(since, server)| {
+                since.elapsed() < limit && is_current(server.login.run) && is_usable(server)
+            });
             idle += servers.len();
             used += pool.size - pool.permits.available_permits();
             !servers.is_empty() || has_clients
@@ -100,7 +109,7 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
 impl Pool {
     /// Lets a client log in without a connection.
     pub(crate) fn greeting(&self, run: RunId) -> Option<Login> {
-        self.greeting.borrow().clone().filter(|login| login.run == run)
+        self.greetings.borrow().get(&run).cloned()
     }
 
     pub(crate) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
@@ -109,10 +118,12 @@ impl Pool {
         Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 
-    /// Takes a new connection in. The caller holds a permit.
-    pub(crate) fn add(&self, server: LoggedIn) {
+    /// Takes a new connection in, and returns its greeting. The caller holds a permit.
+    pub(crate) fn add(&self, server: LoggedIn) -> Login {
         self.remember_greeting(&server);
+        let greeting = server.login.clone();
         self.idle.borrow_mut().push((Instant::now(), server));
+        greeting
     }
 
     /// The error is the reason for the client.
@@ -144,16 +155,18 @@ impl Pool {
     }
 
     fn remember_greeting(&self, server: &LoggedIn) {
-        self.greeting.replace(Some(server.login.clone()));
+        self.greetings.borrow_mut().insert(server.login.run, server.login.clone());
     }
 
     fn take_idle(&self, run: RunId, wish: &Wish) -> Option<LoggedIn> {
         let mut idle = self.idle.borrow_mut();
         loop {
-            let suitable = idle.iter().rposition(|(_, server)| server.login.residue.suits(wish));
-            let index = suitable.or(idle.len().checked_sub(1))?;
+            let on_run =
+                || idle.iter().map(|(_, it)| &it.login).enumerate().rev().filter(|(_, it)| it.run == run);
+            let (index, _) =
+                on_run().find(|(_, login)| login.residue.suits(wish)).or_else(|| on_run().next())?;
             let (_, mut server) = idle.remove(index);
-            if is_usable(&mut server, Some(run)) {
+            if is_usable(&mut server) {
                 return Some(server);
             }
         }
@@ -161,8 +174,8 @@ impl Pool {
 }
 
 /// A server sends an idle connection nothing but its last error.
-fn is_usable(server: &mut LoggedIn, run: Option<RunId>) -> bool {
+fn is_usable(server: &mut LoggedIn) -> bool {
     let (mut byte, mut context) = ([0], Context::from_waker(Waker::noop()));
     let stream = Pin::new(&mut server.connection.stream);
-    Some(server.login.run) == run && stream.poll_read(&mut context, &mut ReadBuf::new(&mut byte)).is_pending()
+    stream.poll_read(&mut context, &mut ReadBuf::new(&mut byte)).is_pending()
 }

@@ -12,7 +12,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 use wire::proxy::ProxyState;
 
-use crate::agents::Agents;
+use crate::agents::{Agents, Route};
 use crate::buffers::Buffers;
 use crate::certificates::Certificates;
 use crate::limits::Limits;
@@ -20,7 +20,7 @@ use crate::metrics::Metrics;
 use crate::pools::{self, Pools};
 use crate::server::Servers;
 use crate::sessions::Sessions;
-use crate::{Flags, client, http};
+use crate::{Flags, client, http, sidecar};
 
 /// How long a terminating proxy still admits clients, because the nodes' routes change a little later than
 /// the Service.
@@ -50,11 +50,13 @@ pub(crate) struct Proxy {
 pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("handle SIGINT")?;
-    let bind = |port| {
-        let address = SocketAddr::new(flags.bind, port);
+    let bind = |ip, port| {
+        let address = SocketAddr::new(ip, port);
         listener::bind(address).with_context(|| format!("listen on {address}"))
     };
-    let (clients, probes) = (bind(flags.listen_port)?, bind(flags.http_port)?);
+    let for_clients = sidecar::address_for_clients(&flags);
+    let (writers, readers) = (bind(for_clients, flags.listen_port)?, bind(for_clients, flags.read_port)?);
+    let probes = bind(flags.bind, flags.http_port)?;
     let (metrics, registry) = Metrics::new();
     let certificates = Rc::new(Certificates::load(&flags)?);
     let state = ProxyState {
@@ -84,14 +86,18 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
     spawn_local(http::serve(probes, registry, proxy.metrics.clone()));
     spawn_local(Rc::clone(&proxy.certificates).keep_reloading(proxy.metrics.clone()));
     spawn_local(pools::keep_sweeping(Rc::clone(&proxy)));
-    spawn_local(announce_primaries(Rc::clone(&proxy)));
-    // The listener stays open until the end, because the remaining sessions need their cancel requests.
-    spawn_local(accept_clients(Rc::clone(&proxy), clients));
+    spawn_local(announce_runs(Rc::clone(&proxy)));
+    // The listeners stay open until the end, because the remaining sessions need their cancel requests.
+    spawn_local(accept_clients(Rc::clone(&proxy), Route::Write, writers));
+    spawn_local(accept_clients(Rc::clone(&proxy), Route::Read, readers));
     tracing::info!(port = proxy.flags.listen_port, "listening for clients");
 
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        () = sidecar::wait_for_other_cluster(&proxy.flags) => {
+            anyhow::bail!("the cluster was made anew; this side-car serves it after its restart");
+        }
     }
     tracing::info!(sessions = proxy.limits.sessions(), "terminating");
     if timeout(proxy.flags.drain_timeout, drain(&proxy)).await.is_err() {
@@ -103,16 +109,16 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn accept_clients(proxy: Rc<Proxy>, listener: TcpListener) {
+async fn accept_clients(proxy: Rc<Proxy>, route: Route, listener: TcpListener) {
     loop {
         let (socket, from) = listener::accept(&listener).await;
-        spawn_local(client::serve(Rc::clone(&proxy), socket, from.ip().to_canonical()));
+        spawn_local(client::serve(Rc::clone(&proxy), route, socket, from.ip().to_canonical()));
     }
 }
 
-async fn announce_primaries(proxy: Rc<Proxy>) {
-    let mut target = proxy.agents.watch_target();
-    while target.changed().await.is_ok() {
+async fn announce_runs(proxy: Rc<Proxy>) {
+    let mut news = proxy.agents.watch_news();
+    while news.changed().await.is_ok() {
         proxy.sessions.wake_all();
     }
 }
@@ -121,7 +127,9 @@ async fn announce_primaries(proxy: Rc<Proxy>) {
 async fn drain(proxy: &Proxy) {
     proxy.metrics.terminating.set(1);
     proxy.agents.stop_serving();
-    sleep(ROUTE_DELAY).await;
+    if !proxy.flags.sidecar {
+        sleep(ROUTE_DELAY).await;
+    }
     proxy.admits_clients.set(false);
     // A login that was admitted can become a session at any time, so this looks again and again.
     while proxy.limits.sessions() > 0 || Rc::strong_count(&proxy.begun_logins) > 1 {

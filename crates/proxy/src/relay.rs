@@ -17,6 +17,7 @@ use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep_until};
 use wire::proxy::Run;
 
+use crate::agents::{Activity, Route};
 use crate::cancel;
 use crate::pools::Pool;
 use crate::process::Proxy;
@@ -49,7 +50,6 @@ enum Pause {
     Closed,
 }
 
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Relay {
     proxy: Rc<Proxy>,
     mailbox: Rc<Mailbox>,
@@ -72,7 +72,8 @@ pub(crate) struct Relay {
     /// The cancel requests that are on their way to the server.
     cancels: Vec<JoinHandle<()>>,
     is_client_open: bool,
-    is_busy: bool,
+    /// The run for which the session counts as busy.
+    busy_on: Option<RunId>,
     is_closed: bool,
 }
 
@@ -93,7 +94,7 @@ impl Relay {
         let config = Config {
             is_pooled: pool.is_some(),
             hold_timeout: proxy.flags.hold_timeout,
-            resolve_commits: proxy.flags.resolve_commits,
+            resolve_commits: proxy.flags.resolve_commits && credentials.route == Route::Write,
             rules: Rules::default(),
         };
         mailbox.post(Notice::Wake);
@@ -114,7 +115,7 @@ impl Relay {
             canceller: None,
             cancels: Vec::new(),
             is_client_open: true,
-            is_busy: false,
+            busy_on: None,
             is_closed: false,
         }
     }
@@ -141,10 +142,7 @@ impl Relay {
         self.proxy.buffers.lend(&mut self.output.to_client);
         self.proxy.buffers.lend(&mut self.output.to_server);
         // This comes before the client's bytes, so that no transaction begins after the proxy said it is quiet.
-        if let Some(primary) = self.proxy.agents.primary().filter(|primary| *primary != self.primary) {
-            self.primary = primary;
-            self.step(Input::Primary(primary));
-        }
+        self.follow();
         let is_waiting = (0..ROUNDS_PER_TURN).any(|_| self.is_closed || !self.poll_round(context));
         self.set_busy(!self.session.is_quiet());
         self.proxy.buffers.reclaim(&mut self.output.to_server);
@@ -156,6 +154,21 @@ impl Relay {
         }
     }
 
+    /// Tells the session which run it must follow. Returns whether that was news.
+    fn follow(&mut self) -> bool {
+        let activity = || match (self.session.is_lost(), self.session.is_quiet()) {
+            (true, _) => Activity::Lost,
+            (false, true) if self.session.can_be_carried() => Activity::Quiet,
+            (false, true) => Activity::Pinned,
+            (false, false) => Activity::Busy,
+        };
+        let primary = self.proxy.agents.direct(self.credentials.route, self.primary.run, activity);
+        let Some(primary) = primary.filter(|primary| *primary != self.primary) else { return false };
+        self.primary = primary;
+        self.step(Input::Primary(primary));
+        true
+    }
+
     /// Returns whether anything happened.
     fn poll_round(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_progress = self.poll_server(context);
@@ -165,6 +178,8 @@ impl Relay {
             self.receive_notice(notice);
             has_progress = true;
         }
+        // A session that reads changes its member when its transaction has ended.
+        has_progress |= self.follow();
         has_progress | self.poll_writes(context)
     }
 
@@ -277,7 +292,9 @@ impl Relay {
                 Action::Attach(run) => self.attach(run),
                 Action::Detach => self.server = Server::None,
                 Action::Release => self.release(),
-                Action::Confirm(run) => self.proxy.agents.confirm(run, Rc::clone(&self.mailbox)),
+                Action::Confirm(run) => {
+                    self.proxy.agents.confirm(self.credentials.route, run, Rc::clone(&self.mailbox));
+                }
                 Action::Judge(ticket) => self.judge(ticket),
                 Action::CancelOnServer => self.cancel_on_server(),
                 Action::WakeDatabase => self.proxy.sessions.wake_others_of_database(&self.mailbox),
@@ -340,8 +357,14 @@ impl Relay {
     }
 
     fn set_busy(&mut self, is_busy: bool) {
-        if std::mem::replace(&mut self.is_busy, is_busy) != is_busy {
-            self.proxy.agents.count_busy(is_busy);
+        let (route, now) = (self.credentials.route, is_busy.then_some(self.primary.run));
+        let before = std::mem::replace(&mut self.busy_on, now);
+        if before != now {
+            for (run, is_busy) in [(now, true), (before, false)] {
+                if let Some(run) = run {
+                    self.proxy.agents.count_busy(route, run, is_busy);
+                }
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use wire::proxy::Run;
 
-use crate::agents::{Agents, Target};
+use crate::agents::{Agents, Route, Target};
 use crate::certificates::Certificates;
 use crate::metrics::Metrics;
 use crate::stream::Stream;
@@ -34,6 +34,7 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) struct Credentials {
+    pub(crate) route: Route,
     pub(crate) startup: Startup,
     pub(crate) keys: scram::Keys,
 }
@@ -71,7 +72,7 @@ pub(crate) enum LoginError {
     Unproved,
     #[error("the server sent an unexpected message")]
     Protocol,
-    #[error("the server is not the primary that the leader announced")]
+    #[error("the server is not the one that its agent announced")]
     OtherRun,
 }
 
@@ -146,17 +147,19 @@ impl Servers {
 
     /// Whether `error`, which an attempt with `target` has just had, is worth another attempt.
     pub(crate) fn may_pass(&self, error: &LoginError, target: &Target) -> bool {
-        error
-            .may_pass(target.since.elapsed() < RELOAD_TIME || self.agents.primary() != Some(target.primary()))
+        error.may_pass(target.since.elapsed() < RELOAD_TIME || !self.agents.is_unchanged(target))
     }
 
     /// Logs a session in to `run`, and tries again while that can help. The error is the reason for the client.
     pub(crate) async fn attach(&self, run: RunId, credentials: &Credentials) -> Result<LoggedIn, String> {
         let mut backoff = Backoff::default();
         loop {
-            let target = self.agents.wait_for_target(|target| target.id == run && target.is_open()).await;
+            let target = self
+                .agents
+                .wait_for(|| self.agents.find(credentials.route, run).filter(Target::is_open))
+                .await;
             let turn = self.attaching.acquire().await;
-            if self.agents.primary() != Some(target.primary()) {
+            if !self.agents.is_unchanged(&target) {
                 continue;
             }
             let mut attempt = pin!(timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials)));
@@ -179,10 +182,10 @@ impl Servers {
 pub(crate) struct Backoff(Duration);
 
 impl Backoff {
-    /// Each pause is twice as long as the last. News of the primary ends it, and makes the next one short.
+    /// Each pause is twice as long as the last. News of a run ends it, and makes the next one short.
     pub(crate) async fn pause(&mut self, agents: &Agents) {
         self.0 = (self.0 * 2).clamp(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE);
-        if timeout(self.0, agents.watch_target().changed()).await.is_ok() {
+        if timeout(self.0, agents.watch_news().changed()).await.is_ok() {
             self.0 = Duration::ZERO;
         }
     }

@@ -10,13 +10,18 @@ use session::startup::CancelKey;
 use session::{Database, RunId};
 use tokio::sync::oneshot;
 
+use crate::agents::Route;
+
 /// What is known of a database outlasts its sessions, unless there are this many databases.
 const MAX_DATABASES: usize = 256;
+
+type SharedDatabase = Rc<RefCell<Database>>;
 
 #[derive(Default)]
 pub(crate) struct Sessions {
     by_key: RefCell<HashMap<CancelKey, Rc<Mailbox>>>,
-    databases: RefCell<HashMap<String, Rc<RefCell<Database>>>>,
+    /// The scan of a standby, which may lag, must not count for the primary.
+    databases: RefCell<HashMap<(Route, String), SharedDatabase>>,
 }
 
 pub(crate) enum Notice {
@@ -32,7 +37,7 @@ pub(crate) enum Notice {
 
 pub(crate) struct Mailbox {
     pub(crate) key: CancelKey,
-    pub(crate) database: Rc<RefCell<Database>>,
+    pub(crate) database: SharedDatabase,
     notices: RefCell<VecDeque<Notice>>,
     waker: RefCell<Waker>,
     is_draining: Cell<bool>,
@@ -44,7 +49,7 @@ impl Sessions {
     /// that of no process, so that terminating it hits no other client of a pool.
     pub(crate) fn add(
         &self,
-        database: &str,
+        (route, database): (Route, &str),
         server_key: Option<&CancelKey>,
         secret: usize,
     ) -> Option<Rc<Mailbox>> {
@@ -65,7 +70,7 @@ impl Sessions {
         }
         let mailbox = Rc::new(Mailbox {
             key: key.clone(),
-            database: Rc::clone(databases.entry(database.to_owned()).or_default()),
+            database: Rc::clone(databases.entry((route, database.to_owned())).or_default()),
             notices: RefCell::default(),
             waker: RefCell::new(Waker::noop().clone()),
             is_draining: Cell::new(false),
@@ -88,7 +93,7 @@ impl Sessions {
         by_key.values().map(Rc::downgrade).collect()
     }
 
-    /// Lets every session see the current primary.
+    /// Lets every session see the current runs.
     pub(crate) fn wake_all(&self) {
         self.by_key.borrow().values().for_each(|mailbox| mailbox.waker.borrow().wake_by_ref());
     }

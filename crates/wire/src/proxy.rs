@@ -40,6 +40,24 @@ pub struct RoleEvent {
     /// Only the leader sends this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<Leader>,
+    /// `None` while the agent cannot tell, as right after its restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<Server>,
+}
+
+/// The sender's PostgreSQL, as the sessions of the read Service see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Server {
+    /// `None` if it does not run, or is not ready for connections.
+    pub run: Option<Run>,
+    /// A promotion keeps `run` and changes this.
+    pub is_standby: bool,
+    pub phase: Phase,
+    /// See [`Leader::port`].
+    pub port: u16,
+    /// See [`Leader::host`].
+    pub host: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,9 +72,12 @@ pub struct Leader {
     pub port: u16,
     /// The name that PostgreSQL's certificate must have.
     pub host: String,
+    /// The members that belong in `pgread`, as in [`RoleEvent::members`]. `None` until the leader serves clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readers: Option<Vec<SocketAddr>>,
 }
 
-/// One postmaster's time as primary.
+/// One postmaster's time as primary, or as standby.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Run {
@@ -87,7 +108,7 @@ pub struct ProxyState {
     pub pod_ips: Vec<IpAddr>,
     /// Whether the proxy wants new clients. False once it is terminating.
     pub serving: bool,
-    /// The number of a [`Phase::Stopping`] for which the proxy has no open transaction left, and begins none.
+    /// The number of the receiver's [`Phase::Stopping`], if the proxy has no open transaction left there, and begins none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quiet_for: Option<u64>,
 }
@@ -113,6 +134,8 @@ pub enum Request {
     },
     /// Gets [`Reply::Confirmed`] if a query that begins after this request finds the run open.
     ConfirmRun(Run),
+    /// Like [`Request::ConfirmRun`], for a standby.
+    ConfirmStandby(Run),
     /// Gets [`Reply::Committed`], [`Reply::NotCommitted`] or [`Reply::OutcomeUnknown`].
     Judge(Ticket),
 }

@@ -10,6 +10,7 @@ mod failover;
 mod fixture;
 mod logins;
 mod protocol;
+mod reads;
 mod subscriber;
 mod switchover;
 mod with_proxy;
@@ -35,6 +36,7 @@ const TESTS: &[(&str, Test)] = &[
     ("switchover", |it| Box::pin(switchover::short_transactions_see_no_error(it))),
     ("port-and-slices", |it| Box::pin(agent_port::port_and_slices_follow_the_proxies(it))),
     ("logins", |it| Box::pin(logins::the_clients_address_is_judged(it))),
+    ("reads", |it| Box::pin(reads::sessions_follow_the_list_of_readers(it))),
     ("protocol", |it| Box::pin(protocol::the_proxy_speaks_like_postgresql(it))),
     ("pooling", |it| Box::pin(protocol::pooling::clients_share_a_connection(it))),
     ("protocol-limits", |it| Box::pin(protocol::limits::refusals_harm_no_other_session(it))),
@@ -47,6 +49,7 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("commits-same-run", |it| Box::pin(commits::the_same_run_gives_verdicts(it))),
     ("commits-restart", |it| Box::pin(commits::a_reused_id_proves_nothing(it))),
     ("pooling-many", |it| Box::pin(protocol::pooling::many_clients_share_few_connections(it))),
+    ("sidecar", |it| Box::pin(logins::a_sidecar_serves_only_its_pod(it))),
     ("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it))),
 ];
 /// The tests mostly wait, so several run at once.

@@ -37,9 +37,8 @@ pub(crate) struct Pgbench<'a> {
 
 impl<'a> Workbench<'a> {
     pub(crate) async fn start(world: &'a E2eWorld, cluster: &'a Cluster, node: Option<&str>) -> Result<Self> {
-        let name = format!("workbench-{}", world.next_number());
         let pod: Pod = serde_json::from_value(json!({
-            "metadata": {"name": name},
+            "metadata": {},
             "spec": restricted_pod_spec(&json!({
                 "nodeName": node,
                 "containers": [{
@@ -51,6 +50,13 @@ impl<'a> Workbench<'a> {
                 }],
             })),
         }))?;
+        Self::start_as(world, cluster, pod).await
+    }
+
+    /// `pod` needs a container like that of [`Self::start`], and gets a name.
+    pub(crate) async fn start_as(world: &'a E2eWorld, cluster: &'a Cluster, mut pod: Pod) -> Result<Self> {
+        let name = format!("workbench-{}", world.next_number());
+        pod.metadata.name = Some(name.clone());
         world
             .api(&cluster.namespace)
             .create(&PostParams::default(), &pod)
@@ -87,13 +93,14 @@ impl<'a> Workbench<'a> {
         Ok(session)
     }
 
-    /// Starts four clients, and waits until they work. They run until [`Pgbench::finish`].
-    pub(crate) async fn start_pgbench(&self, uri: &str, builtin: &str, mode: &str) -> Result<Pgbench<'_>> {
+    /// Starts four clients, and waits until they work. They run until [`Pgbench::finish`]. `workload` is
+    /// pgbench's option `--builtin` or `--file`.
+    pub(crate) async fn start_pgbench(&self, uri: &str, workload: &str, mode: &str) -> Result<Pgbench<'_>> {
         let script = r#"pgbench --no-vacuum --client=4 --rate=100 --time=3000 --progress=1 \
-            --builtin="$2" --protocol="$3" "$1" & echo $! > "$JOB.pid"; wait $!"#;
-        let job = self.spawn(script, &[uri, builtin, mode]).await?;
+            "$2" --protocol="$3" "$1" & echo $! > "$JOB.pid"; wait $!"#;
+        let job = self.spawn(script, &[uri, workload, mode]).await?;
         job.wait_for("progress: ").await?;
-        Ok(Pgbench { job, label: format!("pgbench {builtin}, {mode}") })
+        Ok(Pgbench { job, label: format!("pgbench {workload}, {mode}") })
     }
 
     pub(crate) async fn spawn(&self, script: &str, arguments: &[&str]) -> Result<Job<'_>> {

@@ -31,7 +31,7 @@ impl Driver {
             }
         }
         let pods = self.member_pods.facts();
-        self.routes.set_proxies(wanted, self.context.proxies.serving(now));
+        self.routes.set_proxies(wanted, &self.context.proxies.serving(now));
         self.routes.start_next_call(view, announcement, route, wanted, &pods, now);
         if let Some(swap) = swap {
             self.start_swap(swap);

@@ -24,7 +24,11 @@ impl Driver {
         let announcement = self.announce(wanted, view, decision, now);
         let foreign_name = self.context.cluster_config.get().foreign_server_name;
         let host = foreign_name.unwrap_or_else(|| self.context.config.host_of(&view.member.name));
-        self.context.proxies.publish(wanted, view, host, self.member_pods.addresses().into_values());
+        let readers = wanted
+            .proxy
+            .as_ref()
+            .and_then(|_| self.routes.readers(view, wanted, &self.member_pods.facts(), now));
+        self.context.proxies.publish(wanted, view, host, self.member_pods.addresses().into_values(), readers);
         let findings = self.context.findings.get();
         self.reporter.show_decision(view, decision, self.context.server.facts.get().replay);
         self.reporter.show_member(

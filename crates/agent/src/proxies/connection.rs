@@ -16,6 +16,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 use wire::proxy::{FromAgent, FromProxy, Reply, Request, STATE_INTERVAL};
 
 use super::Proxies;
+use super::heard::ProxyKind;
 use super::pending_logins::PendingLogins;
 use super::queries::{Answer, Queries};
 use crate::clock;
@@ -26,7 +27,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_WAITING: usize = 256;
 
 pub(super) async fn serve(
-    (number, from): (u64, IpAddr),
+    (number, kind, from): (u64, ProxyKind, IpAddr),
     stream: impl AsyncRead + AsyncWrite,
     proxies: &Proxies,
     queries: &Arc<Queries>,
@@ -42,7 +43,10 @@ pub(super) async fn serve(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut waiting, mut logins) = (JoinSet::new(), PendingLogins::default());
     let event = || {
-        let addresses = proxies.heard.borrow().addresses();
+        let addresses = match kind {
+            ProxyKind::Service => proxies.heard.borrow().addresses(),
+            ProxyKind::Sidecar => Vec::new(),
+        };
         proxies.role.borrow().event(addresses).map(FromAgent::Event)
     };
     loop {
@@ -61,7 +65,7 @@ pub(super) async fn serve(
             message = messages.next() => match message.context("no more messages")?? {
                 None => None,
                 Some(FromProxy::State(state)) => {
-                    proxies.heard.send_modify(|heard| heard.receive(number, state, clock::now()));
+                    proxies.heard.send_modify(|heard| heard.receive(number, kind, state, clock::now()));
                     None
                 }
                 Some(FromProxy::Request { id, request: Request::FinishLogin { login, client_final } }) => {
@@ -75,7 +79,11 @@ pub(super) async fn serve(
                     waiting.spawn(async move { (id, Answer::Reply(reply.await)) });
                     None
                 }
-                Some(FromProxy::Request { id, request }) => {
+                Some(FromProxy::Request { id, mut request }) => {
+                    // A side-car's clients are in its pod, so they are judged as on a direct connection from there.
+                    if let (ProxyKind::Sidecar, Request::BeginLogin { client, tls, .. }) = (kind, &mut request) {
+                        (*client, *tls) = (from.to_canonical(), true);
+                    }
                     let queries = Arc::clone(queries);
                     waiting.spawn(async move { (id, queries.answer(request).await) });
                     None
@@ -98,7 +106,7 @@ fn limit_for(request: &Request) -> usize {
     match request {
         Request::BeginLogin { .. } | Request::FinishLogin { .. } => MAX_WAITING,
         Request::Judge(_) => 2 * MAX_WAITING,
-        Request::ConfirmRun(_) => 3 * MAX_WAITING,
+        Request::ConfirmRun(_) | Request::ConfirmStandby(_) => 3 * MAX_WAITING,
     }
 }
 

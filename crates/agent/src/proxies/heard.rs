@@ -11,6 +11,15 @@ use wire::proxy::ProxyState;
 /// How long proxies may take to notice that the port is open.
 const TIME_TO_CONNECT: Duration = Duration::from_secs(2);
 
+/// What a proxy's certificate says that it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ProxyKind {
+    /// A pod of the operator's Deployment.
+    Service,
+    /// It runs in an application's pod. It gets no clients and no cancel requests of others.
+    Sidecar,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct HeardProxies {
     pub(super) listening_since: Option<Instant>,
@@ -20,14 +29,15 @@ pub(super) struct HeardProxies {
 
 #[derive(Debug)]
 struct HeardProxy {
+    kind: ProxyKind,
     state: ProxyState,
     at: Instant,
     connected: bool,
 }
 
 impl HeardProxies {
-    pub(super) fn receive(&mut self, connection: u64, state: ProxyState, now: Instant) {
-        self.by_connection.insert(connection, HeardProxy { state, at: now, connected: true });
+    pub(super) fn receive(&mut self, connection: u64, kind: ProxyKind, state: ProxyState, now: Instant) {
+        self.by_connection.insert(connection, HeardProxy { kind, state, at: now, connected: true });
     }
 
     /// The proxy stays in its Service for now, because it may be reconnecting.
@@ -43,11 +53,12 @@ impl HeardProxies {
 
     /// Terminating proxies are included, because their sessions can still be cancelled.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
-        self.newest().map(|proxy| proxy.state.address).collect()
+        self.newest(ProxyKind::Service).map(|proxy| proxy.state.address).collect()
     }
 
     pub(super) fn are_quiet_for(&self, stop: u64) -> bool {
-        self.newest().all(|proxy| !proxy.connected || proxy.state.quiet_for == Some(stop))
+        let mut all = self.newest(ProxyKind::Service).chain(self.newest(ProxyKind::Sidecar));
+        all.all(|proxy| !proxy.connected || proxy.state.quiet_for == Some(stop))
     }
 
     pub(super) fn serving(&self, now: Instant) -> Vec<EndpointTarget> {
@@ -65,12 +76,16 @@ impl HeardProxies {
             node: state.node.clone(),
             zone: None,
         };
-        self.newest().map(|proxy| &proxy.state).filter(|state| state.serving).map(target).collect()
+        self.newest(ProxyKind::Service)
+            .map(|proxy| &proxy.state)
+            .filter(|state| state.serving)
+            .map(target)
+            .collect()
     }
 
     /// The last message of each proxy, ordered by UID.
-    fn newest(&self) -> impl Iterator<Item = &HeardProxy> {
-        let mut all: Vec<&HeardProxy> = self.by_connection.values().collect();
+    fn newest(&self, kind: ProxyKind) -> impl Iterator<Item = &HeardProxy> {
+        let mut all: Vec<&HeardProxy> = self.by_connection.values().filter(|it| it.kind == kind).collect();
         all.sort_by_key(|proxy| (proxy.connected, proxy.at));
         all.into_iter().map(|proxy| (&proxy.state.pod_uid, proxy)).collect::<BTreeMap<_, _>>().into_values()
     }
@@ -101,13 +116,13 @@ mod tests {
     #[test]
     fn the_service_gets_the_serving_proxies_once_all_had_time_to_connect() {
         let mut heard = HeardProxies { listening_since: Some(millis(0)), ..HeardProxies::default() };
-        heard.receive(1, state("b"), millis(100));
+        heard.receive(1, ProxyKind::Service, state("b"), millis(100));
         assert!(serving(&mut heard, 1900).is_empty());
-        heard.receive(2, state("a"), millis(1900));
+        heard.receive(2, ProxyKind::Service, state("a"), millis(1900));
         heard.disconnect(1);
         assert_eq!(serving(&mut heard, 2000), ["a", "b"]);
         assert_eq!(serving(&mut heard, 2200), ["a"]);
-        heard.receive(3, ProxyState { serving: false, ..state("a") }, millis(2300));
+        heard.receive(3, ProxyKind::Service, ProxyState { serving: false, ..state("a") }, millis(2300));
         assert!(serving(&mut heard, 2300).is_empty());
         assert_eq!(heard.addresses().len(), 1);
     }
@@ -116,12 +131,23 @@ mod tests {
     fn a_stop_waits_only_for_connected_proxies_and_ignores_reports_for_an_earlier_stop() {
         let mut heard = HeardProxies::default();
         assert!(heard.are_quiet_for(7));
-        heard.receive(1, ProxyState { quiet_for: Some(6), ..state("a") }, millis(0));
+        heard.receive(1, ProxyKind::Service, ProxyState { quiet_for: Some(6), ..state("a") }, millis(0));
         assert!(!heard.are_quiet_for(7));
-        heard.receive(1, ProxyState { quiet_for: Some(7), ..state("a") }, millis(1));
-        heard.receive(2, state("b"), millis(1));
+        heard.receive(1, ProxyKind::Service, ProxyState { quiet_for: Some(7), ..state("a") }, millis(1));
+        heard.receive(2, ProxyKind::Service, state("b"), millis(1));
         assert!(!heard.are_quiet_for(7));
         heard.disconnect(2);
         assert!(heard.are_quiet_for(7));
+    }
+
+    #[test]
+    fn a_sidecar_neither_joins_the_service_nor_displaces_a_proxy_but_a_stop_waits_for_it() {
+        let mut heard = HeardProxies { listening_since: Some(millis(0)), ..HeardProxies::default() };
+        heard.receive(1, ProxyKind::Service, ProxyState { quiet_for: Some(7), ..state("a") }, millis(2000));
+        heard.receive(2, ProxyKind::Sidecar, ProxyState { serving: false, ..state("a") }, millis(2001));
+        heard.receive(3, ProxyKind::Sidecar, state("b"), millis(2001));
+        assert_eq!(serving(&mut heard, 2001), ["a"]);
+        assert_eq!(heard.addresses().len(), 1);
+        assert!(!heard.are_quiet_for(7));
     }
 }

@@ -1,21 +1,22 @@
 //! Runs the thread that listens for proxies, and authenticates their connections.
 //!
 //! As on the peer channel, unauthenticated connections have a limit of their own and never evict a proxy's.
+//! The same holds for side-cars.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use listener::{ConnectionLimit, ConnectionSlot};
 use rustls::server::NoServerSessionStorage;
 use tokio::net::TcpStream;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::heard::HeardProxies;
+use super::heard::{HeardProxies, ProxyKind};
 use super::queries::Queries;
 use super::{Proxies, connection};
 use crate::clock;
@@ -24,6 +25,7 @@ use crate::reporting::findings::SharedFindings;
 
 const MAX_UNAUTHENTICATED: usize = 64;
 const MAX_AUTHENTICATED: usize = 128;
+const MAX_SIDECARS: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,6 +42,15 @@ struct PortTls {
     acceptor: TlsAcceptor,
     /// Connections end when this changes, because their certificate may no longer be trusted.
     authorities: pki::Fingerprint,
+}
+
+/// The limits for connections that have shown a certificate.
+struct KnownLimits {
+    of_service: ConnectionLimit,
+    of_sidecars: ConnectionLimit,
+    /// One more side-car is refused. If it evicted another, that would reconnect and evict the next.
+    room_for_sidecars: Semaphore,
+    first_refusal: Once,
 }
 
 fn has_proxy(config: &ClusterConfig) -> bool {
@@ -96,13 +107,18 @@ impl ProxyPort {
             tracing::info!(port, "listening for proxies");
             let queries = Arc::new(Queries::new(self.proxies.clone(), self.cluster_config.clone()));
             tokio::spawn(Arc::clone(&queries).close_idle_sessions());
-            let (strangers, known) =
-                (ConnectionLimit::new(MAX_UNAUTHENTICATED), ConnectionLimit::new(MAX_AUTHENTICATED));
+            let strangers = ConnectionLimit::new(MAX_UNAUTHENTICATED);
+            let known = Arc::new(KnownLimits {
+                of_service: ConnectionLimit::new(MAX_AUTHENTICATED),
+                of_sidecars: ConnectionLimit::new(MAX_SIDECARS),
+                room_for_sidecars: Semaphore::new(MAX_SIDECARS),
+                first_refusal: Once::new(),
+            });
             let mut number = 0;
             loop {
                 let (stream, from) = listener::accept(&listener).await;
                 number += 1;
-                let (slot, known, tls) = (strangers.take_slot(), known.clone(), tls.subscribe());
+                let (slot, known, tls) = (strangers.take_slot(), Arc::clone(&known), tls.subscribe());
                 let (proxies, queries) = (self.proxies.clone(), Arc::clone(&queries));
                 tokio::spawn(async move {
                     tokio::select! {
@@ -148,7 +164,7 @@ impl ProxyPort {
 async fn serve(
     number: u64,
     stream: TcpStream,
-    (slot, authenticated): (&ConnectionSlot, &ConnectionLimit),
+    (slot, known): (&ConnectionSlot, &KnownLimits),
     mut tls: watch::Receiver<Option<PortTls>>,
     proxies: &Proxies,
     queries: &Arc<Queries>,
@@ -157,10 +173,23 @@ async fn serve(
     let from = stream.peer_addr()?.ip();
     let PortTls { acceptor, authorities } = tls.borrow().clone().context("no certificate")?;
     let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
-    slot.move_to(authenticated);
+    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).context("no certificate")?;
+    let (kind, limit, _room) = if pki::is_sidecar(shown) {
+        let room = known.room_for_sidecars.try_acquire().inspect_err(|_| {
+            known.first_refusal.call_once(|| {
+                tracing::warn!(
+                    "refusing side-cars beyond {MAX_SIDECARS}; connect further pods to the proxy's Service"
+                );
+            });
+        })?;
+        (ProxyKind::Sidecar, &known.of_sidecars, Some(room))
+    } else {
+        (ProxyKind::Service, &known.of_service, None)
+    };
+    slot.move_to(limit);
     let replaced = |tls: &Option<PortTls>| tls.as_ref().is_some_and(|tls| tls.authorities != authorities);
     tokio::select! {
-        ended = connection::serve((number, from), stream, proxies, queries) => ended,
+        ended = connection::serve((number, kind, from), stream, proxies, queries) => ended,
         _ = tls.wait_for(replaced) => anyhow::bail!("the cluster's authorities have changed"),
     }
 }

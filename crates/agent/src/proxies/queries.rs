@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use postgres::Session;
 use postgres::roles::proxied_login::{Attempt, LoginError, Logins, Refusal};
-use postgres::server::primary_start_time;
+use postgres::server::{primary_start_time, standby_start_time};
 use tokio::sync::Mutex;
 use wire::proxy::{Reply, Request, Run};
 
@@ -85,7 +85,9 @@ impl Queries {
             (login_turn, self.state.lock().await)
         };
         let (_login_turn, mut state) = tokio::time::timeout(QUEUE_TIMEOUT, turn).await.ok()?;
-        let run = self.proxies.open_run()?;
+        let is_for_standby = matches!(request, Request::ConfirmStandby(_));
+        let open_run = || if is_for_standby { self.proxies.open_standby() } else { self.proxies.open_run() };
+        let run = open_run()?;
         if state.run != Some(run) {
             *state = QueryState { run: Some(run), ..QueryState::default() };
         }
@@ -95,7 +97,7 @@ impl Queries {
         if let (Err(error), false) = (&answer, std::mem::replace(&mut state.is_failing, answer.is_err())) {
             tracing::warn!(error = format!("{error:#}"), "cannot answer a proxy");
         }
-        answer.ok().flatten().filter(|_| self.proxies.open_run() == Some(run))
+        answer.ok().flatten().filter(|_| open_run() == Some(run))
     }
 
     async fn query(
@@ -113,6 +115,10 @@ impl Queries {
         match request {
             Request::ConfirmRun(asked) => {
                 let confirmed = asked == run && primary_start_time(session).await? == Some(run.started);
+                Ok(confirmed.then_some(Answer::Reply(Reply::Confirmed)))
+            }
+            Request::ConfirmStandby(asked) => {
+                let confirmed = asked == run && standby_start_time(session).await? == Some(run.started);
                 Ok(confirmed.then_some(Answer::Reply(Reply::Confirmed)))
             }
             Request::BeginLogin { user, database, client, tls, client_first_bare } => {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use api::names::ports;
 use ha::{Epoch, Gate, HistoryEntry, RecordView, Timeline, View};
-use wire::proxy::{Leader, Phase, RoleEvent, Run};
+use wire::proxy::{Leader, Phase, RoleEvent, Run, Server};
 
 use crate::server::local_server::LocalServer;
 
@@ -14,6 +14,8 @@ pub(super) struct Role {
     pub(super) cluster_uid: Option<String>,
     pub(super) member: String,
     pub(super) members: Vec<SocketAddr>,
+    /// See [`Leader::readers`].
+    pub(super) readers: Option<Vec<SocketAddr>>,
     pub(super) host: String,
     pub(super) term: Option<Term>,
     pub(super) server: ServerState,
@@ -49,19 +51,22 @@ impl Term {
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) enum ServerState {
     #[default]
-    NoPrimary,
-    /// The server admits clients, but was not seen as a primary yet. A restarted agent begins here.
+    Down,
+    /// The server admits clients, but was not probed yet. A restarted agent begins here.
     Unknown,
+    Standby(Run, Gate),
     Primary(Run, Gate),
 }
 
 impl ServerState {
     pub(super) fn of(server: &LocalServer) -> Self {
         let facts = server.facts.get();
-        match (server.postmaster.current_state().pid(), facts.primary_started, facts.gate) {
-            (None, ..) | (_, None, Gate::Closed) => Self::NoPrimary,
-            (_, None, Gate::Open) => Self::Unknown,
-            (_, Some(started), gate) => Self::Primary(Run { boot: server.postmaster.boot(), started }, gate),
+        let run = |started| Run { boot: server.postmaster.boot(), started };
+        match (server.postmaster.current_state().pid(), facts.primary_started, facts.standby_started) {
+            (Some(_), Some(started), _) => Self::Primary(run(started), facts.gate),
+            (Some(_), None, Some(started)) => Self::Standby(run(started), facts.gate),
+            (Some(_), None, None) if facts.gate == Gate::Open => Self::Unknown,
+            _ => Self::Down,
         }
     }
 }
@@ -80,6 +85,7 @@ impl Role {
             members,
             proxies,
             leader: self.leader(),
+            server: self.server(),
         })
     }
 
@@ -87,14 +93,34 @@ impl Role {
         self.leader().filter(|leader| leader.phase == Phase::Open)?.run
     }
 
+    pub(super) fn open_standby(&self) -> Option<Run> {
+        self.server().filter(|server| server.is_standby && server.phase == Phase::Open)?.run
+    }
+
     fn leader(&self) -> Option<Leader> {
         let Term { epoch, timeline, .. } = *self.term.as_ref()?;
         let (run, phase) = match self.server {
-            ServerState::NoPrimary | ServerState::Unknown => (None, Phase::Closed),
-            ServerState::Primary(run, Gate::Closed) => (Some(run), Phase::Closed),
-            ServerState::Primary(run, Gate::Open) => (Some(run), self.transition.unwrap_or(Phase::Open)),
+            ServerState::Primary(run, gate) => (Some(run), self.phase(gate)),
+            _ => (None, Phase::Closed),
         };
-        Some(Leader { epoch, run, timeline, phase, port: ports::POSTGRES, host: self.host.clone() })
+        let (host, readers) = (self.host.clone(), self.readers.clone());
+        Some(Leader { epoch, run, timeline, phase, port: ports::POSTGRES, host, readers })
+    }
+
+    fn server(&self) -> Option<Server> {
+        let (run, phase) = match self.server {
+            ServerState::Unknown => return None,
+            ServerState::Down => (None, Phase::Closed),
+            ServerState::Standby(run, gate) | ServerState::Primary(run, gate) => {
+                (Some(run), self.phase(gate))
+            }
+        };
+        let is_standby = matches!(self.server, ServerState::Standby(..));
+        Some(Server { run, is_standby, phase, port: ports::POSTGRES, host: self.host.clone() })
+    }
+
+    fn phase(&self, gate: Gate) -> Phase {
+        if gate == Gate::Open { self.transition.unwrap_or(Phase::Open) } else { Phase::Closed }
     }
 }
 
@@ -126,7 +152,8 @@ mod tests {
         let term = Some(Term { epoch: Epoch(4), timeline: Timeline(1), history: Vec::new() });
         for (server, transition, phase) in [
             (ServerState::Unknown, None, None),
-            (ServerState::NoPrimary, stopping, Some(Phase::Closed)),
+            (ServerState::Down, stopping, Some(Phase::Closed)),
+            (ServerState::Standby(run, Gate::Open), None, Some(Phase::Closed)),
             (ServerState::Primary(run, Gate::Closed), None, Some(Phase::Closed)),
             (ServerState::Primary(run, Gate::Open), Some(Phase::Closed), Some(Phase::Closed)),
             (ServerState::Primary(run, Gate::Open), stopping, stopping),

@@ -16,7 +16,8 @@ use crate::peers::peer_presence::is_present;
 pub(crate) struct DesiredRoutes {
     pub(crate) write: SliceRoute,
     pub(crate) read: SliceRoute,
-    pub(crate) proxy: Option<SliceRoute>,
+    /// Those of `pgproxy` and `pgproxy-read`.
+    pub(crate) proxies: [Option<SliceRoute>; 2],
     pub(crate) families: Vec<IpFamily>,
 }
 
@@ -43,11 +44,14 @@ pub(crate) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
         .iter()
         .map(|family| if family == IpFamily::V6.as_str() { IpFamily::V6 } else { IpFamily::V4 })
         .collect();
-    let proxy = wanted.proxy.as_ref().map(|proxy| route(&proxy.service));
+    let proxies = wanted.proxy.as_ref().map(|proxy| {
+        let read = proxy.read_service.as_deref().map(route);
+        [Some(route(&proxy.service)), read.map(|read| SliceRoute { port: ports::PROXY_READ, ..read })]
+    });
     DesiredRoutes {
         write: route(&wanted.services.write),
         read: route(&wanted.services.read),
-        proxy,
+        proxies: proxies.unwrap_or_default(),
         families,
     }
 }

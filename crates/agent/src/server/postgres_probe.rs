@@ -188,6 +188,7 @@ async fn probe_running_server(
                 Ok(replay) => server.facts.update(|facts| {
                     if facts.run == run {
                         facts.replay = replay;
+                        (facts.standby_started, facts.is_streaming) = (Some(seen.started), seen.streaming);
                     }
                 }),
                 Err(error) => return Postgres::Unknown { why: format!("{error:#}") },
@@ -197,7 +198,7 @@ async fn probe_running_server(
         Observation::Primary(seen) => {
             server.facts.update(|facts| {
                 if facts.run == run {
-                    facts.primary_started = Some(seen.started);
+                    (facts.primary_started, facts.standby_started) = (Some(seen.started), None);
                 }
             });
             if server.facts.get().first_record.is_none() && !server.acts.is_acting() {

@@ -46,6 +46,10 @@ pub(crate) struct ServerFacts {
     pub(crate) names: Names,
     /// The postmaster's start time in Unix microseconds, once the probe has seen the server as a primary.
     pub(crate) primary_started: Option<i64>,
+    /// The same time, while the probe sees a standby that accepts connections.
+    pub(crate) standby_started: Option<i64>,
+    /// Whether that standby was streaming at the last probe.
+    pub(crate) is_streaming: bool,
     /// `None` after a promotion, and for a server that an earlier agent process has started.
     pub(crate) restart: Option<session::verdict::Restart>,
     /// See [`ha::Primary::first_record`].
@@ -87,6 +91,8 @@ impl ServerFacts {
             stopping: false,
             names: Names::Unknown,
             primary_started: None,
+            standby_started: None,
+            is_streaming: false,
             restart: None,
             first_record: None,
             fence_xid: None,

@@ -35,6 +35,11 @@ impl Services {
         self.write_name(cluster) == name || self.read_name(cluster) == name
     }
 
+    /// The name of a Service of the session proxy that the write or the read Service has taken, if any.
+    pub fn taken_proxy_name(&self, cluster: &str) -> Option<String> {
+        names::proxy_services(cluster).into_iter().find(|name| self.has_name(cluster, name))
+    }
+
     /// The name of the Service that routes to the primary.
     pub fn write_name(&self, cluster: &str) -> String {
         self.write.name.clone().unwrap_or_else(|| names::write_service(cluster))

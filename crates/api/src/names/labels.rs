@@ -24,6 +24,9 @@ pub const REPOSITORY: &str = "matriarch.dev/repository";
 /// On the pods of the session proxy: the cluster's name. They do not have the label [`CLUSTER`], because they
 /// are not members.
 pub const PROXY: &str = "matriarch.dev/proxy";
+/// Put this on a pod that has the session proxy as a side-car, with the cluster's name. The members' NetworkPolicy
+/// then admits it to the port for proxies.
+pub const PROXY_SIDECAR: &str = "matriarch.dev/proxy-sidecar";
 /// The standard label for the tool that manages an object.
 pub const MANAGED_BY_KEY: &str = "app.kubernetes.io/managed-by";
 /// The standard label for the application that an object belongs to.

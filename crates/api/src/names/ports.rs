@@ -5,6 +5,8 @@ pub const POSTGRES: u16 = 5432;
 /// The port name of [`POSTGRES`]. kube-proxy matches the ports of a Service and its EndpointSlices by name,
 /// so they must all use this name (K2).
 pub const POSTGRES_NAME: &str = "postgres";
+/// Where a session proxy listens for the clients of its read Service.
+pub const PROXY_READ: u16 = 5433;
 /// The supervisor's listener, which answers `/livez` (K7).
 pub const LIVE: u16 = 8007;
 /// The name of [`LIVE`].

@@ -1,6 +1,6 @@
 //! Writes and removes the objects of the session proxy.
 //!
-//! The Service and its slice come first and go last, because they tell the operator to look for the others.
+//! The Services and their slices come first and go last, because they tell the operator to look for the others.
 
 use api::names::{self, labels};
 use k8s_openapi::api::{
@@ -25,7 +25,7 @@ use crate::{
         proxy::{ObservedProxy, ProxySecrets},
     },
     digest::short_digest,
-    ownership::is_owned_by,
+    ownership::{is_owned_by, owner_reference},
     validate::cluster::ValidatedCluster,
     writes::patch_metadata,
 };
@@ -40,29 +40,34 @@ pub(super) async fn apply_or_remove(
 ) {
     changes.default_proxy_removed = desired.is_none() && observed.app.as_ref().is_some_and(names_proxy);
     match write(applier, cluster, observed, desired).await {
-        Ok(true) => changes.removed_selectors.push(names::proxy(&cluster.name)),
-        Ok(false) => {}
+        Ok(services) => changes.removed_selectors.extend(services),
         Err(error) => changes.proxy_error = Some(error),
     }
 }
 
-/// Returns whether a selector was removed from the Service.
+/// Returns the Services from which a selector was removed.
 async fn write(
     applier: &Applier,
     cluster: &ValidatedCluster,
     observed: &ObservedObjects,
     desired: Option<(&DesiredProxy, &ProxyCertificates)>,
-) -> Result<bool, ApplyError> {
-    let Some(there) = &observed.proxy else { return Ok(false) };
+) -> Result<Vec<String>, ApplyError> {
+    let Some(there) = &observed.proxy else { return Ok(Vec::new()) };
     let calls = applier.calls();
-    let Some((proxy, ProxyCertificates { client, server })) = desired else {
+    let Some((proxy, ProxyCertificates { client, server, sidecar })) = desired else {
         remove(calls, cluster, there).await.map_err(ApplyError::failed_to("remove the session proxy"))?;
-        return Ok(false);
+        return Ok(Vec::new());
     };
-    let DesiredProxy { service, route, service_account, disruption_budget, deployment } = proxy;
-    let (_, had_selector) = apply_route(applier, cluster, service, route).await?;
-    applier.apply(cluster, client).await?;
-    applier.apply(cluster, server).await?;
+    let DesiredProxy { services, service_account, disruption_budget, deployment } = proxy;
+    let mut had_selector = Vec::new();
+    for (service, route) in services {
+        if apply_route(applier, cluster, service, route).await?.1 {
+            had_selector.push(route.service.clone());
+        }
+    }
+    for secret in [client, server, sidecar] {
+        applier.apply(cluster, secret).await?;
+    }
     applier.apply(cluster, service_account).await?;
     applier.apply(cluster, disruption_budget).await?;
     if let Some(deployment) = deployment {
@@ -97,6 +102,7 @@ async fn remove(calls: &Calls, cluster: &ValidatedCluster, there: &ObservedProxy
     }
     delete_own::<PodDisruptionBudget>(calls, cluster, names::proxy(&cluster.name)).await?;
     delete_own::<ServiceAccount>(calls, cluster, names::proxy(&cluster.name)).await?;
+    delete_own::<Secret>(calls, cluster, names::proxy_sidecar_secret(&cluster.name)).await?;
     delete_own::<Secret>(calls, cluster, names::proxy_client_secret(&cluster.name)).await?;
     delete_own::<Secret>(calls, cluster, names::proxy_server_secret(&cluster.name)).await
 }
@@ -119,8 +125,10 @@ pub(super) async fn remove_stale_endpoints(
     calls: &Calls,
     observed: &ObservedCluster,
 ) -> Result<(), CallError> {
-    let proxy = observed.objects.proxy.as_ref().filter(|proxy| !proxy.routed.is_empty());
-    let Some((proxy, route)) = proxy.zip(routes::proxy_route(&observed.cluster)) else { return Ok(()) };
+    let (cluster, name) = (&observed.cluster, observed.cluster.name_any());
+    let Some((proxy, owner)) = observed.objects.proxy.as_ref().zip(owner_reference(cluster)) else {
+        return Ok(());
+    };
     let pods: Vec<PodFacts> =
         proxy.pods.iter().filter_map(PodFacts::of).filter(|pod| !pod.finished).collect();
     let is_current = |(uid, addresses): &(Option<String>, Vec<String>)| {
@@ -131,10 +139,13 @@ pub(super) async fn remove_stale_endpoints(
         })
     };
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
-    for family in [IpFamily::V4, IpFamily::V6] {
-        let seen = observed.objects.slices.get(&route.slice_name(family));
-        if let Some(seen) = seen.filter(|seen| !seen.endpoints.iter().all(is_current)) {
-            slices.retain(&route, family, seen, is_current).await?;
+    let routes = routes::proxy_routes(&cluster.namespace().unwrap_or_default(), &name, &owner);
+    for route in routes.iter().filter(|route| !cluster.spec.services.has_name(&name, &route.service)) {
+        for family in [IpFamily::V4, IpFamily::V6] {
+            let seen = observed.objects.slices.get(&route.slice_name(family));
+            if let Some(seen) = seen.filter(|seen| !seen.endpoints.iter().all(is_current)) {
+                slices.retain(route, family, seen, is_current).await?;
+            }
         }
     }
     Ok(())

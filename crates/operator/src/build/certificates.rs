@@ -61,10 +61,11 @@ pub fn build(
     let existing = &CertificateSecrets { proxy, ..existing.clone() };
     let leaves = leaves(cluster);
     let of_proxy = proxy::leaves(cluster);
-    let (proxy_client, proxy_server) = (existing.proxy.client.as_ref(), existing.proxy.server.as_ref());
+    let [proxy_client, proxy_server, proxy_sidecar] =
+        [&existing.proxy.client, &existing.proxy.server, &existing.proxy.sidecar].map(Option::as_ref);
     let issuers = |of: &BTreeSet<Fingerprint>| {
         let members = existing.leaves().map(|(_, secret)| secret).into_iter().zip(&leaves);
-        let proxies = [proxy_client, proxy_server].into_iter().zip(&of_proxy);
+        let proxies = [proxy_client, proxy_server, proxy_sidecar].into_iter().zip(&of_proxy);
         let there = members.chain(proxies.filter(|(secret, _)| secret.is_some()));
         there.flat_map(|(secret, (_, leaf))| issuers_of(secret, leaf, of)).collect()
     };
@@ -77,9 +78,14 @@ pub fn build(
     };
     let mut proxy = None;
     if cluster.spec.proxy.is_some() {
-        let [client, server] = &of_proxy;
-        let (client, server) = (make(client, proxy_client)?, make(server, proxy_server)?);
-        proxy.insert(ProxyCertificates { client, server }).trust_postgres(&bundle);
+        let [client, server, sidecar] = &of_proxy;
+        let secrets = proxy.insert(ProxyCertificates {
+            client: make(client, proxy_client)?,
+            server: make(server, proxy_server)?,
+            sidecar: make(sidecar, proxy_sidecar)?,
+        });
+        secrets.trust_postgres(&bundle);
+        secrets.describe_cluster(cluster);
     }
     let [server, client, peer] = &leaves;
     Ok(Certificates {

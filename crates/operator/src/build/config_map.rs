@@ -85,7 +85,10 @@ pub fn member_settings(
         paused: spec.paused,
         promote: instructions.promote.clone(),
         switchover: instructions.switchover.clone(),
-        proxy: cluster.has_proxy.then(|| ProxySettings { service: names::proxy(&cluster.name) }),
+        proxy: cluster.has_proxy.then(|| ProxySettings {
+            service: names::proxy(&cluster.name),
+            read_service: Some(names::proxy_read_service(&cluster.name)),
+        }),
         pools: cluster.observed_pools.iter().filter_map(|pool| pool_settings(cluster, pool)).collect(),
         queries: spec.monitoring.clone().unwrap_or_default().queries,
     }

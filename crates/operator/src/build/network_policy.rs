@@ -3,13 +3,13 @@
 //! Other pods must not be able to flood the ports that a member's availability depends on:
 //! - The peer port 8009 is open only to members and the operator.
 //! - The backup port 8010 is restricted in the same way if backups are taken from standbys.
-//! - With a session proxy, port 8011 is open only to its pods.
+//! - With a session proxy, port 8011 is open only to its pods, and to those that have it as a side-car.
 //! - The liveness port 8007 is closed to all pods. Kubernetes always admits the node's kubelet.
 //! - All other TCP and UDP ports stay open, because sidecars may use them.
 
 use std::collections::BTreeMap;
 
-use api::names::{self, ports};
+use api::names::{self, labels, ports};
 use k8s_openapi::{
     api::networking::v1::{
         NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
@@ -65,8 +65,9 @@ pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPoli
         },
     ];
     if cluster.has_proxy {
-        let pod_selector = Some(metadata::proxy_selector(cluster));
-        let from = Some(vec![NetworkPolicyPeer { pod_selector, ..NetworkPolicyPeer::default() }]);
+        let sidecars = selector([(labels::PROXY_SIDECAR.to_owned(), cluster.name.clone())].into());
+        let peer = |pods| NetworkPolicyPeer { pod_selector: Some(pods), ..NetworkPolicyPeer::default() };
+        let from = Some([metadata::proxy_selector(cluster), sidecars].map(peer).into());
         ingress.push(NetworkPolicyIngressRule { ports: Some(vec![port(ports::PROXY_EVENTS)]), from });
     }
     NetworkPolicy {

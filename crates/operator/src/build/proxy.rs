@@ -27,8 +27,8 @@ const MIN_READY_SECONDS: i32 = 3;
 
 #[derive(Clone, Debug)]
 pub struct DesiredProxy {
-    pub service: Service,
-    pub route: SliceRoute,
+    /// In the order of [`names::proxy_services`].
+    pub services: [(Service, SliceRoute); 2],
     /// It has no rights. The members' account would not do, because cloud credentials for backups may be
     /// attached to it.
     pub service_account: ServiceAccount,
@@ -47,12 +47,20 @@ pub fn build(cluster: &ValidatedCluster, observed: &ObservedObjects) -> Option<D
     let proved = observed.last_good_pod().as_ref().and_then(agent_image_of);
     let image = proved.unwrap_or_else(|| cluster.choices.agent_image.clone());
     Some(DesiredProxy {
-        service: services::proxy(cluster),
-        route: routes::route(&cluster.namespace, &cluster.name, name.clone(), cluster.owner.clone()),
+        services: routes::proxy_routes(&cluster.namespace, &cluster.name, &cluster.owner)
+            .map(|route| (services::proxy(cluster, &route), route)),
         service_account: service_account(cluster),
         disruption_budget: disruption_budget::one_at_a_time(cluster, name, pods),
         deployment: cluster.members_support(Capability::Proxy).then(|| deployment(cluster, proxy, image)),
     })
+}
+
+/// The values of a proxy's flags `--members` and `--member-host`.
+pub(super) fn members_and_host(cluster: &ValidatedCluster) -> (String, String) {
+    let (name, namespace) = (&cluster.name, &cluster.namespace);
+    let members = names::service_host(&names::headless_service(name), namespace);
+    let host = names::member_host(name, namespace, &names::pod(name, 0));
+    (format!("{members}:{}", names::ports::PROXY_EVENTS), host)
 }
 
 /// Also has the pull secrets of `spec.podTemplate`. In the proxies' template, a change would replace them.

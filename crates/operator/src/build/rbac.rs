@@ -54,7 +54,7 @@ pub fn role(cluster: &ValidatedCluster, pods: &BTreeSet<String>) -> Role {
     let secrets = own.into_iter().chain(cluster.spec.postgres.hba_secret.iter().map(|it| it.name.clone()));
     let slices: Vec<String> = [cluster.write_service(), cluster.read_service()]
         .into_iter()
-        .chain(cluster.has_proxy.then(|| names::proxy(name)))
+        .chain(names::proxy_services(name).into_iter().filter(|_| cluster.has_proxy))
         .flat_map(|service| [IpFamily::V4, IpFamily::V6].map(|family| slice_name(&service, family)))
         .collect();
     let queries = cluster.spec.monitoring.iter().flat_map(|it| &it.queries).map(|it| it.name.clone());

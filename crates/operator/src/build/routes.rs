@@ -25,13 +25,14 @@ pub fn routes_of_resource(cluster: &PostgresCluster) -> Option<[SliceRoute; 2]> 
     Some(services.map(|service| route(&namespace, &name, service, owner.clone())))
 }
 
-/// The route of the session proxy's Service. Returns `None` if `cluster` has no UID.
-pub fn proxy_route(cluster: &PostgresCluster) -> Option<SliceRoute> {
-    let name = cluster.name_any();
-    Some(route(&cluster.namespace()?, &name, names::proxy(&name), owner_reference(cluster)?))
+/// The routes of the session proxy's Services, in the order of [`names::proxy_services`].
+pub fn proxy_routes(namespace: &str, cluster: &str, owner: &OwnerReference) -> [SliceRoute; 2] {
+    let [write, read] =
+        names::proxy_services(cluster).map(|name| route(namespace, cluster, name, owner.clone()));
+    [write, SliceRoute { port: ports::PROXY_READ, ..read }]
 }
 
-pub(super) fn route(namespace: &str, cluster: &str, service: String, owner: OwnerReference) -> SliceRoute {
+fn route(namespace: &str, cluster: &str, service: String, owner: OwnerReference) -> SliceRoute {
     SliceRoute {
         namespace: namespace.to_owned(),
         service,

@@ -70,6 +70,8 @@ const ENVIRONMENT_CONNECT_TIMEOUT: u64 = 5;
 const KEY_ENDINGS: [&str; 4] = ["-host", "-uri", "-libpq-uri", "-jdbc-uri"];
 const PROXY_PREFIX: &str = "proxy";
 const PROXY_HOST: &str = "proxy-host";
+const PROXY_READ_PREFIX: &str = "proxy-read";
+const PROXY_READ_HOST: &str = "proxy-read-host";
 const READ_PREFIX: &str = "read";
 const READ_HOST: &str = "read-host";
 
@@ -79,7 +81,9 @@ fn pool_prefix(pool: &str) -> String {
 
 /// Whether a Secret has this key only while the cluster has a session proxy or a certain reporting pool.
 pub fn is_optional_key(key: &str) -> bool {
-    let is_prefix = |prefix: &str| prefix == PROXY_PREFIX || prefix.starts_with(&pool_prefix(""));
+    let is_prefix = |prefix: &str| {
+        [PROXY_PREFIX, PROXY_READ_PREFIX].contains(&prefix) || prefix.starts_with(&pool_prefix(""))
+    };
     KEY_ENDINGS.iter().filter_map(|ending| key.strip_suffix(ending)).any(is_prefix)
 }
 
@@ -106,6 +110,9 @@ pub fn app(
             && (is_proxy_routed || before.as_ref().is_none_or(|before| *before == at_proxy.host))
     };
     let reporting = cluster.observed_pools.iter().filter(|pool| pool.has_service() && !pool.is_leaving());
+    let read = read_host(cluster, there);
+    let [for_writes, for_reads] = names::proxy_services(&cluster.name).map(host_of);
+    let proxy_read = if read == host_of(cluster.write_service()) { for_writes } else { for_reads };
     let address = ClusterAddress {
         reporting: reporting
             .map(|it| (pool_prefix(it.id.name()), Destination::direct(host_of(it.stateful_set.clone()))))
@@ -115,7 +122,8 @@ pub fn app(
             .filter(is_default)
             .unwrap_or_else(|| Destination::direct(host_of(cluster.write_service()))),
         proxy: at_proxy,
-        read: Some(Destination::direct(read_host(cluster, there))),
+        proxy_read: proxy.map(|proxy| Destination::proxy(proxy_read, proxy)),
+        read: Some(Destination::direct(read)),
         authority: authority.to_owned(),
     };
     let login = Login { user: &init.owner, password: &password, database: &init.database };
@@ -149,6 +157,7 @@ pub fn names_proxy(secret: &Secret) -> bool {
 pub struct ClusterAddress {
     ordinary: Destination,
     proxy: Option<Destination>,
+    proxy_read: Option<Destination>,
     /// `None` while the Secret `<cluster>-app` is as an earlier operator has written it.
     read: Option<Destination>,
     /// The Services of the reporting pools, by the prefix of their keys.
@@ -166,10 +175,11 @@ impl ClusterAddress {
         let reporting = spec.pools.iter().map(|pool| pool_prefix(&pool.name)).filter_map(at_pool).collect();
         let spec = spec.proxy.clone().unwrap_or_default();
         let proxy = text(app, PROXY_HOST).map(|host| Destination::proxy(host, &spec));
+        let proxy_read = text(app, PROXY_READ_HOST).map(|host| Destination::proxy(host, &spec));
         let direct = Destination::direct(text(app, "host")?);
         let ordinary = proxy.clone().filter(|_| names_proxy(app)).unwrap_or(direct);
         let read = text(app, READ_HOST).map(Destination::direct);
-        Some(Self { ordinary, proxy, read, reporting, authority: text(app, "ca.crt")? })
+        Some(Self { ordinary, proxy, proxy_read, read, reporting, authority: text(app, "ca.crt")? })
     }
 }
 
@@ -205,7 +215,7 @@ impl Login<'_> {
     /// server, and the server then refuses the connection.
     pub fn entries(self, address: &ClusterAddress) -> BTreeMap<String, ByteString> {
         let Login { user, password, database } = self;
-        let ClusterAddress { ordinary, proxy, read, reporting, authority } = address;
+        let ClusterAddress { ordinary, proxy, proxy_read, read, reporting, authority } = address;
         let port = ports::POSTGRES.to_string();
         let [host, uri, libpq_uri, jdbc_uri] = self.host_and_uris(ordinary);
         let connect_timeout = (ENVIRONMENT_CONNECT_TIMEOUT + ordinary.hold_seconds).to_string();
@@ -236,9 +246,9 @@ impl Login<'_> {
         ];
         let mut entries = bytes(data.map(|(key, value)| (key, value.to_owned())));
         let at_pools = reporting.iter().map(|(prefix, at)| (prefix.as_str(), at));
-        let at_read = read.iter().map(|at| (READ_PREFIX, at));
-        for (prefix, destination) in proxy.iter().map(|at| (PROXY_PREFIX, at)).chain(at_read).chain(at_pools)
-        {
+        let others = [(PROXY_PREFIX, proxy), (PROXY_READ_PREFIX, proxy_read), (READ_PREFIX, read)];
+        let others = others.into_iter().filter_map(|(prefix, at)| Some((prefix, at.as_ref()?)));
+        for (prefix, destination) in others.chain(at_pools) {
             let keys = KEY_ENDINGS.map(|ending| format!("{prefix}{ending}"));
             entries.extend(bytes(keys.iter().map(String::as_str).zip(self.host_and_uris(destination))));
         }

@@ -13,6 +13,7 @@ use k8s_openapi::{
     api::core::v1::{Service, ServicePort, ServiceSpec},
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use kubernetes::endpoint_slices::SliceRoute;
 
 use super::metadata;
 use crate::{dereference::pool_facts::PoolFacts, validate::cluster::ValidatedCluster};
@@ -51,8 +52,13 @@ pub fn read(cluster: &ValidatedCluster) -> Service {
     routed(cluster, cluster.read_service(), service.type_, &service.annotations)
 }
 
-pub fn proxy(cluster: &ValidatedCluster) -> Service {
-    routed(cluster, names::proxy(&cluster.name), ServiceType::default(), &BTreeMap::new())
+/// The Service of the session proxy that `route` belongs to.
+pub fn proxy(cluster: &ValidatedCluster, route: &SliceRoute) -> Service {
+    let mut service = routed(cluster, route.service.clone(), ServiceType::default(), &BTreeMap::new());
+    for port in service.spec.iter_mut().flat_map(|spec| spec.ports.iter_mut().flatten()) {
+        port.target_port = Some(IntOrString::Int(route.port.into()));
+    }
+    service
 }
 
 /// The Services of the reporting pools. Kubernetes routes each to the ready members of its pool.

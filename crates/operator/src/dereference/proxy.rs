@@ -23,9 +23,9 @@ use crate::ownership::{has_cluster_label, is_owned_by};
 pub struct ObservedProxy {
     pub deployment: Option<Deployment>,
     pub pods: Vec<Pod>,
-    /// The UIDs of the pods that the proxy's Service routes to.
+    /// The UIDs of the pods that both Services of the proxy route to.
     pub routed: BTreeSet<String>,
-    /// Whether another owner has a Service with the proxy's name.
+    /// Whether another owner has a Service with the name of one of the proxy's.
     pub is_name_taken: bool,
 }
 
@@ -35,6 +35,8 @@ pub struct ProxySecrets {
     pub client: Option<Secret>,
     /// The certificate that proxies show to clients.
     pub server: Option<Secret>,
+    /// Like `client`, for proxies in the pods of applications.
+    pub sidecar: Option<Secret>,
 }
 
 impl ObservedProxy {
@@ -56,32 +58,41 @@ pub(super) async fn read(
     slices: &BTreeMap<String, SliceState>,
 ) -> Result<Option<(ObservedProxy, ProxySecrets)>, CallError> {
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    let proxy = names::proxy(&name);
-    // Without a proxy, a user may give its name to another Service.
-    let is_renamed = cluster.spec.services.has_name(&name, &proxy);
-    let slices = [IpFamily::V4, IpFamily::V6].map(|family| slices.get(&slice_name(&proxy, family)));
-    let slices: Vec<&SliceState> = slices.into_iter().flatten().filter(|_| !is_renamed).collect();
+    let services = names::proxy_services(&name);
+    let slices = services.each_ref().map(|service| {
+        // Without a proxy, a user may give its name to another Service.
+        let is_renamed = cluster.spec.services.has_name(&name, service);
+        let slices = [IpFamily::V4, IpFamily::V6].map(|family| slices.get(&slice_name(service, family)));
+        slices.into_iter().flatten().filter(|_| !is_renamed).collect::<Vec<_>>()
+    });
     let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
     let was_reported = conditions.any(|condition| condition.type_ == types::PROXY_READY);
-    if cluster.spec.proxy.is_none() && slices.is_empty() && !was_reported {
+    if cluster.spec.proxy.is_none() && slices.iter().all(Vec::is_empty) && !was_reported {
         return Ok(None);
     }
-    let (selector, client, server) =
-        (pod_selector(&name), names::proxy_client_secret(&name), names::proxy_server_secret(&name));
-    let (service, deployment, pods, client, server) = tokio::try_join!(
-        calls.get::<Service>(&namespace, &proxy),
+    let selector = pod_selector(&name);
+    let [client, server, sidecar] =
+        [names::proxy_client_secret, names::proxy_server_secret, names::proxy_sidecar_secret]
+            .map(|of| of(&name));
+    let (write, read, deployment, pods, client, server, sidecar) = tokio::try_join!(
+        calls.get::<Service>(&namespace, &services[0]),
+        calls.get::<Service>(&namespace, &services[1]),
         read_deployment(calls, cluster),
         calls.list::<Pod>(&namespace, &selector),
         calls.get::<Secret>(&namespace, &client),
         calls.get::<Secret>(&namespace, &server),
+        calls.get::<Secret>(&namespace, &sidecar),
     )?;
-    let routed =
-        slices.iter().flat_map(|slice| &slice.endpoints).filter_map(|(uid, _)| uid.clone()).collect();
-    let is_own = |secret: &Secret| is_owned_by(secret, cluster.metadata.uid.as_deref());
-    let secrets = ProxySecrets { client: client.filter(is_own), server: server.filter(is_own) };
-    let is_name_taken = service.is_some_and(|it| {
-        !is_owned_by(&it, cluster.metadata.uid.as_deref()) && !has_cluster_label(&it, &name)
+    let [for_writes, for_reads]: [BTreeSet<String>; 2] = slices.map(|slices| {
+        slices.iter().flat_map(|slice| &slice.endpoints).filter_map(|(uid, _)| uid.clone()).collect()
     });
+    let routed = &for_writes & &for_reads;
+    let own = |secret: Option<Secret>| secret.filter(|it| is_owned_by(it, cluster.metadata.uid.as_deref()));
+    let secrets = ProxySecrets { client: own(client), server: own(server), sidecar: own(sidecar) };
+    let is_name_taken = write
+        .iter()
+        .chain(&read)
+        .any(|it| !is_owned_by(it, cluster.metadata.uid.as_deref()) && !has_cluster_label(it, &name));
     Ok(Some((ObservedProxy { deployment, pods, routed, is_name_taken }, secrets)))
 }
 

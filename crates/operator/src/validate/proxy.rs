@@ -1,4 +1,4 @@
-//! Checks that the name and the port which `spec.proxy` needs are free.
+//! Checks that the names and the port which `spec.proxy` needs are free.
 
 use api::{
     PostgresClusterSpec,
@@ -18,14 +18,14 @@ pub(super) fn find_refusals(
     if spec.proxy.is_none() {
         return Vec::new();
     }
-    let name = names::proxy(cluster);
-    let is_taken = spec.services.has_name(cluster, &name);
     let pod = pod_template.and_then(|template| template.spec.as_ref());
     let containers =
         pod.into_iter().flat_map(|pod| pod.containers.iter().chain(pod.init_containers.iter().flatten()));
     let sidecars = containers.filter(|container| container.name != names::CONTAINER && has_port(container));
     let sidecars = sidecars.map(|container| SpecRefusal::ProxyPort { container: container.name.clone() });
-    sidecars.chain(is_taken.then_some(SpecRefusal::ServiceName { name })).collect()
+    sidecars
+        .chain(spec.services.taken_proxy_name(cluster).map(|name| SpecRefusal::ServiceName { name }))
+        .collect()
 }
 
 /// Whether proxies of an earlier spec still need the members. They lose them if the spec has given their
@@ -33,7 +33,7 @@ pub(super) fn find_refusals(
 pub(super) fn is_draining(observed: &ObservedCluster) -> bool {
     let name = observed.cluster.name_any();
     observed.objects.proxy.as_ref().is_some_and(ObservedProxy::may_run)
-        && !observed.cluster.spec.services.has_name(&name, &names::proxy(&name))
+        && observed.cluster.spec.services.taken_proxy_name(&name).is_none()
 }
 
 fn has_port(container: &Container) -> bool {

@@ -106,6 +106,7 @@ fn the_proxy_changes_no_member_and_waits_for_older_ones() {
 fn a_name_or_port_that_is_in_use_is_refused_only_with_a_proxy() {
     for (spec, words) in [
         ("  services: {write: {name: pg-pgproxy}}", "pg-pgproxy would be two Services"),
+        ("  services: {read: {name: pg-pgproxy-read}}", "pg-pgproxy-read would be two Services"),
         (
             "  podTemplate: {spec: {containers: [{name: web, ports: [{containerPort: 8011}]}]}}",
             "the container web",
@@ -143,7 +144,13 @@ fn only_proxies_reach_their_port() {
             .map(|it| it["from"].clone())
             .collect()
     };
-    assert_eq!(sources(8011), [json!([{"podSelector": {"matchLabels": {"matriarch.dev/proxy": "pg"}}}])]);
+    assert_eq!(
+        sources(8011),
+        [json!(
+            ["matriarch.dev/proxy", "matriarch.dev/proxy-sidecar"]
+                .map(|key| json!({"podSelector": {"matchLabels": {key: "pg"}}}))
+        )]
+    );
     for open in [5432, 8010, 8012] {
         assert!(sources(open).contains(&Value::Null), "{open}");
     }
@@ -163,6 +170,9 @@ fn the_ordinary_keys_move_to_a_default_proxy_once_it_serves() {
         key(&both, "proxy-libpq-uri")
             .contains("@pg-pgproxy.shop.svc:5432/app?sslmode=require&connect_timeout=32&")
     );
+    assert!(key(&both, "proxy-read-uri").contains("@pg-pgproxy-read.shop.svc:5432/app"));
+    let alone = secrets::app(&accepted("  proxy: {}\n  instances: 1"), None, "CA", None);
+    assert_eq!(key(&alone, "proxy-read-host"), "pg-pgproxy.shop.svc", "there is no standby");
 
     assert!(!secrets::names_proxy(&secrets::app(&default, Some(&direct), "CA", None)));
     assert!(secrets::names_proxy(&secrets::app(&default, None, "CA", None)), "nobody uses a new Secret yet");
@@ -206,6 +216,7 @@ fn the_proxy_shows_its_own_name_or_the_user_s_certificate() {
     assert_eq!(text(&made.server, "tls.crt").unwrap(), issued.certificate_pem());
     let trusts = |key| text(&made.client, key).unwrap().contains(authority.certificate_pem());
     assert!(trusts("postgres-ca.crt") && !trusts("ca.crt"), "that authority vouches for no agent");
+    assert_eq!(text(&made.sidecar, "postgres-ca.crt"), text(&made.client, "postgres-ca.crt"));
 }
 
 #[test]

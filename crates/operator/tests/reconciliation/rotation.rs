@@ -106,7 +106,11 @@ impl RotationSimulation {
             *there = Some(wanted);
         }
         if let Some(proxy) = proxy.filter(|_| writes > 4) {
-            self.published.proxy = ProxySecrets { client: Some(proxy.client), server: Some(proxy.server) };
+            self.published.proxy = ProxySecrets {
+                client: Some(proxy.client),
+                server: Some(proxy.server),
+                sidecar: Some(proxy.sidecar),
+            };
         }
     }
 

@@ -14,6 +14,8 @@ use webpki::{EndEntityCert, KeyUsage};
 
 /// [`crate::PROXY_USAGE`] in DER, without tag and length.
 const USAGE: &[u8] = &[0x69, 0xd4, 0xc8, 0x8a, 0xdf, 0xc2, 0xa6, 0xd9, 0xa5, 0x23];
+/// The same for [`crate::SIDECAR_USAGE`].
+const SIDECAR_USAGE: &[u8] = &[0x69, 0xd4, 0xc8, 0x8a, 0xdf, 0xc2, 0xa6, 0xd9, 0xa5, 0x24];
 
 #[derive(Debug)]
 pub(super) struct ProxyClientVerifier {
@@ -42,7 +44,8 @@ impl ClientCertVerifier for ProxyClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let invalid = |error: webpki::Error| CertificateError::Other(OtherError(Arc::new(error)));
         let certificate = EndEntityCert::try_from(end_entity).map_err(invalid)?;
-        let (algorithms, usage) = (self.algorithms.all, KeyUsage::required(USAGE));
+        let usage = if super::is_sidecar(end_entity) { SIDECAR_USAGE } else { USAGE };
+        let (algorithms, usage) = (self.algorithms.all, KeyUsage::required(usage));
         certificate
             .verify_for_usage(algorithms, &self.roots.roots, intermediates, now, usage, None, None)
             .map_err(invalid)?;

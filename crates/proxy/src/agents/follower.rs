@@ -3,53 +3,29 @@
 use std::net::SocketAddr;
 
 use ha::Epoch;
+use session::RunId;
 use session::verdict::Term;
-use session::{Primary, RunId};
 use tokio::time::Instant;
-use wire::proxy::{Leader, Phase, Run};
+use wire::proxy::{Leader, Phase};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
-    pub(crate) id: RunId,
-    pub(crate) run: Run,
-    pub(crate) phase: Phase,
-    /// The last one in which the run was announced.
-    pub(crate) term: Term,
-    /// Another member leads now, and has no run yet.
-    pub(crate) is_superseded: bool,
-    /// When the proxy heard that the run is in this phase.
-    pub(crate) since: Instant,
-    pub(crate) agent: SocketAddr,
-    pub(crate) server: SocketAddr,
-    /// The name in the server's certificate.
-    pub(crate) host: String,
-}
-
-impl Target {
-    pub(crate) fn primary(&self) -> Primary {
-        let phase = match self.phase {
-            Phase::Closed => session::Phase::Closed,
-            Phase::Open => session::Phase::Open,
-            Phase::Stopping(_) => session::Phase::Stopping,
-        };
-        Primary { run: self.id, phase, term: self.term }
-    }
-
-    pub(crate) fn is_open(&self) -> bool {
-        self.phase == Phase::Open
-    }
-}
+use super::{Route, Target};
 
 #[derive(Debug, Default)]
 pub(super) struct Follower {
     /// The highest epoch so far, and the agent that leads in it.
     leader: Option<(Epoch, SocketAddr)>,
     target: Option<Target>,
+    /// The last list of [`Leader::readers`].
+    readers: Vec<SocketAddr>,
 }
 
 impl Follower {
     pub(super) fn target(&self) -> Option<&Target> {
         self.target.as_ref()
+    }
+
+    pub(super) fn readers(&self) -> &[SocketAddr] {
+        &self.readers
     }
 
     pub(super) fn observe(
@@ -73,6 +49,9 @@ impl Follower {
             claim.is_some_and(|claim| self.leader.is_some_and(|(epoch, _)| claim.epoch > epoch));
         if let Some(claim) = claim {
             self.leader = Some((claim.epoch, from));
+            if let Some(readers) = &claim.readers {
+                self.readers.clone_from(readers);
+            }
         }
         if let Some((claim, run)) = claim.and_then(|claim| Some((claim, claim.run?))) {
             let (id, since) = match &self.target {
@@ -82,8 +61,19 @@ impl Follower {
             };
             let (phase, host, server) = (claim.phase, claim.host.clone(), (from.ip(), claim.port).into());
             let term = Term { epoch: claim.epoch.0, timeline: claim.timeline.0 };
-            self.target =
-                Some(Target { id, run, phase, term, is_superseded: false, since, agent: from, server, host });
+            self.target = Some(Target {
+                route: Route::Write,
+                id,
+                run,
+                is_standby: false,
+                phase,
+                term,
+                is_superseded: false,
+                since,
+                agent: from,
+                server,
+                host,
+            });
         } else if let Some(target) = &mut self.target {
             target.phase = Phase::Closed;
             if is_new_epoch && target.agent != from && !target.is_superseded {
@@ -97,6 +87,8 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
+    use wire::proxy::Run;
+
     use super::*;
 
     /// Gives each event of `(member, epoch, start time of the run, phase)` to a follower, and returns what it
@@ -111,6 +103,7 @@ mod tests {
                 phase,
                 port: 5432,
                 host: String::new(),
+                readers: None,
             });
             follower.observe(([127, 0, 0, 1], member).into(), leader.as_ref(), |_| is_heard, Instant::now());
         }

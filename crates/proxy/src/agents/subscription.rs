@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use wire::frame;
-use wire::proxy::{FromAgent, FromProxy, Reply, Request, STATE_INTERVAL};
+use wire::proxy::{FromAgent, FromProxy, ProxyState, Reply, Request, STATE_INTERVAL};
 use zeroize::Zeroize as _;
 
 use super::Agents;
@@ -74,7 +74,7 @@ pub(super) async fn run(agents: &Rc<Agents>, member: SocketAddr) -> Result<Infal
     let link = Rc::new(Link::default());
     let ended = tokio::select! {
         ended = receive(agents, member, &link, reader) => ended,
-        ended = send(agents, &link, writer) => ended,
+        ended = send(agents, member, &link, writer) => ended,
     };
     link.has_ended.set(true);
     link.unanswered.take();
@@ -109,6 +109,7 @@ async fn receive(
 
 async fn send(
     agents: &Agents,
+    member: SocketAddr,
     link: &Link,
     mut writer: impl AsyncWrite + Unpin,
 ) -> Result<Infallible, Error> {
@@ -124,7 +125,9 @@ async fn send(
         };
         let mut frames = Vec::new();
         if is_state_due {
-            frames = frame::encode(&FromProxy::State(state.borrow_and_update().clone()))?;
+            let state =
+                ProxyState { quiet_for: agents.quiet_for(member), ..state.borrow_and_update().clone() };
+            frames = frame::encode(&FromProxy::State(state))?;
         }
         for (id, request) in link.unsent.take() {
             frames.extend(frame::encode(&FromProxy::Request { id, request })?);

@@ -7,7 +7,7 @@ use session::verdict::{Ticket, Verdict};
 use tokio::time::timeout;
 use wire::proxy::{self, Reply, Request, Run};
 
-use super::{Agents, Target};
+use super::{Agents, Route};
 use crate::server::Backoff;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,7 +19,7 @@ impl Agents {
         let ticket = proxy::Ticket { run, epoch, timeline, xid, lsn: Lsn(lsn) };
         let mut backoff = Backoff::default();
         loop {
-            let target = self.wait_for_target(Target::is_open).await;
+            let target = self.wait_for_open(Route::Write).await;
             let ask = async { Some(self.link_to(&target)?.ask(Request::Judge(ticket)).await?.1) };
             let reply = tokio::select! {
                 reply = timeout(TIMEOUT, ask) => reply.ok().flatten(),

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use wire::proxy::{Reply, Request};
 
 use super::{Connection, Hold, Refusal};
+use crate::agents::Route;
 use crate::server::scram::{END_POINT, Keys, OK, SASL, SASL_CONTINUE, SASL_FINAL};
 
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,7 +24,7 @@ pub(super) async fn authenticate(
     startup: &Startup,
 ) -> Result<(Keys, Vec<u8>), Refusal> {
     // `pg_isready` takes a request for a password as a sign of a running server.
-    hold.open_target().await?;
+    hold.open_target(Route::Write).await?;
     let mut offer = Vec::new();
     if let Some(negotiation) = startup.negotiation() {
         message::write(&mut offer, b'v', |out| out.extend(negotiation));
@@ -51,7 +52,7 @@ pub(super) async fn authenticate(
         client_first_bare: first.bare.to_owned(),
     };
     let (link, login, server_first) = loop {
-        let target = hold.open_target().await?;
+        let target = hold.open_target(Route::Write).await?;
         if let Some(link) = hold.proxy.agents.link_to(&target) {
             match hold.attempt(&target, link.ask(begin.clone())).await.flatten() {
                 Some((login, Reply::Challenge { server_first })) => break (link, login, server_first),
@@ -62,7 +63,7 @@ pub(super) async fn authenticate(
             }
         }
         hold.obstacle = Some("the leader's agent does not answer".to_owned());
-        hold.pause().await?;
+        hold.pause(Route::Write).await?;
     };
     connection.send(&authentication(SASL_CONTINUE, &server_first)).await?;
 

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::Refusal;
+use crate::agents::Route;
 use crate::certificates::{ALPN, Certificates};
 use crate::stream::{self, Stream};
 
@@ -21,6 +22,7 @@ use crate::stream::{self, Stream};
 const MAX_PASSWORD_MESSAGE: usize = scram::MAX_MESSAGE + 32;
 
 pub(super) struct Connection {
+    pub(super) route: Route,
     pub(super) address: IpAddr,
     /// `None` while nothing can be sent, as during a TLS handshake.
     stream: Option<Stream>,
@@ -46,8 +48,15 @@ impl Patience {
 }
 
 impl Connection {
-    pub(super) fn new(address: IpAddr, login_timeout: Duration) -> Self {
-        Self { address, stream: None, has_tls: false, end_point: None, patience: Patience(login_timeout) }
+    pub(super) fn new(route: Route, address: IpAddr, login_timeout: Duration) -> Self {
+        Self {
+            route,
+            address,
+            stream: None,
+            has_tls: false,
+            end_point: None,
+            patience: Patience(login_timeout),
+        }
     }
 
     pub(super) fn has_tls(&self) -> bool {
@@ -67,6 +76,7 @@ impl Connection {
         stream::set_options(&socket)?;
         // The socket stays in `self` while this waits, so that an evicted client is told why.
         let (mut header, mut has_refused_gss) = ([0; 4], false);
+        let mut must_refuse_tls = certificates.current().for_clients.is_none();
         self.stream = Some(Box::new(socket));
         self.read(&mut header[..1]).await?;
         if header[0] == TLS_HANDSHAKE {
@@ -78,7 +88,11 @@ impl Connection {
             let mut body = vec![0; startup::body_length(header)?];
             self.read(&mut body).await?;
             match Packet::parse(&body)? {
-                Packet::SslRequest if !self.has_tls => {
+                Packet::SslRequest if must_refuse_tls => {
+                    must_refuse_tls = false;
+                    self.send(b"N").await?;
+                }
+                Packet::SslRequest if !self.has_tls && certificates.current().for_clients.is_some() => {
                     self.send(b"S").await?;
                     self.start_tls(certificates, false).await?;
                 }
@@ -93,9 +107,11 @@ impl Connection {
     }
 
     async fn start_tls(&mut self, certificates: &Certificates, is_direct: bool) -> Result<(), Refusal> {
-        let (tls, socket) = (certificates.current(), self.take_stream()?);
+        let tls = certificates.current();
+        let tls = tls.for_clients.as_ref().ok_or_else(|| Refusal::protocol("a side-car offers no TLS"))?;
+        let socket = self.take_stream()?;
         // The first byte of a direct handshake has been read already.
-        let handshake = tls.for_clients.accept_with(socket, |handshake| {
+        let handshake = tls.acceptor.accept_with(socket, |handshake| {
             if is_direct {
                 let _ = handshake.read_tls(&mut &[TLS_HANDSHAKE][..]);
             }

@@ -19,6 +19,8 @@ pub(super) enum Refusal {
     Terminating,
     /// With the reason why the last attempt failed, if there was one.
     NoPrimary(Option<String>),
+    /// The same for the read Service.
+    NoReader(Option<String>),
     /// The agent that chose the SCRAM nonce is gone, and a client cannot be asked to begin again.
     LeaderLost,
     ByAgent {
@@ -45,6 +47,7 @@ impl Refusal {
             Self::TooManyClients(_) => "too_many_clients",
             Self::Terminating => "terminating",
             Self::NoPrimary(_) | Self::LeaderLost => "no_primary",
+            Self::NoReader(_) => "no_reader",
             Self::ByAgent { .. } => "refused",
             Self::ByServer(_) | Self::Unsupported(..) => "refused_by_server",
         }
@@ -52,6 +55,7 @@ impl Refusal {
 
     pub(super) fn message(&self) -> Vec<u8> {
         const AGAIN: Option<&str> = Some("Connect again.");
+        let reason = |why: &Option<String>| why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         let mut out = Vec::new();
         let mut fatal = |sqlstate: &str, text: &str, hint: Option<&str>| {
             message::error(&mut out, Severity::Fatal, sqlstate, text, hint);
@@ -69,14 +73,21 @@ impl Refusal {
                 Some("Close sessions, or raise spec.proxy.replicas."),
             ),
             Self::Terminating => fatal("57P03", "this proxy is shutting down", AGAIN),
-            Self::NoPrimary(obstacle) => {
-                let reason = obstacle.as_ref().map(|obstacle| format!(": {obstacle}")).unwrap_or_default();
-                fatal(
-                    "57P03",
-                    &format!("no primary accepted the login within the proxy's holdTimeout{reason}"),
-                    Some("See the conditions of the PostgresCluster."),
-                );
-            }
+            Self::NoPrimary(obstacle) => fatal(
+                "57P03",
+                &format!("no primary accepted the login within the proxy's holdTimeout{}", reason(obstacle)),
+                Some("See the conditions of the PostgresCluster."),
+            ),
+            Self::NoReader(obstacle) => fatal(
+                "57P03",
+                &format!(
+                    "no member of the read Service accepted the login within the proxy's holdTimeout{}",
+                    reason(obstacle)
+                ),
+                Some(
+                    "It has the standbys that stream and lag by at most spec.services.read.maxLag. See the status of the PostgresCluster, or set spec.services.read.includeMaster.",
+                ),
+            ),
             Self::LeaderLost => fatal("57P03", "the proxy lost the leader during authentication", AGAIN),
             Self::ByAgent { sqlstate, message, hint } => fatal(sqlstate, message, hint.as_deref()),
             Self::ByServer(body) => message::write(&mut out, b'E', |out| out.extend_from_slice(body)),

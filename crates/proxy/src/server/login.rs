@@ -36,9 +36,10 @@ pub(super) async fn log_in(
     server.authenticate(&credentials.keys, end_point.as_ref().map(AsRef::as_ref)).await?;
     let key = CancelKey::new(&server.expect(b'K').await?).ok_or(LoginError::Protocol)?;
     server.expect(b'Z').await?;
-    let is_primary =
-        server.parameters.iter().any(|(name, value)| name == b"in_hot_standby" && value == b"off");
-    if !is_primary || server.start_time().await? != target.run.started {
+    let expected: &[u8] = if target.is_standby { b"on" } else { b"off" };
+    let has_role =
+        server.parameters.iter().any(|(name, value)| name == b"in_hot_standby" && value == expected);
+    if !has_role || server.start_time().await? != target.run.started {
         return Err(LoginError::OtherRun);
     }
     let Server { stream, parameters, notices } = server;

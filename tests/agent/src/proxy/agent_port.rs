@@ -41,7 +41,11 @@ pub(super) async fn events_follow_the_leader(cluster: &ProxiedCluster) -> Result
     cluster.member("pg-0").kill_agent();
     let mut first = Subscriber::connect(cluster, "pg-0", 1).await?;
     let again = first.next_event().await.and_then(|event| event.leader);
-    ensure!(again.as_ref() == Some(&opened), "{again:?} after {opened:?}");
+    let without_readers = |leader: &Leader| Leader { readers: None, ..leader.clone() };
+    ensure!(
+        again.as_ref().map(without_readers) == Some(without_readers(&opened)),
+        "{again:?} after {opened:?}"
+    );
 
     cluster.wait_for_roles("the standby", "pg-0", Some("pg-1")).await?;
     let mut second = Subscriber::connect(cluster, "pg-1", 1).await?;

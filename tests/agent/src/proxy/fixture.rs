@@ -71,13 +71,15 @@ impl ProxiedCluster {
         let cluster = TestCluster::new(number, binaries).await;
         cluster.writer.stop();
         cluster.change_settings(&json!({
-            "proxy": {"service": names::proxy(CLUSTER)},
+            "proxy": {"service": names::proxy(CLUSTER), "readService": names::proxy_read_service(CLUSTER)},
             "postgres": {"hba": ["hostnossl all all all scram-sha-256"], "parameters": {"max_connections": "100"}},
         }));
         let authority = objects::put_certificates(&cluster.api);
-        for (directory, leaf) in
-            [("agent-tls", Leaf::proxy(CLUSTER)), ("server-tls", Leaf::server(vec![names::proxy(CLUSTER)]))]
-        {
+        for (directory, leaf) in [
+            ("agent-tls", Leaf::proxy(CLUSTER)),
+            ("sidecar", Leaf::sidecar(CLUSTER)),
+            ("server-tls", Leaf::server(vec![names::proxy(CLUSTER)])),
+        ] {
             let issued = authority.issue(&leaf, Timestamp::now()).unwrap();
             let directory = cluster.root().join(directory);
             fs::create_dir(&directory).unwrap();
@@ -126,13 +128,18 @@ impl ProxiedCluster {
         for member in &self.members {
             command.arg(format!("--members={}:{}", member.address, ports::PROXY_EVENTS));
         }
+        if flags.contains(&"--sidecar") {
+            command.arg("--agent-tls=sidecar");
+        } else {
+            command.args(["--agent-tls=agent-tls", "--server-tls=server-tls"]);
+        }
         let log = self.root().join(format!("{name}.log"));
         let output = File::options().create(true).append(true).open(&log)?;
         let process = command
             .args(["--cluster-uid", CLUSTER_UID, "--member-host", &member_host()])
             .args(["--pod", &name, "--pod-uid", &format!("uid-of-{name}"), "--node", "node"])
             .args([format!("--pod-ip={ip}"), format!("--bind={ip}")])
-            .args(["--agent-tls=agent-tls", "--server-tls=server-tls", "--postgres-ca=agent-tls/ca.crt"])
+            .arg("--postgres-ca=agent-tls/ca.crt")
             .args(flags)
             .current_dir(self.root())
             .env_clear()

@@ -46,6 +46,31 @@ pub(super) async fn the_clients_address_is_judged(cluster: &ProxiedCluster) -> R
     Ok(())
 }
 
+pub(super) async fn a_sidecar_serves_only_its_pod(cluster: &ProxiedCluster) -> Result<()> {
+    // The side-car's own connections come from 127.0.0.1, and only TLS is admitted.
+    cluster.change_settings(&json!({"postgres": {"hba": ["host all app 127.0.0.2/32 reject"]}}));
+    cluster.start_leader().await?;
+    let uid_file = cluster.root().join("sidecar").join(api::names::CLUSTER_UID_KEY);
+    std::fs::write(&uid_file, crate::objects::CLUSTER_UID)?;
+    let sidecar = cluster.start_proxy(1, &["--sidecar"]).await?;
+    cluster.start_proxy(0, &[]).await?;
+    let mut config = Config::new();
+    config.user("app").password(PASSWORD).dbname("app");
+    let from = Ipv4Addr::new(127, 0, 0, 2);
+    ensure!(sqlstate(SqlClient::connect_from(from, cluster.proxy(0).address, &config).await)? == "28000");
+    SqlClient::connect_from(from, sidecar.address, &config).await?;
+    let mut psql = cluster.psql(sidecar.address, "sslmode=prefer")?;
+    ensure!(psql.line("SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()").await? == "t");
+
+    for (name, port) in [("pg-pgproxy-ipv4", 5432), ("pg-pgproxy-read-ipv4", 5433)] {
+        let slice = || cluster.api.get("endpointslices", name).unwrap_or_default();
+        eventually(name, async || Ok(slice().to_string().contains("proxy-0"))).await?;
+        ensure!(slice()["endpoints"][1].is_null() && slice()["ports"][0]["port"] == port, "{}", slice());
+    }
+    std::fs::write(&uid_file, "another")?;
+    eventually("the side-car's end", async || Ok(sidecar.process.lock().unwrap().try_wait()?.is_some())).await
+}
+
 /// Clients that never finish their login cost the agent a bounded amount of memory, and delay no event.
 pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Result<()> {
     const AT_ONCE: usize = 2000;

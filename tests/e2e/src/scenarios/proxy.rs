@@ -2,6 +2,8 @@
 //! connections that ends fails a scenario.
 
 mod logins;
+pub(crate) mod reads;
+mod sidecar;
 
 use std::time::Duration;
 
@@ -27,7 +29,9 @@ use crate::world::{E2eWorld, now};
 
 const DIRECT: &str = "libpq-uri";
 const PROXIED: &str = "proxy-libpq-uri";
-const WRITES: &str = "tpcb-like";
+const PROXIED_READS: &str = "proxy-read-libpq-uri";
+const WRITES: &str = "--builtin=tpcb-like";
+const READS: &str = "--builtin=select-only";
 const GAP_REPETITIONS: usize = 11;
 /// How long a dead node with the primary and one proxy should stop new logins at most.
 const LOGIN_TARGET: Duration = Duration::from_secs(5);
@@ -44,7 +48,12 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     cluster.snapshot(world).await?.ensure_untouched_since(&before)?;
 
     let uri = bench.uri(PROXIED).await?;
-    let session = bench.open_session(&uri).await?;
+    let with_sidecar = sidecar::start(world, &cluster).await?;
+    let sessions = [
+        bench.open_session(&uri).await?,
+        bench.open_session(&bench.uri(PROXIED_READS).await?).await?,
+        with_sidecar.open_session(sidecar::FOR_WRITES).await?,
+    ];
     bench.create_tables(&uri).await?;
     let writer = bench.start_pgbench(&uri, WRITES, "prepared").await?;
     let before = switch_over(world, &cluster, None).await?;
@@ -53,16 +62,21 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     // A crash rolls back open transactions, so only single statements go on without an error.
     let options = ClientOptions { secret_key: Some(PROXIED), only_kept: true, ..ClientOptions::default() };
     let inserter = ClientPod::start(world, &cluster, &options).await?;
-    let reader = bench.start_pgbench(&uri, "select-only", "extended").await?;
+    let reader = bench.start_pgbench(&uri, READS, "extended").await?;
     Fault::Postmaster.inject(world, &cluster, before.leader_pod()?).await?;
     wait_for_next_epoch(world, &cluster, &before).await?;
     let before = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     reader.finish().await?;
     let logs = inserter.finish_with_logs(world, &cluster).await?;
     ensure!(logs.iter().all(|log| log.error + log.unknown == 0), "errors through the proxy: {}", list(&logs));
-    session.check().await?;
-    world.say("an idle session has kept its settings and its prepared statement");
-    session.close().await?;
+    for session in sessions {
+        session.check().await?;
+        session.close().await?;
+    }
+    world.say(
+        "idle sessions at both Services and at a side-car have kept their settings and prepared statements",
+    );
+    with_sidecar.delete().await?;
 
     let direct = bench.open_session(&bench.uri(DIRECT).await?).await?;
     cluster.patch(world, &json!({"spec": {"proxy": null}})).await?;

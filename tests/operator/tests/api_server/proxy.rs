@@ -29,7 +29,7 @@ async fn wait_for_pods(world: &OperatorWorld, count: usize) -> Vec<Pod> {
     .await
 }
 
-/// Starts two proxies, and puts them into the Service with the rights of a member.
+/// Starts two proxies, and puts them into both Services with the rights of a member.
 async fn start_and_route(world: &OperatorWorld) -> Vec<Pod> {
     for pod in wait_for_pods(world, 2).await {
         play_kubelet(world, &pod).await;
@@ -39,7 +39,12 @@ async fn start_and_route(world: &OperatorWorld) -> Vec<Pod> {
     let targets: Vec<_> = pods.iter().map(|pod| target(&PodFacts::of(pod).unwrap())).collect();
     let slices = Slices::new(world.as_account("pg-member").await.calls, FieldManager::AGENT);
     let cluster: PostgresCluster = world.cluster("pg").await;
-    slices.publish(&route(&cluster, PROXY), IpFamily::V4, ha::Epoch(1), ha::Boot(1), &targets).await.unwrap();
+    for service in names::proxy_services("pg") {
+        slices
+            .publish(&route(&cluster, &service), IpFamily::V4, ha::Epoch(1), ha::Boot(1), &targets)
+            .await
+            .unwrap();
+    }
     world.wait_for_condition("pg", READY, "True", &["Serving", "2 of 2"]).await;
     pods
 }
@@ -123,6 +128,11 @@ async fn k3_only_the_endpoint_of_a_proxy_that_is_gone_is_removed() {
     })
     .await;
     assert_eq!(slice["endpoints"][0]["targetRef"]["uid"], json!(pods[1].uid()));
+    wait::until("fewer endpoints for reads", async || {
+        let slice = world.get(&world::SLICE, "pg-pgproxy-read-ipv4").await.unwrap();
+        if slice["endpoints"][1].is_null() { Ok(()) } else { Err(slice) }
+    })
+    .await;
     assert_eq!(slice["metadata"]["annotations"]["matriarch.dev/epoch"], "1");
     world.wait_for_condition("pg", READY, "False", &["1 of 2"]).await;
 

@@ -1,4 +1,4 @@
-//! The two certificates of the session proxy.
+//! The certificates of the session proxy.
 //!
 //! Proxies read mounted Secrets, which may arrive late, and they acknowledge nothing. So a rotation treats them
 //! as clients, and gives them [`TIME_FOR_CLIENTS`] for each change that they must see (K10).
@@ -23,39 +23,55 @@ pub(crate) const POSTGRES_AUTHORITIES: &str = "postgres-ca.crt";
 pub struct ProxyCertificates {
     pub client: Secret,
     pub server: Secret,
+    pub sidecar: Secret,
 }
 
 impl ProxyCertificates {
     pub(crate) fn trust_postgres(&mut self, authorities: &str) {
-        self.client
-            .data
-            .get_or_insert_default()
-            .extend(bytes([(POSTGRES_AUTHORITIES, authorities.to_owned())]));
+        for secret in [&mut self.client, &mut self.sidecar] {
+            secret
+                .data
+                .get_or_insert_default()
+                .extend(bytes([(POSTGRES_AUTHORITIES, authorities.to_owned())]));
+        }
+    }
+
+    /// Adds the values of the flags that tell a side-car which cluster it serves.
+    pub(super) fn describe_cluster(&mut self, cluster: &ValidatedCluster) {
+        let (members, member_host) = crate::build::proxy::members_and_host(cluster);
+        let values = [
+            (names::CLUSTER_UID_KEY, cluster.uid.clone()),
+            ("members", members),
+            ("member-host", member_host),
+        ];
+        self.sidecar.data.get_or_insert_default().extend(bytes(values));
     }
 }
 
-/// The client's and the server's certificate, each with the name of its Secret.
-pub(super) fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 2] {
+/// The client's, the server's and the side-cars' certificate, each with the name of its Secret.
+pub(super) fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     let (name, namespace) = (&cluster.name, &cluster.namespace);
-    let mut server_names = pki::names::proxy_names(&names::proxy(name), namespace);
+    let mut server_names = pki::names::proxy_names(&names::proxy_services(name), namespace);
     if let Some(domain) = &cluster.platform.cluster_domain {
         pki::names::add_domain(&mut server_names, domain);
     }
     [
         (names::proxy_client_secret(name), Leaf::proxy(format!("proxy:{namespace}/{name}"))),
         (names::proxy_server_secret(name), Leaf::server(server_names)),
+        (names::proxy_sidecar_secret(name), Leaf::sidecar(format!("sidecar:{namespace}/{name}"))),
     ]
 }
 
-/// Whether the proxies' Secret has other authorities than the members', as after a crash between the writes.
+/// Whether a Secret of the proxies has other authorities than the members', as after a crash between the writes.
 pub(super) fn lacks_bundle(existing: &CertificateSecrets) -> bool {
-    let secrets = existing.proxy.client.as_ref().zip(existing.peer.as_ref());
-    secrets.is_some_and(|(proxy, peer)| text(proxy, "ca.crt") != text(peer, "ca.crt"))
+    let Some(peer) = &existing.peer else { return false };
+    let mut secrets = existing.proxy.client.iter().chain(&existing.proxy.sidecar);
+    secrets.any(|proxy| text(proxy, "ca.crt") != text(peer, "ca.crt"))
 }
 
 /// Until when a proxy may still use the predecessor of one of its certificates, if that time has not passed.
 pub(super) fn loading_until(existing: &CertificateSecrets, now: Timestamp) -> Option<Timestamp> {
-    let secrets = existing.proxy.client.iter().chain(&existing.proxy.server);
+    let secrets = existing.proxy.client.iter().chain(&existing.proxy.server).chain(&existing.proxy.sidecar);
     let issued =
         secrets.filter_map(|secret| Some(pki::validity(&text(secret, "tls.crt")?).ok()?.issued_at()));
     // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.

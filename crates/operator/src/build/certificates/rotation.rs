@@ -241,9 +241,9 @@ fn wait_for_clients(
 ) -> Option<String> {
     if authorities.is_proxy_behind {
         authorities.published_at = None;
-        let secret = api::names::proxy_client_secret(&cluster.name);
+        let proxy = api::names::proxy(&cluster.name);
         return Some(format!(
-            "the Secret {secret} lacks the new certificate authority; see the condition ProxyReady"
+            "a Secret of {proxy} lacks the new certificate authority; see the condition ProxyReady"
         ));
     }
     let published_at = *authorities.published_at.get_or_insert(now);

@@ -93,8 +93,7 @@ fn default_anti_affinity(cluster: &ValidatedCluster) -> PodAntiAffinity {
 }
 
 fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> Container {
-    let (name, namespace) = (&cluster.name, &cluster.namespace);
-    let members = names::service_host(&names::headless_service(name), namespace);
+    let (members, member_host) = super::members_and_host(cluster);
     let read_only = |(volume, path)| VolumeMount { read_only: Some(true), ..mount(volume, path) };
     let default_resources = || requests(&[("cpu", "100m"), ("memory", "64Mi")]);
     Container {
@@ -105,8 +104,8 @@ fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> C
             [
                 paths::PROXY_IN_IMAGE.to_owned(),
                 format!("--cluster-uid={}", cluster.uid),
-                format!("--members={members}:{}", ports::PROXY_EVENTS),
-                format!("--member-host={}", names::member_host(name, namespace, &names::pod(name, 0))),
+                format!("--members={members}"),
+                format!("--member-host={member_host}"),
                 format!("--agent-tls={}", AGENT_TLS.1),
                 format!("--server-tls={}", SERVER_TLS.1),
                 format!("--postgres-ca={}/{POSTGRES_AUTHORITIES}", AGENT_TLS.1),

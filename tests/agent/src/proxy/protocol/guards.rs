@@ -45,7 +45,7 @@ pub(in crate::proxy) async fn only_the_announced_primary_is_used(cluster: &Proxi
     cluster.change_settings(&json!({"postgres": {"hba": hba}}));
     cluster.start_leader().await?;
     let tests = (1..).zip([
-        (Fault::StartTime, "57P03", "not the primary"),
+        (Fault::StartTime, "57P03", "not the one that its agent announced"),
         (Fault::HostName, "57P03", "certificate"),
         (Fault::ServerKey, "28000", "did not prove"),
         (Fault::OtherCluster, "00000", ""),
