@@ -1,6 +1,7 @@
 //! Checks the `deletes` workload, in which attempt `n` inserts row `n` and deletes row `n - 10`.
 //!
-//! Whether a row must exist depends on the outcomes of two attempts: its insertion and its deletion.
+//! Whether a row must exist depends on the outcomes of two attempts: its insertion and its deletion. An
+//! insertion with unknown outcome may take effect at any time after it began, so also after its deletion.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub(crate) fn compare(attempts: &[LoggedAttempt], rows: &BTreeMap<i64, i64>) -> 
         let may_be_deleted = deleted == Some(AttemptOutcome::Unknown) || n + KEPT_FOR == in_flight;
         match (outcome, deleted) {
             (AttemptOutcome::Error, _) if present => verdict.note_phantom(true, "phantom (refused)", n),
-            (_, Some(AttemptOutcome::Ok)) if present => {
+            (AttemptOutcome::Ok, Some(AttemptOutcome::Ok)) if present => {
                 verdict.note_phantom(true, "back after its deletion", n);
             }
             (AttemptOutcome::Ok, Some(AttemptOutcome::Error) | None) if !present && !may_be_deleted => {
@@ -67,6 +68,12 @@ mod tests {
         let verdict = compare(&attempts(25, &[]), &rows([7].into_iter().chain(16..=25)));
         assert_eq!(verdict.violations(), [("resurrected", 1)]);
         assert_eq!(verdict.examples, ["back after its deletion 7"]);
+    }
+
+    #[test]
+    fn an_unknown_insertion_may_come_after_its_deletion() {
+        let late = attempts(25, &[(7, AttemptOutcome::Unknown)]);
+        assert!(compare(&late, &rows([7].into_iter().chain(16..=25))).is_clean());
     }
 
     #[test]
