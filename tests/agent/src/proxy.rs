@@ -49,6 +49,7 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("commits-same-run", |it| Box::pin(commits::the_same_run_gives_verdicts(it))),
     ("commits-restart", |it| Box::pin(commits::a_reused_id_proves_nothing(it))),
     ("pooling-many", |it| Box::pin(protocol::pooling::many_clients_share_few_connections(it))),
+    ("pooling-full", |it| Box::pin(protocol::pooling::pools_share_what_the_server_allows(it))),
     ("sidecar", |it| Box::pin(logins::a_sidecar_serves_only_its_pod(it))),
     ("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it))),
 ];

@@ -91,6 +91,26 @@ pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Resu
     check_states().await.context("after a failover")
 }
 
+pub(crate) async fn pools_share_what_the_server_allows(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    cluster.admin().await?.batch_execute("ALTER ROLE app CONNECTION LIMIT 1").await?;
+    let proxy = cluster.start_proxy(0, &["--pool-size=5"]).await?;
+    let (holder, waiter) = (cluster.client().await?, cluster.client().await?);
+    holder.batch_execute("BEGIN").await?;
+    let backend = holder.text(BACKEND).await?;
+    let release = async {
+        let is_refused = async || Ok(metric(&proxy, "server_login_failures_total").await? > 0);
+        eventually("a refused login", is_refused).await?;
+        Ok(holder.batch_execute("COMMIT").await?)
+    };
+    let (inherited, ()) = tokio::try_join!(waiter.text(BACKEND), release)?;
+    ensure!(inherited == backend);
+    // Without the option client_encoding this client has another pool, for which the idle connection must go.
+    let mut other = RawClient::logged_in(cluster, proxy.address, Security::Plain).await?;
+    ensure!(other.text(BACKEND).await? != backend);
+    Ok(())
+}
+
 pub(crate) async fn many_clients_share_few_connections(cluster: &ProxiedCluster) -> Result<()> {
     const CLIENTS: usize = 10_000;
     let maximum = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
