@@ -1,5 +1,5 @@
 #!/bin/sh
-# run.sh SUITE ROUTE: runs a driver's own tests, `direct`, through the `proxy` or its `pool`, and lists their outcomes.
+# run.sh SUITE ROUTE: runs the tests of a driver or of PostgreSQL, `direct`, through the `proxy` or its `pool`, and lists their outcomes.
 # `cargo xtask test agent suites` starts it beside a new cluster, in namespaces that reach nothing else.
 set -eu
 export PGPORT="$TEST_PORT" PGUSER="$TEST_SUPERUSER" PGPASSWORD="$TEST_PASSWORD" PGDATABASE="$TEST_DATABASE"
@@ -32,6 +32,18 @@ asyncpg)
 psycopg2)
   psql --quiet --command 'CREATE EXTENSION hstore'
   PSYCOPG2_TESTDB=$PGDATABASE timeout 1200 python3 -m unittest --verbose --buffer tests.test_suite || true
+  ;;
+postgres)
+  timeout 1200 ./pg_regress --bindir= --dlpath=/tmp/suite --schedule=parallel_schedule --max-connections=8 || true
+  if [ -f regression.diffs ]; then sed 's/^/# /' regression.diffs; fi
+  for test in $(./libpq_pipeline tests); do
+    if timeout 30 ./libpq_pipeline -r 700 "$test" '' > pipeline.log 2>&1; then
+      echo "ok 0 - pipeline.$test"
+    else
+      tail -n 5 pipeline.log | sed 's/^/# /'
+      printf '\nnot ok 0 - pipeline.%s\n' "$test"
+    fi
+  done
   ;;
 esac
 grep -E 'WARN|ERROR|panicked' "$PROXY_LOG" || true

@@ -4,7 +4,7 @@
 mod architecture;
 mod archive;
 pub(crate) mod clock;
-mod debian;
+pub(crate) mod debian;
 pub(crate) mod drivers;
 pub(crate) mod earlier;
 pub(crate) mod emulated;

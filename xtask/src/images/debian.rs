@@ -96,6 +96,22 @@ impl PostgresImage {
         )
     }
 
+    /// Downloads the source package into `directory`, and returns the path of PostgreSQL's own archive.
+    pub(crate) fn download_source(&self, directory: &Path) -> Result<PathBuf> {
+        let mut download = command::command("mmdebstrap", ["--variant=extract", "--include=base-files"]);
+        download.arg("--setup-hook=sed -i 'p; s/^deb /deb-src /' \"$1\"/etc/apt/sources.list");
+        download.arg(format!(
+            "--extract-hook=APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get source --download-only postgresql-{}",
+            self.major
+        ));
+        download.args([self.suite, "/dev/null"]).current_dir(directory);
+        command::run(&format!("fetch the source of PostgreSQL {}", self.major), download)?;
+        let mut files = std::fs::read_dir(directory)?.flatten().map(|entry| entry.path());
+        files
+            .find(|path| path.to_string_lossy().ends_with(".orig.tar.bz2"))
+            .context("apt has fetched no source")
+    }
+
     /// The arguments of `mmdebstrap`. `more` names additional packages of the same suite.
     pub(super) fn arguments(&self, more: &[&str]) -> Vec<String> {
         let major = self.major;

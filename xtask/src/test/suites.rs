@@ -1,4 +1,4 @@
-//! Runs the test suites of pgx, asyncpg and psycopg2 directly and through the proxy in both its modes, and
+//! Runs the test suites of pgx, asyncpg, psycopg2 and PostgreSQL directly and through the proxy in both its modes, and
 //! compares the outcomes. `tests/suites/differences.txt` must explain each test whose outcomes differ.
 
 mod outcomes;
@@ -16,7 +16,7 @@ use crate::checkout;
 use crate::servers::ServerRoot;
 use outcomes::{Outcome, Outcomes};
 
-const SUITES: [&str; 3] = ["pgx", "asyncpg", "psycopg2"];
+const SUITES: [&str; 4] = ["pgx", "asyncpg", "psycopg2", "postgres"];
 
 /// With fewer passed tests on the direct route, the setup is broken, and equal outcomes would prove nothing.
 const MIN_PASSED: usize = 200;
@@ -80,7 +80,11 @@ fn run_suite(
     let log = cache.path(format!("suites/{suite}-{route}.log"));
     fs::write(&log, &output).with_context(|| format!("writing {}", log.display()))?;
     ensure!(finished.status.success(), "{suite} could not run; see {}", log.display());
-    let found = if suite == "pgx" { outcomes::of_go(&output) } else { outcomes::of_unittest(&output) };
+    let found = match suite {
+        "pgx" => outcomes::of_go(&output),
+        "postgres" => outcomes::of_pg_regress(&output),
+        _ => outcomes::of_unittest(&output),
+    };
     let [passed, failed, skipped] =
         [Outcome::Passed, Outcome::Failed, Outcome::Skipped].map(|outcome| count(&found, outcome));
     println!("{suite}, {route}: {passed} passed, {failed} failed, {skipped} skipped; see {}", log.display());

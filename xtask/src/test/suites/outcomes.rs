@@ -1,4 +1,4 @@
-//! Reads the outcome of each test from the verbose output of Go's and Python's test runners.
+//! Reads the outcome of each test from the verbose output of the test runners of Go, Python and PostgreSQL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +36,15 @@ pub(super) fn of_go(output: &str) -> Outcomes {
         outcomes.insert(format!("{package}.{test}"), outcome);
     }
     outcomes
+}
+
+pub(super) fn of_pg_regress(output: &str) -> Outcomes {
+    let outcome = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["ok", _, "-" | "+", test, ..] => Some((test.to_owned(), Outcome::Passed)),
+        ["not", "ok", _, "-" | "+", test, ..] => Some((test.to_owned(), Outcome::Failed)),
+        _ => None,
+    };
+    output.lines().filter_map(outcome).collect()
 }
 
 pub(super) fn of_unittest(output: &str) -> Outcomes {

@@ -1,4 +1,4 @@
-//! Adds the drivers' test suites to the root file system of the image that has PostgreSQL, Python and the drivers.
+//! Adds the test suites of the drivers and of PostgreSQL to the root file system of the image that has PostgreSQL, Python and the drivers.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::cache::{Cache, Key};
-use crate::images::{DEFAULT_MAJOR, drivers, wheels};
+use crate::images::{DEFAULT_MAJOR, debian, drivers, wheels};
 use crate::servers::ServerRoot;
 use crate::{checkout, command, packages};
 
@@ -18,7 +18,7 @@ pub(super) fn ensure(cache: &Cache) -> Result<ServerRoot> {
     packages::ensure_installed()?;
     // The name of the archive also covers the versions of pgx and asyncpg.
     let archive = drivers::ensure(cache)?;
-    let key = Key::new("suites 1").with(archive.as_os_str().as_encoded_bytes());
+    let key = Key::new("suites 2").with(archive.as_os_str().as_encoded_bytes());
     let key = key.with(super::read("wheels.txt")?).with(super::read("sources.txt")?);
     let root = cache.ensure("suites", "root", &key, "", |root| {
         crate::servers::unpack(DEFAULT_MAJOR, &archive, root)?;
@@ -30,6 +30,7 @@ pub(super) fn ensure(cache: &Cache) -> Result<ServerRoot> {
         )?;
         add_python_tests(&lists.join("sources.txt"), &home)?;
         add_pgx(&home.join("pgx"))?;
+        add_postgres(&home.join("postgres"))?;
         command::output(command::command("chmod", ["-R", "u+w,a+rX"]).arg(&home)).map(drop)
     })?;
     Ok(ServerRoot { major: DEFAULT_MAJOR, root })
@@ -71,4 +72,28 @@ fn add_pgx(target: &Path) -> Result<()> {
     let mut build = go(module);
     build.args(["test", "-c", "-vet=off", "-trimpath", "-o"]).arg(target.join("programs/")).args(GO_PACKAGES);
     command::run("build the tests of pgx", build)
+}
+
+/// Takes the regression tests and `libpq_pipeline` from Debian's source package, and compiles what they need.
+fn add_postgres(target: &Path) -> Result<()> {
+    for program in ["bison", "flex", "make", "bzip2"] {
+        packages::provide(program, program)?;
+    }
+    let source = tempfile::tempdir().context("making a directory for PostgreSQL's source")?;
+    let archive = debian::of_major(DEFAULT_MAJOR)?.download_source(source.path())?;
+    let steps: [&[&str]; 5] = [
+        &["tar", "--extract", "--strip-components=1", "--file", &archive.to_string_lossy()],
+        &["sh", "configure", "--without-icu", "--without-readline", "--without-zlib", "CFLAGS=-O0"],
+        &["make", "--directory=src/test/regress"],
+        &["make", "--directory=src/interfaces/libpq"],
+        &["make", "--directory=src/test/modules/libpq_pipeline"],
+    ];
+    for (program, arguments) in steps.iter().filter_map(|step| step.split_first()) {
+        let mut step = Command::new(program);
+        step.args(arguments).current_dir(&source);
+        command::run(&format!("prepare the tests of PostgreSQL: {program}"), step)?;
+    }
+    command::output(Command::new("cp").arg("-RL").arg(source.path().join("src/test/regress")).arg(target))?;
+    let pipeline = source.path().join("src/test/modules/libpq_pipeline/libpq_pipeline");
+    fs::copy(pipeline, target.join("libpq_pipeline")).map(drop).context("copying libpq_pipeline")
 }
