@@ -290,7 +290,7 @@ fn a_session_whose_state_cannot_be_carried_gets_57p01() {
     {
         story(&[text], Moment::Idle, &[PROBE]).expect(&["57P01"], &[]);
     }
-    story(&["BEGIN", "SET work_mem = '9MB'"], Moment::Idle, &[PROBE]).expect(&["57P01"], &[]);
+    story(&["BEGIN", "SET work_mem = '9MB'"], Moment::Idle, &[PROBE]).expect(&["40001", "57P01"], &[]);
     story(&[&sql::set_config("app.tenant", "t")], Moment::Answered, &[PROBE]).expect(&["57P01"], &[]);
 }
 

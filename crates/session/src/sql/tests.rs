@@ -132,7 +132,8 @@ fn writes_that_change_the_session() {
 
 #[test]
 fn transaction_blocks() {
-    assert_all(&Statement::plain(Kind::Begin), &["BEGIN;", "start transaction read only"]);
+    let begins = |rest| Statement { starts_with_begin: true, ..rest };
+    assert_all(&begins(Statement::plain(Kind::Begin)), &["BEGIN;", "start transaction read only"]);
     assert_all(&Statement::plain(Kind::Commit), &["commit", "END work and no chain ;"]);
     assert_all(&Statement::plain(Kind::RollbackTo), &["rollback to a", "rollback work to savepoint a"]);
     let rollback = Statement { starts_with_rollback: true, ..Statement::plain(Kind::Rollback) };
@@ -144,14 +145,18 @@ fn transaction_blocks() {
             "rollback and chain",
             "prepare transaction 'a'",
             "commit prepared 'a'",
-            "begin; select 1; commit; select 2",
             "commit; begin",
             "select '\\'; end --'",
             "select 1 --\r; abort",
             "select 1 +/**/ 1; end",
         ],
     );
-    assert_all(&opaque(), &["begin; set a = 1", "select 1; select 2", "rollback to a; release a"]);
+    assert_all(
+        &begins(Statement { may_end_block: true, ..opaque() }),
+        &["begin; select 1; commit; select 2"],
+    );
+    assert_all(&begins(opaque()), &["begin; set a = 1"]);
+    assert_all(&opaque(), &["select 1; begin", "select 1; select 2", "rollback to a; release a"]);
 }
 
 #[test]
