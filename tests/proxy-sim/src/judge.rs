@@ -142,11 +142,12 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
             let executed;
             (direct, store, executed) = before;
             if sqlstate == "40001" {
-                let is_last = answers.rest.get(1).is_some_and(Message::is_fatal);
-                ensure!(
-                    executed != [Sql::Rollback] || is_last,
-                    "ROLLBACK got 40001, and the session goes on"
-                );
+                if let Some(rest) = behind_last_answer(answers.rest) {
+                    let ending = judge_ending(evidence, rest, &[], uses_unknown_name)?;
+                    judge_ledger(evidence, &store.ledger, acknowledged, "40001")?;
+                    return Ok([errors, vec![ending]].concat());
+                }
+                ensure!(executed != [Sql::Rollback], "ROLLBACK got 40001, and the session goes on");
                 let keeps_block = keeps_block(&direct, &executed, answers.rest)?;
                 direct.lose_transaction(keeps_block);
             } else if executed == [Sql::Commit { chain: false }]
@@ -185,6 +186,13 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
     }
     judge_ledger(evidence, &store.ledger, store.ledger.len(), "")?;
     Ok(errors)
+}
+
+/// What follows an error and its `ReadyForQuery`, if the session ends there with no commit in doubt.
+fn behind_last_answer(answers: &[Message]) -> Option<&[Message]> {
+    let [_, status, rest @ ..] = answers else { return None };
+    let last = rest.iter().find(|answer| answer.tag != b'N').filter(|last| last.is_fatal())?;
+    (*status == ready("I") && last.sqlstate() != Some("08007")).then_some(rest)
 }
 
 fn ready(status: &str) -> Message {

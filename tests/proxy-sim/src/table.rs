@@ -314,6 +314,7 @@ impl Observer {
         let commits = request.has_ticketed_commit || request.has_asked_for_ticket || request.commits_at_end;
         allow("08007", request.view_may_commit || (request.has_ticketed_commit && self.dirty));
         allow("40001", (cannot_repeat || is_unfit || is_dirty) && commits);
+        allow("40001", circumstances.run_goes_on && request.has_ticketed_commit);
         allow("40001", self.block_has_work || (cannot_repeat && (self.in_block || request.begins)));
         outcomes
     }

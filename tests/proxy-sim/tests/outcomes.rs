@@ -285,13 +285,37 @@ fn a_session_that_is_terminated_on_its_run_is_not_carried() {
 }
 
 #[test]
+fn a_commit_that_is_terminated_gets_its_verdict_first() {
+    for (moment, errors, rows) in
+        [(Moment::Committing, &["40001", "57P01"][..], &[][..]), (Moment::Committed, &["57P01"], &[1])]
+    {
+        story(&["BEGIN", &insert(1)], moment, &["COMMIT", PROBE])
+            .with(&[Mishap::Terminate])
+            .expect(errors, rows);
+        story(&[], moment, &[&insert(1), PROBE]).with(&[Mishap::Terminate]).expect(errors, rows);
+    }
+}
+
+#[test]
 fn a_session_whose_state_cannot_be_carried_gets_57p01() {
     for text in [sql::CREATE_TEMP, sql::LOCK, sql::DECLARE, "LISTEN news", sql::LOAD, &sql::set_computed("h")]
     {
         story(&[text], Moment::Idle, &[PROBE]).expect(&["57P01"], &[]);
     }
-    story(&["BEGIN", "SET work_mem = '9MB'"], Moment::Idle, &[PROBE]).expect(&["40001", "57P01"], &[]);
     story(&[&sql::set_config("app.tenant", "t")], Moment::Answered, &[PROBE]).expect(&["57P01"], &[]);
+}
+
+#[test]
+fn a_session_that_must_end_waits_a_second_to_tell_of_its_lost_transaction() {
+    let lost = |next| story(&["BEGIN", "SET work_mem = '9MB'", &insert(1)], Moment::Idle, &[next]);
+    for next in [PROBE, "COMMIT"] {
+        let answers = lost(next).expect(&["40001", "57P01"], &[]).answers;
+        let tags: Vec<u8> = answers.iter().map(|answer| answer.tag).collect();
+        assert!(tags.ends_with(b"EZE"), "libpq would report only the FATAL error");
+    }
+    let mut late = lost("COMMIT");
+    late.after.insert(0, Step::Pause(Duration::from_secs(2)));
+    assert_eq!(late.expect(&["57P01"], &[]).closed_at, Some(Duration::from_secs(1)));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::answers::{is_fatal, is_last_warning};
 use super::commit::Doubt;
 use super::{Block, Link, Session, Skip, Step};
 use crate::failure::{Failure, Obstacle};
-use crate::io::{Action, Occurrence, Phase, Primary, RunId};
+use crate::io::{Action, Occurrence, Output, Phase, Primary, RunId};
 use crate::message::{self, Header, Severity, Status};
 use crate::request::{Attempt, Commit};
 use crate::rules::Rule;
@@ -18,7 +18,8 @@ use crate::verdict::Verdict;
 
 /// A postmaster that is ending may still answer a query right after one of its processes has ended.
 const CONFIRM_AFTER: Duration = Duration::from_millis(200);
-/// How long a session that ends anyway waits to learn the reason. It may believe that it still holds a lock.
+/// How long a session that ends anyway waits to learn the reason, or for the statement that gets its 40001.
+/// Its client may believe that it still holds a lock.
 const END_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +44,8 @@ pub(super) struct Loss {
     /// The server's FATAL error, and the warnings that belong to it.
     last_words: Vec<u8>,
     has_fatal: bool,
+    /// That on the commit in flight, until the client is told.
+    verdict: Option<Verdict>,
     /// When to ask whether the run is open. `None` while a question is unanswered.
     ask_at: Option<Duration>,
 }
@@ -62,6 +65,13 @@ impl Loss {
     }
 }
 
+/// Gives 40001 right before the session ends. libpq reports only the last error before a `ReadyForQuery`. That
+/// shows no block, or a driver would send a `ROLLBACK` and report its failure instead.
+fn answer_last_request(output: &mut Output) {
+    Failure::RolledBackLast.send(Severity::Error, output);
+    message::ready_for_query(&mut output.to_client, Status::Idle);
+}
+
 impl Session {
     /// Drops a connection to a run that is over, and settles a loss as soon as that is possible.
     pub(super) fn follow_primary(&mut self, step: &mut Step<'_>) {
@@ -77,15 +87,24 @@ impl Session {
             }
             _ => {}
         }
+        let has_request = self.has_request();
         let Link::Lost(loss) = &mut self.link else { return };
         if loss.awaits_verdict() {
             return;
         }
-        if loss.run != primary.run || loss.end_at().is_some_and(|at| step.now >= at) {
+        let is_run_over = loss.run != primary.run;
+        let awaits_request = matches!(loss.fate, Fate::AbortAndEnd(_)) && !has_request;
+        if is_run_over && !awaits_request || loss.end_at().is_some_and(|at| step.now >= at) {
             self.settle_loss(step);
+        } else if is_run_over {
+            loss.ask_at = None;
         } else if primary.phase == Phase::Open && loss.ask_at.take_if(|at| step.now >= *at).is_some() {
             step.act(Action::Confirm(loss.run));
         }
+    }
+
+    fn has_request(&self) -> bool {
+        self.request.is_open || !self.inbox.unsent().is_empty()
     }
 
     pub(super) fn lose_server(&mut self, step: &mut Step<'_>) {
@@ -125,7 +144,15 @@ impl Session {
         };
         let is_waiting = matches!(fate, Fate::Abort | Fate::AwaitVerdict(_));
         let ask_at = Some(step.now + CONFIRM_AFTER);
-        self.link = Link::Lost(Box::new(Loss { run, since: step.now, fate, last_words, has_fatal, ask_at }));
+        self.link = Link::Lost(Box::new(Loss {
+            run,
+            since: step.now,
+            fate,
+            last_words,
+            has_fatal,
+            verdict: None,
+            ask_at,
+        }));
         if is_waiting {
             self.hold(step);
         }
@@ -137,7 +164,7 @@ impl Session {
         let withheld = std::mem::take(withheld);
         let fate = self.apply_verdict(verdict, &withheld, step);
         if let Link::Lost(loss) = &mut self.link {
-            loss.fate = fate;
+            (loss.fate, loss.verdict) = (fate, Some(verdict));
         }
     }
 
@@ -260,12 +287,13 @@ impl Session {
 
     fn tell_fate(&mut self, step: &mut Step<'_>) {
         let Link::Lost(loss) = &mut self.link else { return };
+        loss.verdict = None;
         match std::mem::replace(&mut loss.fate, Fate::Continue) {
             Fate::Continue => {}
             Fate::End(failure) => self.end(&failure, step),
             Fate::AbortAndEnd(obstacle) => {
-                if (self.request.is_open || !self.inbox.unsent().is_empty()) && !self.request.has_failed {
-                    Failure::RolledBackLast.send(Severity::Error, step.output);
+                if self.has_request() && !self.request.has_failed {
+                    answer_last_request(step.output);
                 }
                 self.end(&Failure::NotCarried(obstacle), step);
             }
@@ -306,6 +334,8 @@ impl Session {
             let is_unknown = loss.fate == Fate::End(Failure::OutcomeUnknown);
             if is_unknown && loss.has_fatal {
                 Failure::OutcomeUnknown.send(Severity::Error, step.output);
+            } else if !is_unknown && loss.verdict == Some(Verdict::NotCommitted) {
+                answer_last_request(step.output);
             }
             step.output.to_client.append(&mut loss.last_words);
             if loss.has_fatal {
@@ -338,6 +368,9 @@ impl Session {
             return;
         }
         Failure::Cancelled.send(Severity::Error, step.output);
+        if let Link::Lost(loss) = &mut self.link {
+            loss.verdict = None;
+        }
         (self.skip, self.held_since) = (Skip::FromNext, None);
         if self.status != Status::Idle {
             // The block is not on a server yet, and fails when it is reopened.
