@@ -147,11 +147,13 @@ impl Agents {
 
     /// Waits until a login that was begun with `target` should begin anew.
     pub(crate) async fn wait_for_withdrawal(&self, target: &Target) {
+        self.wait_for(|| (!self.takes_logins(target)).then_some(())).await;
+    }
+
+    pub(crate) fn takes_logins(&self, target: &Target) -> bool {
         match target.route {
-            Route::Write => self.wait_for_loss(target).await,
-            Route::Read => {
-                self.wait_for(|| (!self.readers.borrow().takes_sessions(target.id)).then_some(())).await;
-            }
+            Route::Write => self.find(target.route, target.id).is_some(),
+            Route::Read => self.readers.borrow().takes_sessions(target.id),
         }
     }
 

@@ -148,7 +148,7 @@ async fn log_in(
     let slot = proxy.limits.admit(slot).ok_or(full)?;
     connection.send(&accepted).await?;
     let credentials = Credentials { route: connection.route, startup, keys };
-    let target = hold.open_target(credentials.route).await?;
+    let mut target = hold.open_target(credentials.route).await?;
     let Some(pool) = proxy.pools.as_ref().map(|pools| pools.of(&credentials)) else {
         let LoggedIn { connection, login, notices } =
             log_in_to_server(&mut hold, target, &credentials).await?;
@@ -166,6 +166,9 @@ async fn log_in(
         }
         permit =
             timeout_at(hold.deadline, pool.permit()).await.map_err(|_| hold.refusal(credentials.route))?;
+        if !proxy.agents.takes_logins(&target) {
+            target = hold.open_target(credentials.route).await?;
+        }
     };
     Ok(Box::new(Admission { slot, credentials, source: Source::Pool(pool), login, notices: Vec::new() }))
 }

@@ -1,11 +1,12 @@
 //! The server connections that sessions share in transaction mode.
 //!
-//! A permit is the right to use one connection. A session with a permit logs in only if no connection is idle, so
-//! there are never more connections to one server than permits. Permits go to waiting sessions in order.
+//! A permit is the right to use one connection. The pool logs in only for a session that has a permit and finds no
+//! idle connection, so there are never more connections to one server than permits. Permits go to waiting sessions
+//! in order, and so do connections, whether they are new or returned.
 
-use std::cell::RefCell;
-use std::collections::HashMap;
-use std::pin::Pin;
+use std::cell::{RefCell, RefMut};
+use std::collections::{HashMap, VecDeque};
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -14,20 +15,21 @@ use std::time::Duration;
 use prometheus_client::metrics::gauge::Gauge;
 use session::{Login, RunId, Wish};
 use tokio::io::{AsyncRead as _, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::agents::Route;
 use crate::metrics::Metrics;
 use crate::process::Proxy;
-use crate::server::{Connection, Credentials, LoggedIn, Servers};
+use crate::server::{Connection, Credentials, LoggedIn};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// For a pool without clients. `DROP DATABASE` waits five seconds for its connections.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a session that cannot log in, for example because of `max_connections`, looks for an idle connection.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a login that takes long, for example because of `max_connections`, checks that it is still needed.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 type PoolKey = (Route, Vec<u8>);
 
@@ -46,10 +48,26 @@ pub(crate) struct Pool {
     idle: RefCell<Vec<(Instant, LoggedIn)>>,
     /// What each server has told its last new connection.
     greetings: RefCell<HashMap<RunId, Login>>,
+    shortages: RefCell<HashMap<RunId, Shortage>>,
+}
+
+/// The sessions that have a permit but no connection to one run. It exists while a login is under way.
+#[derive(Default)]
+struct Shortage {
+    sessions: VecDeque<oneshot::Sender<Result<LoggedIn, String>>>,
+    /// There are at least as many as sessions.
+    logins: usize,
 }
 
 /// Counts as a waiting session until it is dropped.
 struct Waiting<'a>(&'a Gauge);
+
+impl<'a> Waiting<'a> {
+    fn new(gauge: &'a Gauge) -> Self {
+        gauge.inc();
+        Self(gauge)
+    }
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -70,6 +88,7 @@ impl Pools {
             waiting: self.waiting.clone(),
             idle: RefCell::default(),
             greetings: RefCell::default(),
+            shortages: RefCell::default(),
         };
         Rc::clone(
             self.by_login.borrow_mut().entry((credentials.route, key)).or_insert_with(|| Rc::new(new())),
@@ -113,8 +132,7 @@ impl Pool {
     }
 
     pub(crate) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
-        self.waiting.inc();
-        let _waiting = Waiting(&self.waiting);
+        let _waiting = Waiting::new(&self.waiting);
         Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 
@@ -122,27 +140,28 @@ impl Pool {
     pub(crate) fn add(&self, server: LoggedIn) -> Login {
         self.remember_greeting(&server);
         let greeting = server.login.clone();
-        self.idle.borrow_mut().push((Instant::now(), server));
+        self.hand_out(server.login.run, Ok(server), Instant::now());
         greeting
     }
 
-    /// The error is the reason for the client.
+    /// Without a wish, the connection is a new one. The error is the reason for the client.
     pub(crate) async fn attach(
-        &self,
-        servers: &Servers,
+        self: Rc<Self>,
+        proxy: Rc<Proxy>,
         run: RunId,
-        credentials: &Credentials,
-        wish: Wish,
+        credentials: Rc<Credentials>,
+        wish: Option<Wish>,
     ) -> Result<LoggedIn, String> {
         let permit = self.permit().await;
-        let mut login = None;
-        let mut server = loop {
-            if let Some(server) = self.take_idle(run, &wish) {
-                break server;
+        let _waiting = Waiting::new(&self.waiting);
+        let mut server = match wish.map(|wish| self.take_idle(run, &wish)) {
+            Some(Some(server)) => server,
+            Some(None) => {
+                self.line_up(proxy, run, credentials).await.map_err(|ended| ended.to_string())??
             }
-            let login = login.get_or_insert_with(|| Box::pin(servers.attach(run, credentials)));
-            if let Ok(server) = timeout(LOOK_INTERVAL, login).await {
-                break server.inspect(|server| self.remember_greeting(server))?;
+            None => {
+                drop(self.take_idle(run, &Wish::default()));
+                Box::pin(proxy.servers.attach(run, &credentials)).await?
             }
         };
         server.connection.permit = permit;
@@ -151,7 +170,56 @@ impl Pool {
 
     pub(crate) fn release(&self, mut connection: Connection, login: Login, now: Instant) {
         let _permit = connection.permit.take();
-        self.idle.borrow_mut().push((now, LoggedIn { connection, login, notices: Vec::new() }));
+        self.hand_out(login.run, Ok(LoggedIn { connection, login, notices: Vec::new() }), now);
+    }
+
+    fn line_up(
+        self: &Rc<Self>,
+        proxy: Rc<Proxy>,
+        run: RunId,
+        credentials: Rc<Credentials>,
+    ) -> oneshot::Receiver<Result<LoggedIn, String>> {
+        let (sender, receiver) = oneshot::channel();
+        let mut shortage = self.shortage(run);
+        shortage.sessions.push_back(sender);
+        if shortage.logins < shortage.sessions.len() {
+            shortage.logins += 1;
+            spawn_local(Rc::clone(self).log_in(proxy, run, credentials));
+        }
+        receiver
+    }
+
+    async fn log_in(self: Rc<Self>, proxy: Rc<Proxy>, run: RunId, credentials: Rc<Credentials>) {
+        let mut login = pin!(proxy.servers.attach(run, &credentials));
+        loop {
+            if let Ok(outcome) = timeout(LOOK_INTERVAL, &mut login).await {
+                self.hand_out(run, outcome.inspect(|server| self.remember_greeting(server)), Instant::now());
+                break;
+            }
+            let shortage = self.shortage(run);
+            if shortage.logins > shortage.sessions.len() {
+                break;
+            }
+        }
+        self.shortage(run).logins -= 1;
+        self.shortages.borrow_mut().retain(|_, shortage| shortage.logins > 0);
+    }
+
+    /// Without the sessions that have given up.
+    fn shortage(&self, run: RunId) -> RefMut<'_, Shortage> {
+        let mut shortage = RefMut::map(self.shortages.borrow_mut(), |all| all.entry(run).or_default());
+        shortage.sessions.retain(|session| !session.is_closed());
+        shortage
+    }
+
+    /// Gives a connection or a refusal to the session that has waited longest.
+    fn hand_out(&self, run: RunId, mut outcome: Result<LoggedIn, String>, now: Instant) {
+        let mut shortages = self.shortages.borrow_mut();
+        while let Some(session) = shortages.get_mut(&run).and_then(|shortage| shortage.sessions.pop_front()) {
+            let Err(unwanted) = session.send(outcome) else { return };
+            outcome = unwanted;
+        }
+        self.idle.borrow_mut().extend(outcome.ok().map(|server| (now, server)));
     }
 
     fn remember_greeting(&self, server: &LoggedIn) {

@@ -126,11 +126,21 @@ impl Relay {
         }
         self.set_busy(false);
         self.proxy.sessions.remove(&self.mailbox);
-        let Self { client, server, output, .. } = *self;
+        let Self { client, server, output, proxy, credentials, primary, pool, .. } = *self;
         let close_server = async {
-            if let Server::Attached(server) = server {
-                stream::close(server.stream, &output.to_server).await;
-            }
+            let Server::Attached(server) = server else { return };
+            let Some(target) = proxy.agents.find(credentials.route, primary.run).filter(|_| pool.is_some())
+            else {
+                return stream::close(server.stream, &output.to_server).await;
+            };
+            // PostgreSQL finishes the statement first, and until then the connection counts toward its pool.
+            spawn_local(async move {
+                let _place = (pool, server.permit);
+                tokio::select! {
+                    () = stream::close_when_noticed(server.stream, &output.to_server) => {}
+                    () = proxy.agents.wait_for_loss(&target) => {}
+                }
+            });
         };
         // The box keeps the task small while the session runs.
         Box::pin(async { tokio::join!(stream::close(client, &output.to_client), close_server) }).await;
@@ -310,8 +320,8 @@ impl Relay {
         self.server = Server::Attaching(match self.pool.clone() {
             None => Box::pin(async move { proxy.servers.attach(run, &credentials).await }),
             Some(pool) => {
-                let wish = self.session.wish();
-                Box::pin(async move { pool.attach(&proxy.servers, run, &credentials, wish).await })
+                let wish = (!self.session.needs_new_connection()).then(|| self.session.wish());
+                Box::pin(pool.attach(proxy, run, credentials, wish))
             }
         });
     }

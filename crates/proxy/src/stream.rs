@@ -77,7 +77,20 @@ pub(crate) async fn read_message(stream: &mut Stream, limit: usize) -> io::Resul
 }
 
 /// Sends `last` and closes. Closing with unread input would send a reset, which can destroy `last`.
-pub(crate) async fn close(stream: Stream, last: &[u8]) {
+pub(crate) async fn close(mut stream: Stream, last: &[u8]) {
+    shut_down(&mut stream, last).await;
+}
+
+/// Like [`close`], but also waits for a server that is busy with a statement. Once it writes, it notices the end.
+pub(crate) async fn close_when_noticed(mut stream: Stream, last: &[u8]) {
+    shut_down(&mut stream, last).await;
+    // A write that is stuck has not told the server of the end.
+    if timeout(LINGER, stream.shutdown()).await.is_ok() {
+        let _ = stream.read_u8().await;
+    }
+}
+
+async fn shut_down(stream: &mut Stream, last: &[u8]) {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let finish = async {
         let write = async { writer.write_all(last).await.and(writer.shutdown().await) };

@@ -27,9 +27,9 @@ pub struct Database {
 }
 
 impl Database {
-    pub(crate) fn is_scan_due(&self, now: Duration) -> bool {
+    pub(crate) fn next_scan_at(&self) -> Duration {
         let interval = if self.was_scanned() { SCAN_INTERVAL } else { FIRST_SCAN_INTERVAL };
-        self.begun_at.is_none_or(|begun| now.saturating_sub(begun) >= interval)
+        self.begun_at.map_or(Duration::ZERO, |begun| begun.saturating_add(interval))
     }
 
     /// Whether the last scan was abandoned.

@@ -105,6 +105,7 @@ pub struct Session {
     loan: Option<Loan>,
     /// See [`crate::Wish`].
     last_pooled_write: Option<Rc<()>>,
+    needs_new_connection: bool,
     /// See [`Self::settings_digest`].
     settings_digest: Option<u64>,
     /// The status and the parameters that the client was last told.
@@ -148,6 +149,7 @@ impl Session {
             last_run: login.run,
             loan: None,
             last_pooled_write: None,
+            needs_new_connection: false,
             settings_digest: None,
             status: Status::Idle,
             dialect: parameters::dialect(&login.parameters),
@@ -209,7 +211,7 @@ impl Session {
         let loss = match &self.link {
             Link::Closed => return None,
             Link::Lost(loss) => loss.deadline(self.primary),
-            _ => self.loan.as_ref().and_then(|loan| loan.deadline),
+            _ => self.loan.as_ref().and_then(|loan| loan.deadline.or(loan.scan_at)),
         };
         loss.into_iter().chain(self.hold_deadline()).min()
     }

@@ -121,7 +121,7 @@ impl fmt::Debug for CancelKey {
 pub struct Startup {
     pub user: String,
     pub database: String,
-    /// All other parameters for the server, in the client's order.
+    /// All other parameters for the server, sorted by name, so that the client's order does not decide its pool.
     parameters: Parameters,
     requested_minor: u16,
     /// The names of the protocol extensions that the client asks for. The proxy supports none.
@@ -160,6 +160,7 @@ impl Startup {
         if database.is_empty() {
             database.clone_from(&user);
         }
+        parameters.sort_by_cached_key(|(name, _)| name.to_ascii_lowercase());
         Ok(Self { user, database, parameters, requested_minor, extensions })
     }
 

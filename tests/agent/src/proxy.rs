@@ -10,6 +10,7 @@ mod failover;
 mod fixture;
 mod logins;
 mod protocol;
+mod raw_client;
 mod reads;
 mod subscriber;
 mod switchover;
@@ -23,6 +24,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::test_cluster::postgres_binaries;
 use fixture::ProxiedCluster;
+use protocol::pool_upkeep;
 
 /// With this first argument, the test program is `matriarch-proxy`.
 pub(crate) const PROCESS: &str = "proxy-process";
@@ -39,6 +41,7 @@ const TESTS: &[(&str, Test)] = &[
     ("reads", |it| Box::pin(reads::sessions_follow_the_list_of_readers(it))),
     ("protocol", |it| Box::pin(protocol::the_proxy_speaks_like_postgresql(it))),
     ("pooling", |it| Box::pin(protocol::pooling::clients_share_a_connection(it))),
+    ("pooling-order", |it| Box::pin(pool_upkeep::clients_keep_their_order_at_the_servers_limit(it))),
     ("protocol-limits", |it| Box::pin(protocol::limits::refusals_harm_no_other_session(it))),
     ("protocol-hold", |it| Box::pin(protocol::cancel::requests_and_logins_wait_for_a_primary(it))),
     ("protocol-guards", |it| Box::pin(protocol::guards::only_the_announced_primary_is_used(it))),
@@ -50,7 +53,18 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("commits-restart", |it| Box::pin(commits::a_reused_id_proves_nothing(it))),
     ("pooling-many", |it| Box::pin(protocol::pooling::many_clients_share_few_connections(it))),
     ("pooling-full", |it| Box::pin(protocol::pooling::pools_share_what_the_server_allows(it))),
+    ("pooling-options", |it| Box::pin(pool_upkeep::the_order_of_options_makes_no_new_pool(it))),
+    ("pooling-leaving", |it| {
+        Box::pin(pool_upkeep::a_client_that_leaves_during_its_census_returns_its_connection(it))
+    }),
+    ("pooling-abandoned", |it| Box::pin(pool_upkeep::clients_that_give_up_leave_no_backlog(it))),
+    ("pooling-restore", |it| {
+        Box::pin(pool_upkeep::a_state_that_cannot_be_restored_costs_two_connections(it))
+    }),
+    ("pooling-scan", |it| Box::pin(pool_upkeep::an_idle_client_repeats_a_failed_first_scan(it))),
+    ("pooling-failover", |it| Box::pin(pool_upkeep::logins_across_a_failover_stay_within_the_pool(it))),
     ("sidecar", |it| Box::pin(logins::a_sidecar_serves_only_its_pod(it))),
+    ("sidecar-limit", |it| Box::pin(agent_port::one_sidecar_too_many_is_refused(it))),
     ("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it))),
 ];
 /// The tests mostly wait, so several run at once.

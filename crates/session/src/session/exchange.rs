@@ -48,7 +48,8 @@ impl Session {
         }
         match self.link {
             Link::Attached(run) if self.status == Status::Idle && !self.is_draining => {
-                let is_routine = step.database.is_scan_due(step.now) && self.primary.phase == Phase::Open;
+                let is_routine =
+                    step.now >= step.database.next_scan_at() && self.primary.phase == Phase::Open;
                 // The scan is first, because it finds the custom settings that the census asks for.
                 if self.is_scan_due || is_routine {
                     self.begin_scan(run, step);
@@ -175,6 +176,7 @@ impl Session {
             && login.residue.was_used
         {
             login.residue.is_broken = true;
+            self.needs_new_connection |= matches!(purpose, Purpose::Restore(_));
             return Ok(());
         }
         match (purpose, error) {
@@ -220,7 +222,7 @@ impl Session {
 
     fn finish_restore(&mut self, step: &mut Step<'_>) {
         let Link::Restoring(mut login) = std::mem::replace(&mut self.link, Link::Detached) else { return };
-        self.link = Link::Attached(login.run);
+        (self.link, self.needs_new_connection) = (Link::Attached(login.run), false);
         let changed = if login.parameters == self.parameters { &[][..] } else { &login.parameters };
         for (name, value) in changed {
             if self.set_parameter(name, value) && self.holds(Rule::ReportParameters) {
@@ -232,7 +234,8 @@ impl Session {
         }
         if self.config.is_pooled {
             login.residue.state.script = self.state.script(self.config.rules);
-            self.loan = Some(Loan { login, was_used: false, was_written: false, deadline: None });
+            self.loan =
+                Some(Loan { login, was_used: false, was_written: false, deadline: None, scan_at: None });
         }
     }
 }

@@ -13,6 +13,9 @@ use crate::rules::Rule;
 
 /// How long a request that has only prepared statements may keep its connection. asyncpg leaves such requests open.
 const PREPARING_TIMEOUT: Duration = Duration::from_millis(100);
+/// A request whose client has left is dropped once it has waited this long for a connection. Otherwise clients
+/// that time out and try again would fill the queue.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Loan {
@@ -22,9 +25,16 @@ pub(super) struct Loan {
     pub was_written: bool,
     /// See [`PREPARING_TIMEOUT`].
     pub deadline: Option<Duration>,
+    /// When to repeat the database's first scan, without which the connection cannot be returned.
+    pub scan_at: Option<Duration>,
 }
 
 impl Session {
+    /// The session's state could not be restored on a used connection. Trying the next ones could close them all.
+    pub fn needs_new_connection(&self) -> bool {
+        self.needs_new_connection
+    }
+
     /// A connection that suits this needs no reset.
     pub fn wish(&self) -> Wish {
         Wish { script: self.state.script(self.config.rules), last_write: self.last_pooled_write.clone() }
@@ -33,6 +43,16 @@ impl Session {
     pub(super) fn awaits_pool(&self) -> bool {
         let is_attaching = matches!(self.link, Link::Attaching(_) | Link::Restoring(_));
         self.config.is_pooled && is_attaching && self.primary.phase == Phase::Open
+    }
+
+    /// Whether the next request is still worth its wait, although its client has left.
+    pub(super) fn may_run_abandoned(&self, now: Duration) -> bool {
+        self.held_since.is_none_or(|since| self.awaits_pool() && now.saturating_sub(since) < ABANDONED_AFTER)
+    }
+
+    /// Whether the connection may go back to its pool after the exchange in flight, so the session must not end yet.
+    pub(super) fn is_about_to_release(&self) -> bool {
+        self.loan.is_some() && self.exchange.is_some()
     }
 
     /// What is known of the connection, if it belongs to a pool.
@@ -61,6 +81,8 @@ impl Session {
     pub(super) fn release_if_free(&mut self, step: &mut Step<'_>) {
         let is_preparing = self.request.is_open && self.is_idle() && !self.is_inside_request();
         let Some(loan) = &mut self.loan else { return };
+        loan.scan_at =
+            Some(step.database.next_scan_at()).filter(|at| *at > step.now && !step.database.was_scanned());
         loan.deadline = is_preparing.then(|| loan.deadline.unwrap_or(step.now + PREPARING_TIMEOUT));
         if loan.deadline.take_if(|deadline| step.now >= *deadline).is_some() {
             loan.was_used = true;

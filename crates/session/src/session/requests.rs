@@ -66,7 +66,8 @@ impl Session {
         // As on a direct connection, what a client sent before it left still runs. But it waits for no primary.
         let unsent = self.inbox.unsent();
         let has_work = unsent.len() >= bytes_needed(unsent) && unsent.first() != Some(&b'X');
-        if self.is_client_closed && (!has_work || self.held_since.is_some() && !self.awaits_pool()) {
+        let is_needed = has_work && self.may_run_abandoned(step.now) || self.is_about_to_release();
+        if self.is_client_closed && !is_needed {
             self.close(step);
         }
     }
@@ -119,6 +120,9 @@ impl Session {
     /// Decides by the message's type and the session's condition. `None` means that the body decides.
     fn route(&mut self, tag: u8, step: &mut Step<'_>) -> Option<Route> {
         if tag == b'X' {
+            if self.is_about_to_release() {
+                return Some(Route::Wait);
+            }
             if self.is_attached() {
                 message::write(&mut step.output.to_server, b'X', |_| {});
             }

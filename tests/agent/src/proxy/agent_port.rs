@@ -181,3 +181,26 @@ async fn wait_for_slice(cluster: &ProxiedCluster, proxies: &[u8]) -> Result<()> 
     })
     .await
 }
+
+pub(super) async fn one_sidecar_too_many_is_refused(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    cluster.start_proxy(0, &[]).await?;
+    let join = async |number| {
+        let mut sidecar = Subscriber::try_connect(cluster, "pg-0", number, &Leaf::sidecar(CLUSTER)).await?;
+        anyhow::Ok(sidecar.next_event().await.map(|_| sidecar))
+    };
+    let mut sidecars = Vec::new();
+    for number in 0..=u8::MAX {
+        sidecars.push(join(number).await?.with_context(|| format!("side-car {number} is refused"))?);
+    }
+    ensure!(join(0).await?.is_none(), "the agent serves 257 side-cars");
+
+    cluster.start_proxy(0, &[]).await?;
+    ensure!(cluster.client().await?.text("SELECT 7").await? == "7");
+    for sidecar in &mut sidecars {
+        let run = sidecar.leader(is_open).await?.run.context("no run")?;
+        ensure!(matches!(sidecar.ask(Request::ConfirmRun(run)).await?, Reply::Confirmed));
+    }
+    sidecars.pop();
+    eventually("room for a side-car", async || Ok(join(u8::MAX).await?.is_some())).await
+}

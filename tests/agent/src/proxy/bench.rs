@@ -88,7 +88,7 @@ async fn run(cluster: &ProxiedCluster, binaries: &Binaries, arguments: &Argument
     println!("{}, mode {}; medians of {} runs, in µs\n", bouncer.version, arguments.mode, arguments.reps);
     println!(
         "| case | CPU: PgBouncer | proxy | ratio (range) | with tickets | \
-         PostgreSQL's CPU: direct / PgBouncer / proxy / with tickets | elapsed: the same |\n|---|---|---|---|---|---|---|"
+         PostgreSQL's CPU: direct / PgBouncer / proxy / with tickets | per second: the same |\n|---|---|---|---|---|---|---|"
     );
     let is_chosen = |case: &Case| arguments.only.iter().any(|text| case.name.contains(text));
     for case in cases::all().into_iter().filter(|case| arguments.only.is_empty() || is_chosen(case)) {
@@ -155,7 +155,7 @@ fn row(name: &str, samples: &[Vec<Sample>]) -> String {
         ratios[ratios.len() - 1],
         cpu.get(3).map(|it| format!("{it:.1}")).unwrap_or_default(),
         list(medians(|sample| sample.server)),
-        list(medians(|sample| sample.elapsed)),
+        list(medians(|sample| 1e6 / sample.elapsed)),
     )
 }
 

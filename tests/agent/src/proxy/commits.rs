@@ -7,6 +7,7 @@ use postgres::Session;
 
 use super::clients::{SqlClient, sqlstate};
 use super::fixture::{ProxiedCluster, eventually};
+use super::raw_client::{self, RawClient, Security};
 use crate::objects::LONG_TIMEOUT;
 
 /// A row in `slow` delays its commit for as long as somebody has locked `gate`.
@@ -32,11 +33,13 @@ pub(super) async fn a_commit_outlives_its_primary(cluster: &ProxiedCluster) -> R
     for client in [&simple, &extended, &unresolved] {
         client.batch_execute(WAIT_FOR_REPLAY).await?;
     }
+    let mut mixed = RawClient::logged_in(cluster, cluster.proxy(0).address, Security::Plain).await?;
+    mixed.run(WAIT_FOR_REPLAY).await?;
     let (block, single) = (begin_slow(cluster, 5).await?, cluster.client().await?);
     let standby = Session::open(&cluster.member("pg-1").layout, LONG_TIMEOUT).await?;
     standby.batch("pause", "SELECT pg_wal_replay_pause()").await?;
     let kill = async {
-        wait_for_waits(&admin, "SyncRep", 4).await?;
+        wait_for_waits(&admin, "SyncRep", 5).await?;
         wait_for_waits(&admin, "relation", 2).await?;
         let flushed = "SELECT bool_and(flush_lsn >= pg_current_wal_flush_lsn()) FROM pg_stat_replication";
         eventually("the standby has the commits", async || Ok(admin.text(flushed).await? == "t")).await?;
@@ -50,16 +53,26 @@ pub(super) async fn a_commit_outlives_its_primary(cluster: &ProxiedCluster) -> R
         unresolved.last_error("INSERT INTO rows VALUES (4)"),
         async { sqlstate(block.batch_execute("COMMIT").await.map_err(Into::into)) },
         single.text("INSERT INTO slow VALUES (6) RETURNING x"),
+        insert_before_a_query(mixed),
         async { kill.await.map(|()| String::new()) },
     )?;
-    let outcomes = <[String; 7]>::from(outcomes);
-    ensure!(outcomes == ["COMMIT", "2", "1", "08007", "40001", "6", ""], "{outcomes:?}");
+    let outcomes = <[String; 8]>::from(outcomes);
+    ensure!(outcomes == ["COMMIT", "2", "1", "08007", "40001", "6", "08007", ""], "{outcomes:?}");
     for client in [simple, extended, block, single] {
         let rows = client.text(ROWS).await?;
-        ensure!(rows == "1,2,3,4,6", "{rows}");
+        ensure!(rows == "1,2,3,4,6,7", "{rows}");
     }
     ensure!(psql.line("SHOW synchronous_commit").await? == "remote_apply");
     Ok(())
+}
+
+/// Returns the SQLSTATE. The Query commits this row, or since PostgreSQL 18 the Sync, and neither takes a ticket.
+async fn insert_before_a_query(mut client: RawClient) -> Result<String> {
+    let (insert, query) =
+        (raw_client::extended("INSERT INTO rows VALUES (7)", &[]), raw_client::query("SELECT 1"));
+    let last = [raw_client::extended("SELECT 2", &[]), raw_client::message(b'S', b"")].concat();
+    client.send(&[insert, query, last].concat()).await?;
+    Ok(client.read_until(b'E').await?.sqlstate())
 }
 
 pub(super) async fn the_same_run_gives_verdicts(cluster: &ProxiedCluster) -> Result<()> {
@@ -74,7 +87,7 @@ pub(super) async fn the_same_run_gives_verdicts(cluster: &ProxiedCluster) -> Res
     let terminated = begin_slow(cluster, 1).await?;
     let (error, _) =
         tokio::try_join!(terminated.last_error("COMMIT"), signal("pg_terminate_backend", "relation"))?;
-    ensure!(error == "57P01", "{error} for a commit that was terminated");
+    ensure!(error == "40001", "{error} for a commit that was terminated");
     drop(gate);
 
     let client = cluster.client().await?;

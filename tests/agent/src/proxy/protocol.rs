@@ -3,9 +3,9 @@
 pub(super) mod cancel;
 pub(super) mod guards;
 pub(super) mod limits;
+pub(super) mod pool_upkeep;
 pub(super) mod pooling;
 mod probes;
-mod raw_client;
 
 use anyhow::{Context as _, Result, ensure};
 use api::names;
@@ -13,9 +13,9 @@ use jiff::Timestamp;
 use pki::Leaf;
 
 use super::fixture::{ProxiedCluster, eventually};
+use super::raw_client::{self, Answers, RawClient, Security, V3_0, V3_2, extended, message, query, startup};
 use crate::objects::CLUSTER;
 use probes::{http_status, metric};
-use raw_client::{Answers, RawClient, Security, V3_0, V3_2, extended, message, query, startup};
 
 pub(super) async fn the_proxy_speaks_like_postgresql(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start_leader().await?;

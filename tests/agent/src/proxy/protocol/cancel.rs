@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use anyhow::{Result, ensure};
 
 use super::probes::{http_status, metric};
-use super::raw_client::{RawClient, Security, V3_0, V3_2, packet, query, startup};
 use crate::proxy::clients::SqlClient;
 use crate::proxy::fixture::{ProxiedCluster, eventually};
+use crate::proxy::raw_client::{RawClient, Security, V3_0, V3_2, packet, query, startup};
 
 /// Returns when the proxy has closed the connection.
 pub(super) async fn cancel(

@@ -19,10 +19,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use wire::proxy::{FromAgent, Reply};
 
 use super::probes::metric;
-use super::raw_client::{RawClient, Security, V3_0};
 use crate::objects::CLUSTER;
 use crate::proxy::clients::{SqlClient, sqlstate};
 use crate::proxy::fixture::{PASSWORD, ProxiedCluster, eventually, member_host};
+use crate::proxy::raw_client::{RawClient, Security, V3_0};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {

@@ -8,8 +8,8 @@ use tokio::time::{sleep, timeout};
 
 use super::cancel::{begin_sleep, cancel};
 use super::probes::{http_status, memory, metric};
-use super::raw_client::{RawClient, Security, V3_0, message, packet, query, startup};
 use crate::proxy::fixture::{LocalProxy, ProxiedCluster, eventually};
+use crate::proxy::raw_client::{RawClient, Security, V3_0, message, packet, query, startup};
 
 pub(in crate::proxy) async fn refusals_harm_no_other_session(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start_leader().await?;

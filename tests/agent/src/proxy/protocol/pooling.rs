@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::probes::{memory, metric};
-use super::raw_client::{RawClient, Security, V3_0, message};
+use super::probes::{memory, metric, wait_for_metric};
 use crate::proxy::clients::{SqlClient, sqlstate};
 use crate::proxy::fixture::{PASSWORD, ProxiedCluster, eventually};
+use crate::proxy::raw_client::{RawClient, Security, V3_0, message};
 
 const BACKEND: &str = "SELECT pg_backend_pid()";
 const STATE: &str = "SELECT concat_ws(' ', current_user, current_setting('work_mem'), nullif(current_setting('app.tenant', true), ''))";
@@ -16,9 +16,6 @@ const STATE: &str = "SELECT concat_ws(' ', current_user, current_setting('work_m
 pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start().await?;
     let proxy = cluster.start_proxy(0, &["--pool-size=1"]).await?;
-    let wait_for = async |series: &str, value: u64| {
-        eventually(series, async || Ok(metric(&proxy, series).await? == value)).await
-    };
     let admin = cluster.admin().await?;
     admin.batch_execute("CREATE ROLE reader ROLE app").await?;
     let (first, second) = (cluster.client().await?, cluster.client().await?);
@@ -67,7 +64,7 @@ pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Resu
         let client = cluster.client().await?;
         let sql = format!("INSERT INTO turns (client) VALUES ({number})");
         queue.push(tokio::spawn(async move { client.batch_execute(&sql).await }));
-        wait_for("pool_waiting_sessions", number + 1).await?;
+        wait_for_metric(&proxy, "pool_waiting_sessions", number + 1).await?;
     }
     second.batch_execute("SELECT pg_advisory_unlock(1)").await?;
     for client in queue {
@@ -77,9 +74,9 @@ pub(crate) async fn clients_share_a_connection(cluster: &ProxiedCluster) -> Resu
     ensure!(order == "-1 0 1 2 3 4", "{order}");
 
     let backend = first.text(BACKEND).await?;
-    wait_for("pool_idle_connections", 1).await?;
+    wait_for_metric(&proxy, "pool_idle_connections", 1).await?;
     admin.batch_execute(&format!("SELECT pg_terminate_backend({backend}, 10000)")).await?;
-    wait_for("pool_idle_connections", 0).await?;
+    wait_for_metric(&proxy, "pool_idle_connections", 0).await?;
     check_states().await.context("after the idle connection was terminated")?;
 
     let impatient = cluster.start_proxy(1, &["--pool-size=1", "--hold-timeout-ms=1000"]).await?;

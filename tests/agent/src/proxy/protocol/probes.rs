@@ -5,7 +5,7 @@ use api::names::ports;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::proxy::fixture::LocalProxy;
+use crate::proxy::fixture::{LocalProxy, eventually};
 
 async fn get(proxy: &LocalProxy, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect((proxy.address.ip(), ports::HTTP)).await?;
@@ -24,6 +24,10 @@ pub(super) async fn metric(proxy: &LocalProxy, series: &str) -> Result<u64> {
     let (text, prefix) = (get(proxy, "/metrics").await?, format!("matriarch_proxy_{series} "));
     let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
     Ok(value.or(series.contains('{').then_some("0")).with_context(|| format!("no {series}"))?.parse()?)
+}
+
+pub(super) async fn wait_for_metric(proxy: &LocalProxy, series: &str, value: u64) -> Result<()> {
+    eventually(series, async || Ok(metric(proxy, series).await? == value)).await
 }
 
 /// The process's own memory in bytes, without its program text.
