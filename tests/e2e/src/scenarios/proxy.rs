@@ -19,8 +19,8 @@ use serde_json::json;
 use crate::client::{ClientOptions, ClientPod, gaps, list};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT, report_duration};
 use crate::faults::{self, Fault};
-use crate::scenarios::drivers;
 use crate::scenarios::failover::{leader_change, switch_over, wait_for_next_epoch};
+use crate::scenarios::{certificates, drivers};
 use crate::snapshot::{ClusterSnapshot, MemberPod, identities};
 use crate::steps::{expect_condition, set_secret, sql};
 use crate::wait;
@@ -147,6 +147,28 @@ pub(crate) async fn survive_faults(world: &E2eWorld) -> Result<()> {
         session.check().await?;
         bench.delete().await?;
     }
+    world.remove_namespace(&cluster.namespace).await
+}
+
+/// The replacement ends with a failover, which the sessions survive only if their proxies have the new certificates.
+pub(crate) async fn outlive_authority(world: &E2eWorld) -> Result<()> {
+    let cluster = create(world, ProxyMode::Session).await?;
+    let (bench, beside) =
+        (Workbench::start(world, &cluster, None).await?, sidecar::start(world, &cluster).await?);
+    let sessions = [
+        bench.open_session(&bench.uri(PROXIED).await?).await?,
+        bench.open_session(&bench.uri(PROXIED_READS).await?).await?,
+        beside.open_session(sidecar::FOR_WRITES).await?,
+        beside.open_session(sidecar::FOR_READS).await?,
+    ];
+    let attempts = logins::start(&beside, sidecar::FOR_WRITES).await?;
+    Box::pin(certificates::replace_authority(world, &cluster)).await?;
+    for session in &sessions {
+        session.check().await?;
+    }
+    let outage = attempts.finish().await?;
+    world.say(format!("at the side-car, {outage}"));
+    report_duration(world, "its logins paused for", outage.without_success, LOGIN_TARGET, HANG_LIMIT)?;
     world.remove_namespace(&cluster.namespace).await
 }
 

@@ -29,7 +29,7 @@ struct Attempt {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Outage {
     /// The longest time in which no login succeeded.
-    without_success: Duration,
+    pub(super) without_success: Duration,
     /// The time from the beginning of the first login that failed to that of the last.
     with_failures: Duration,
     failures: usize,
