@@ -83,8 +83,8 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
     let client = evidence.client;
     let (mut direct, mut store, mut names) =
         (Backend::new(1), evidence.store_at_start.clone(), Names::default());
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let parameters = direct.parameters().into_iter().map(|(name, value)| (text(name), text(value))).collect();
+    let parameters =
+        direct.parameters().into_iter().map(|(name, value)| (text(&name), text(&value))).collect();
     let may_lack_notifications = evidence.is_closed && !evidence.answered_by_verdict.is_empty();
     let mut answers =
         Answers { rest: &client.answers, is_exact: evidence.is_exact, may_lack_notifications, parameters };
@@ -170,15 +170,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
             if is_verdict || may_lose_block && expected.last() == Some(&ready("E")) {
                 continue;
             }
-            for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version")
-            {
-                let (name, value) = (text(name), text(value));
-                let told = answers.parameters.get(&name);
-                ensure!(
-                    told == Some(&value),
-                    "after {message}, the client believes that {name} is {told:?}, not {value}"
-                );
-            }
+            judge_parameters(&direct, &answers, message)?;
         }
     }
     if answers.peek().is_some() || evidence.is_closed {
@@ -186,6 +178,22 @@ pub fn judge(evidence: &Evidence<'_>) -> Result<Vec<String>> {
     }
     judge_ledger(evidence, &store.ledger, store.ledger.len(), "")?;
     Ok(errors)
+}
+
+fn judge_parameters(direct: &Backend, answers: &Answers<'_>, message: &Message) -> Result<()> {
+    for (name, value) in direct.parameters().into_iter().filter(|(name, _)| name != b"server_version") {
+        let (name, value) = (text(&name), text(&value));
+        let told = answers.parameters.get(&name);
+        ensure!(
+            told == Some(&value),
+            "after {message}, the client believes that {name} is {told:?}, not {value}"
+        );
+    }
+    Ok(())
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// What follows an error and its `ReadyForQuery`, if the session ends there with no commit in doubt.
