@@ -54,9 +54,15 @@ pub(crate) struct Pool {
 /// The sessions that have a permit but no connection to one run. It exists while a login is under way.
 #[derive(Default)]
 struct Shortage {
-    sessions: VecDeque<oneshot::Sender<Result<LoggedIn, String>>>,
+    sessions: VecDeque<Claim>,
     /// There are at least as many as sessions.
     logins: usize,
+}
+
+struct Claim {
+    sender: oneshot::Sender<Result<LoggedIn, String>>,
+    /// See [`session::Session::needs_new_connection`]. Such a session has had its turn already, so it goes first.
+    needs_new: bool,
 }
 
 /// Counts as a waiting session until it is dropped.
@@ -144,26 +150,29 @@ impl Pool {
         greeting
     }
 
-    /// Without a wish, the connection is a new one. The error is the reason for the client.
+    /// The error is the reason for the client.
     pub(crate) async fn attach(
         self: Rc<Self>,
         proxy: Rc<Proxy>,
         run: RunId,
         credentials: Rc<Credentials>,
-        wish: Option<Wish>,
+        wish: Wish,
+        needs_new: bool,
     ) -> Result<LoggedIn, String> {
         let permit = self.permit().await;
         let _waiting = Waiting::new(&self.waiting);
-        let mut server = match wish.map(|wish| self.take_idle(run, &wish)) {
-            Some(Some(server)) => server,
-            Some(None) => {
-                self.line_up(proxy, run, credentials).await.map_err(|ended| ended.to_string())??
-            }
-            None => {
-                drop(self.take_idle(run, &Wish::default()));
-                Box::pin(proxy.servers.attach(run, &credentials)).await?
-            }
+        let line_up = async |needs_new| {
+            self.line_up(&proxy, run, &credentials, needs_new).await.map_err(|ended| ended.to_string())?
         };
+        let mut server = match self.take_idle(run, &wish) {
+            Some(server) => server,
+            None => line_up(false).await?,
+        };
+        if needs_new && server.login.residue.was_used {
+            // This makes room for the new one, in the pool and on the server.
+            drop(server);
+            server = line_up(true).await?;
+        }
         server.connection.permit = permit;
         Ok(server)
     }
@@ -175,16 +184,18 @@ impl Pool {
 
     fn line_up(
         self: &Rc<Self>,
-        proxy: Rc<Proxy>,
+        proxy: &Rc<Proxy>,
         run: RunId,
-        credentials: Rc<Credentials>,
+        credentials: &Rc<Credentials>,
+        needs_new: bool,
     ) -> oneshot::Receiver<Result<LoggedIn, String>> {
         let (sender, receiver) = oneshot::channel();
         let mut shortage = self.shortage(run);
-        shortage.sessions.push_back(sender);
+        let place = if needs_new { 0 } else { shortage.sessions.len() };
+        shortage.sessions.insert(place, Claim { sender, needs_new });
         if shortage.logins < shortage.sessions.len() {
             shortage.logins += 1;
-            spawn_local(Rc::clone(self).log_in(proxy, run, credentials));
+            spawn_local(Rc::clone(self).log_in(Rc::clone(proxy), run, Rc::clone(credentials)));
         }
         receiver
     }
@@ -208,15 +219,19 @@ impl Pool {
     /// Without the sessions that have given up.
     fn shortage(&self, run: RunId) -> RefMut<'_, Shortage> {
         let mut shortage = RefMut::map(self.shortages.borrow_mut(), |all| all.entry(run).or_default());
-        shortage.sessions.retain(|session| !session.is_closed());
+        shortage.sessions.retain(|claim| !claim.sender.is_closed());
         shortage
     }
 
     /// Gives a connection or a refusal to the session that has waited longest.
     fn hand_out(&self, run: RunId, mut outcome: Result<LoggedIn, String>, now: Instant) {
         let mut shortages = self.shortages.borrow_mut();
-        while let Some(session) = shortages.get_mut(&run).and_then(|shortage| shortage.sessions.pop_front()) {
-            let Err(unwanted) = session.send(outcome) else { return };
+        let is_used = outcome.as_ref().is_ok_and(|server| server.login.residue.was_used);
+        while let Some(Shortage { sessions, .. }) = shortages.get_mut(&run)
+            && let Some(place) = sessions.iter().position(|claim| !(claim.needs_new && is_used))
+            && let Some(claim) = sessions.remove(place)
+        {
+            let Err(unwanted) = claim.sender.send(outcome) else { return };
             outcome = unwanted;
         }
         self.idle.borrow_mut().extend(outcome.ok().map(|server| (now, server)));

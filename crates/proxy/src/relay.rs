@@ -320,8 +320,8 @@ impl Relay {
         self.server = Server::Attaching(match self.pool.clone() {
             None => Box::pin(async move { proxy.servers.attach(run, &credentials).await }),
             Some(pool) => {
-                let wish = (!self.session.needs_new_connection()).then(|| self.session.wish());
-                Box::pin(pool.attach(proxy, run, credentials, wish))
+                let (wish, needs_new) = (self.session.wish(), self.session.needs_new_connection());
+                Box::pin(pool.attach(proxy, run, credentials, wish, needs_new))
             }
         });
     }

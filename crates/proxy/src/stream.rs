@@ -23,6 +23,8 @@ const USER_TIMEOUT: Duration = Duration::from_secs(300);
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the other side then has to close its end.
 const LINGER: Duration = Duration::from_secs(1);
+/// A server that sends this many bytes more is writing a result, so it will notice a reset.
+const MAX_UNWANTED: u64 = 64 * 1024;
 
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
@@ -81,12 +83,12 @@ pub(crate) async fn close(mut stream: Stream, last: &[u8]) {
     shut_down(&mut stream, last).await;
 }
 
-/// Like [`close`], but also waits for a server that is busy with a statement. Once it writes, it notices the end.
+/// Like [`close`], but also waits for a server that is busy with a statement.
 pub(crate) async fn close_when_noticed(mut stream: Stream, last: &[u8]) {
     shut_down(&mut stream, last).await;
     // A write that is stuck has not told the server of the end.
     if timeout(LINGER, stream.shutdown()).await.is_ok() {
-        let _ = stream.read_u8().await;
+        let _ = tokio::io::copy(&mut stream.take(MAX_UNWANTED), &mut tokio::io::sink()).await;
     }
 }
 

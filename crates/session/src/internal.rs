@@ -3,6 +3,8 @@
 //! They run with the client's `search_path`, so every name and operator is qualified. They use the extended
 //! protocol under a reserved name, because a simple Query would destroy the client's unnamed statement.
 
+use std::sync::LazyLock;
+
 use crate::message::{self, NO_TYPES, Target};
 
 /// The name of the proxy's own statement and portal.
@@ -59,6 +61,29 @@ pub(crate) fn run(out: &mut Vec<u8>, text: &[u8], parameters: &[&[u8]]) {
     message::execute(out, NAME);
     message::close(out, Target::Portal, NAME);
     message::close(out, Target::Statement, NAME);
+}
+
+/// Writes [`RESET`] and the messages of `script` as a transaction without a Sync. Returns the number of messages.
+pub(crate) fn reset_in_pipeline(out: &mut Vec<u8>, script: &[u8]) -> usize {
+    static START: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut out = Vec::new();
+        [BEGIN].into_iter().chain(RESET.split(';')).for_each(|text| run_unnamed(&mut out, text));
+        out
+    });
+    let before = out.len();
+    out.extend_from_slice(&START);
+    out.extend_from_slice(script);
+    run_unnamed(out, "COMMIT");
+    let mut written = &out[before..];
+    std::iter::from_fn(|| message::take_message(&mut written)).count()
+}
+
+/// Cheaper than [`run`], for a connection whose unnamed statement no session needs.
+fn run_unnamed(out: &mut Vec<u8>, text: &str) {
+    message::parse(out, b"", text.as_bytes(), NO_TYPES);
+    message::bind(out, NAME, b"", &[]);
+    message::execute(out, NAME);
+    message::close(out, Target::Portal, NAME);
 }
 
 /// Writes one message that the server answers with an error.

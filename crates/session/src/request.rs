@@ -155,6 +155,8 @@ pub(crate) struct Request {
     pub is_answered: bool,
     /// The client has an error.
     pub has_failed: bool,
+    /// A cancel request was sent to the server.
+    pub was_cancelled: bool,
     pub commit: Commit,
     /// The request is a Query that runs in the extended protocol.
     pub is_converted: bool,

@@ -19,7 +19,7 @@ pub struct Wish {
 #[derive(Debug, Clone, Default)]
 pub struct Residue {
     pub(crate) state: Wish,
-    pub(crate) was_used: bool,
+    pub was_used: bool,
     /// It may have a statement under a name that a client has chosen.
     pub(crate) is_spoiled: bool,
     /// A reset or a restore has failed on it.

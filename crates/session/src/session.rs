@@ -10,6 +10,7 @@ mod loss;
 mod names;
 mod pooling;
 mod requests;
+mod reset;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -213,7 +214,7 @@ impl Session {
             Link::Lost(loss) => loss.deadline(self.primary),
             _ => self.loan.as_ref().and_then(|loan| loan.deadline.or(loan.scan_at)),
         };
-        loss.into_iter().chain(self.hold_deadline()).min()
+        loss.into_iter().chain(self.hold_deadline()).chain(self.abandon_at()).min()
     }
 
     /// False while enough of the client's bytes wait.

@@ -42,6 +42,7 @@ const TESTS: &[(&str, Test)] = &[
     ("protocol", |it| Box::pin(protocol::the_proxy_speaks_like_postgresql(it))),
     ("pooling", |it| Box::pin(protocol::pooling::clients_share_a_connection(it))),
     ("pooling-order", |it| Box::pin(pool_upkeep::clients_keep_their_order_at_the_servers_limit(it))),
+    ("pooling-reset", |it| Box::pin(pool_upkeep::no_request_runs_without_its_reset(it))),
     ("protocol-limits", |it| Box::pin(protocol::limits::refusals_harm_no_other_session(it))),
     ("protocol-hold", |it| Box::pin(protocol::cancel::requests_and_logins_wait_for_a_primary(it))),
     ("protocol-guards", |it| Box::pin(protocol::guards::only_the_announced_primary_is_used(it))),

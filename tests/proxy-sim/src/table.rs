@@ -271,6 +271,13 @@ impl Observer {
         }
     }
 
+    /// The server has skipped what it was sent of the request, so that does not count as a run.
+    pub fn forget_skipped_request(&mut self) {
+        for (_, times) in self.executions.iter_mut().take(self.request.sent_until).skip(self.start) {
+            *times = times.saturating_sub(1);
+        }
+    }
+
     /// Returns [`Self::outcomes`], and expects a request without an answer to be sent anew.
     pub fn lose_connection(&mut self, acts: &[Act], circumstances: Circumstances) -> Outcomes {
         let outcomes = self.outcomes(acts, circumstances);

@@ -71,7 +71,7 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     }
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().to_string();
     println!("fresh seeds begin at {fresh}; whichever fails is printed with the command that replays it");
-    let runs: [&[&str]; 17] = [
+    let runs: [&[&str]; 18] = [
         &["--seeds", SEEDS],
         &["--asynchronous", "--seeds", ASYNCHRONOUS_SEEDS],
         &["--seeds", FRESH_SEEDS, "--from", &fresh],
@@ -88,6 +88,8 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
         &["--proxy", "--seeds", "80"],
         &["--proxy", "--every-byte", "--seeds", "6", "--from", "151"],
         &["--proxy", "--seeds", "20", "--from", "1000000"],
+        // An `EXECUTE` of a shared statement.
+        &["--proxy", "--seeds", "1", "--from", "1000100"],
         &["--proxy", "--mutations"],
     ];
     let mut counts = Counts::default();

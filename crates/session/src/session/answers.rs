@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use super::commit::is_unreplicated;
+use super::reset::ResetProgress;
 use super::{Block, Link, Session, Skip, Step, Tail};
 use crate::failure::Failure;
 use crate::message::{self, Fields, HEADER, Header, Severity, Status, Target, error_field};
@@ -89,6 +90,14 @@ impl Session {
 
     /// Takes what it can from `bytes`. Returns whether the rest ends the connection.
     pub(super) fn read_answers(&mut self, bytes: &mut &[u8], step: &mut Step<'_>) -> bool {
+        match self.follow_reset(bytes) {
+            ResetProgress::Over => {}
+            ResetProgress::Waiting => return false,
+            ResetProgress::Failed => {
+                *bytes = &[];
+                self.give_up_reset(step);
+            }
+        }
         let mut released = 0_usize;
         while !bytes.is_empty() && !self.is_closed() {
             if self.server_tail.size == 0 {

@@ -69,10 +69,12 @@ impl Session {
                 let is_unscanned = !step.database.was_scanned_on(run) && self.holds(Rule::ScanNewRun);
                 let is_ready = self.state.is_as_at_login() || login.residue.suits(&self.wish());
                 if let Some(obstacle) = self.obstacle() {
-                    self.end(&Failure::NotCarried(obstacle), step);
-                } else if self.write_reset(&mut step.output.to_server) {
-                    self.exchange = Some(Exchange::new(Purpose::Reset));
-                } else if self.last_write.is_some() && is_unscanned || step.database.lacks_scan() {
+                    return self.end(&Failure::NotCarried(obstacle), step);
+                }
+                if self.begin_reset(step) {
+                    return;
+                }
+                if self.last_write.is_some() && is_unscanned || step.database.lacks_scan() {
                     self.begin_scan(run, step);
                 } else if is_ready {
                     self.finish_restore(step);
@@ -98,6 +100,11 @@ impl Session {
             internal::fail(out);
             self.begin_exchange(Purpose::Reopen(Status::Failed), step);
         }
+    }
+
+    pub(super) fn reset_alone(&mut self, text: &str, step: &mut Step<'_>) {
+        message::write(&mut step.output.to_server, b'Q', |out| message::put_string(out, text.as_bytes()));
+        self.exchange = Some(Exchange::new(Purpose::Reset));
     }
 
     /// The client's own Sync will then be a request of its own.
@@ -220,7 +227,7 @@ impl Session {
         Ok(())
     }
 
-    fn finish_restore(&mut self, step: &mut Step<'_>) {
+    pub(super) fn finish_restore(&mut self, step: &mut Step<'_>) {
         let Link::Restoring(mut login) = std::mem::replace(&mut self.link, Link::Detached) else { return };
         (self.link, self.needs_new_connection) = (Link::Attached(login.run), false);
         let changed = if login.parameters == self.parameters { &[][..] } else { &login.parameters };
@@ -234,8 +241,14 @@ impl Session {
         }
         if self.config.is_pooled {
             login.residue.state.script = self.state.script(self.config.rules);
-            self.loan =
-                Some(Loan { login, was_used: false, was_written: false, deadline: None, scan_at: None });
+            self.loan = Some(Loan {
+                login,
+                was_used: false,
+                was_written: false,
+                unanswered_reset: 0,
+                deadline: None,
+                scan_at: None,
+            });
         }
     }
 }

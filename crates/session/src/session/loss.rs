@@ -271,6 +271,10 @@ impl Session {
         if attempt != request.attempt {
             step.act(Action::Report(Occurrence::RanAgain));
         }
+        self.rewind_request(attempt);
+    }
+
+    pub(super) fn rewind_request(&mut self, attempt: Attempt) {
         self.request.reset();
         self.request.attempt = attempt;
         self.inbox.rewind();
@@ -349,6 +353,7 @@ impl Session {
     pub(super) fn cancel(&mut self, step: &mut Step<'_>) {
         match &self.link {
             Link::Attached(_) if !self.request.unanswered.is_empty() => {
+                self.request.was_cancelled = true;
                 return step.act(Action::CancelOnServer);
             }
             Link::Lost(loss) if loss.fate != Fate::Continue && self.request.is_open => {

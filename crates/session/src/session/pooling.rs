@@ -1,13 +1,11 @@
 //! Borrows a server connection of a pool for one transaction.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Link, Session, Skip, Step, requests};
-use crate::internal;
 use crate::io::{Action, Login, Phase};
-use crate::message::{self, Status};
+use crate::message::Status;
 use crate::residue::{Residue, Wish};
 use crate::rules::Rule;
 
@@ -23,6 +21,8 @@ pub(super) struct Loan {
     /// A request has ended on it.
     pub was_used: bool,
     pub was_written: bool,
+    /// How many messages of the reset in front of its first request have no answer yet.
+    pub unanswered_reset: usize,
     /// See [`PREPARING_TIMEOUT`].
     pub deadline: Option<Duration>,
     /// When to repeat the database's first scan, without which the connection cannot be returned.
@@ -45,36 +45,20 @@ impl Session {
         self.config.is_pooled && is_attaching && self.primary.phase == Phase::Open
     }
 
-    /// Whether the next request is still worth its wait, although its client has left.
-    pub(super) fn may_run_abandoned(&self, now: Duration) -> bool {
-        self.held_since.is_none_or(|since| self.awaits_pool() && now.saturating_sub(since) < ABANDONED_AFTER)
+    /// When to drop a held request, if its client has left. It waits for no primary.
+    pub(super) fn abandon_at(&self) -> Option<Duration> {
+        let patience = if self.awaits_pool() { ABANDONED_AFTER } else { Duration::ZERO };
+        self.held_since.filter(|_| self.is_client_closed).map(|since| since.saturating_add(patience))
     }
 
     /// Whether the connection may go back to its pool after the exchange in flight, so the session must not end yet.
     pub(super) fn is_about_to_release(&self) -> bool {
-        self.loan.is_some() && self.exchange.is_some()
+        self.loan.is_some() && self.exchange.is_some() && self.held_since.is_none()
     }
 
     /// What is known of the connection, if it belongs to a pool.
     pub(super) fn residue(&mut self) -> Option<&mut Residue> {
         self.loan.as_mut().map(|loan| &mut loan.login.residue)
-    }
-
-    /// Writes a Query that removes the state of other sessions from a new connection, if it has any.
-    pub(super) fn write_reset(&mut self, out: &mut Vec<u8>) -> bool {
-        let (wish, holds) = (self.wish(), self.holds(Rule::ResetPooled));
-        let Link::Restoring(Login { residue, .. }) = &mut self.link else { return false };
-        if residue.suits(&wish) || !residue.needs_reset(&wish) || !holds {
-            return false;
-        }
-        let (text, statements) = if residue.is_spoiled {
-            (internal::DISCARD, BTreeMap::new())
-        } else {
-            (internal::RESET, std::mem::take(&mut residue.statements))
-        };
-        *residue = Residue { statements, was_used: true, ..Residue::default() };
-        message::write(out, b'Q', |out| message::put_string(out, text.as_bytes()));
-        true
     }
 
     /// A client that sends a pipeline takes a new turn for each transaction.

@@ -66,7 +66,8 @@ impl Session {
         // As on a direct connection, what a client sent before it left still runs. But it waits for no primary.
         let unsent = self.inbox.unsent();
         let has_work = unsent.len() >= bytes_needed(unsent) && unsent.first() != Some(&b'X');
-        let is_needed = has_work && self.may_run_abandoned(step.now) || self.is_about_to_release();
+        let is_needed =
+            has_work && self.abandon_at().is_none_or(|at| step.now < at) || self.is_about_to_release();
         if self.is_client_closed && !is_needed {
             self.close(step);
         }
@@ -280,7 +281,7 @@ impl Session {
             return None;
         }
         let request = &self.request;
-        let is_lone_write = is_alone && request.effects.commits_at_end && request.unanswered.is_empty();
+        let is_lone_write = is_alone && request.effects.commits_at_end && request.awaits_nothing();
         if let Some(text) = text.filter(|_| is_lone_write && self.resolves_commits(step))
             && !sql::has_parameter(text, self.dialect)
         {

@@ -55,6 +55,8 @@ pub(super) struct Seat<'a> {
     pub(super) may_outlive_termination: bool,
     pub(super) awaits_verdict: bool,
     has_verdict: bool,
+    /// A reset precedes the request on its connection, and the client has had no answer since.
+    is_behind_reset: bool,
     /// The run of the last connection.
     pub(super) run: u64,
     /// Whether the last step has sent a statement of the client.
@@ -93,6 +95,7 @@ impl<'a> Seat<'a> {
             may_outlive_termination: false,
             awaits_verdict: false,
             has_verdict: false,
+            is_behind_reset: false,
             run: 1,
             has_executed: false,
             answers_given: 0,
@@ -120,14 +123,20 @@ impl<'a> Seat<'a> {
         if let Input::Client(bytes) | Input::Server(bytes) = input {
             self.intake += bytes.len();
         }
+        let is_answer = matches!(input, Input::Server(_));
         let mut output = Output::default();
         self.session.step(input, situation.now, database, &mut output);
         let resolves_commits = situation.resolves_commits && database.was_scanned();
         let situation = Situation { resolves_commits, ..situation };
         let given_before = self.answers_given;
         let detaches = output.actions.contains(&Action::Detach);
-        self.follow_to_client(&output.to_client, detaches && self.connection.is_some(), situation, log)?;
         let reports = |occurrence| output.actions.contains(&Action::Report(occurrence));
+        // The server skips a request whose reset fails. The ledger shows if it did run.
+        if detaches && is_answer && self.is_behind_reset && !reports(Occurrence::RanAgain) {
+            self.observer.forget_skipped_request();
+        }
+        self.is_behind_reset &= !detaches && output.to_client.is_empty();
+        self.follow_to_client(&output.to_client, detaches && self.connection.is_some(), situation, log)?;
         self.has_verdict = reports(Occurrence::Judged(Verdict::Committed))
             || self.has_verdict && !reports(Occurrence::Carried);
         if self.has_verdict {
@@ -232,6 +241,7 @@ impl<'a> Seat<'a> {
             if self.earlier_connections == 0 {
                 self.sizes_to_server.push(message.size());
             }
+            self.is_behind_reset |= message.tag == b'P' && message.body.starts_with(b"\0DISCARD TEMP\0");
             let begins = !self.observer.is_in_block() && !self.observer.has_statement_in_flight();
             let message = converted_query(&message).unwrap_or(message);
             let Some(times) = self.observer.follow_to_server(

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 
 use super::probes::{metric, wait_for_metric};
 use crate::proxy::fixture::{ProxiedCluster, eventually};
-use crate::proxy::raw_client::{RawClient, Security, V3_0, message, query};
+use crate::proxy::raw_client::{RawClient, Security, V3_0, extended, message, query};
 
 const BACKEND: &str = "SELECT pg_backend_pid()";
 const CONNECTIONS: &str = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'";
@@ -59,10 +59,9 @@ pub(crate) async fn clients_that_give_up_leave_no_backlog(cluster: &ProxiedClust
     eventually("a blocked statement", async || Ok(admin.text(blocked).await? == "1")).await?;
     queued.send(&query("DO 'BEGIN INSERT INTO rows VALUES (1); END'")).await?;
     wait_for_metric(&proxy, "pool_waiting_sessions", 1).await?;
-    drop(running);
+    drop((running, queued));
     tokio::time::sleep(A_WHILE).await;
     ensure!(admin.text(CONNECTIONS).await? == "1", "the pool has outgrown its size");
-    drop(queued);
     wait_for_metric(&proxy, "pool_waiting_sessions", 0).await?;
     locker.batch_execute("COMMIT").await?;
     ensure!(patient.text("SELECT count(*) FROM rows").await? == "0");
@@ -142,5 +141,38 @@ pub(crate) async fn logins_across_a_failover_stay_within_the_pool(cluster: &Prox
     let (_clients, ()) = tokio::try_join!(try_join_all((0..6).map(|_| cluster.client())), kill)?;
     let connections = cluster.admin().await?.text(CONNECTIONS).await?;
     ensure!(connections == "1", "a pool of one has {connections} connections");
+    Ok(())
+}
+
+pub(crate) async fn no_request_runs_without_its_reset(cluster: &ProxiedCluster) -> Result<()> {
+    const INSERT: &str = "INSERT INTO rows VALUES (current_setting('work_mem'))";
+    start(cluster, 1).await?;
+    let (mut first, mut second) = (log_in(cluster, &[]).await?, log_in(cluster, &[]).await?);
+    first.run("CREATE TABLE rows (setting text)").await?;
+    first.run("SET work_mem = '9MB'").await?;
+    // The reset and the request are two transactions.
+    for sql in
+        ["ROLLBACK", "VACUUM rows", "BEGIN ISOLATION LEVEL SERIALIZABLE; ROLLBACK", "DO 'BEGIN COMMIT; END'"]
+    {
+        let backend = first.text(BACKEND).await?;
+        second.run(sql).await?;
+        ensure!(
+            second.text("SHOW work_mem").await? == "4MB" && second.text(BACKEND).await? == backend,
+            "{sql}"
+        );
+        first.run(sql).await?;
+        ensure!(first.text("SHOW work_mem").await? == "9MB", "{sql}");
+    }
+
+    cluster.admin().await?.batch_execute("REVOKE ALL ON FUNCTION pg_advisory_unlock_all FROM PUBLIC").await?;
+    let pipeline = [extended(INSERT, &[]), message(b'S', b"")].concat();
+    for request in [query(INSERT), query(&format!("ROLLBACK; {INSERT}")), pipeline] {
+        let backend = first.text(BACKEND).await?;
+        second.send(&request).await?;
+        let answers = second.read_until(b'Z').await?;
+        ensure!(answers.sqlstate() == "00000" && second.text(BACKEND).await? != backend, "{answers:?}");
+    }
+    let rows = second.text("SELECT string_agg(setting, ' ') FROM rows").await?;
+    ensure!(rows == "4MB 4MB 4MB", "{rows}");
     Ok(())
 }
