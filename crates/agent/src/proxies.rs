@@ -93,6 +93,8 @@ impl Proxies {
             role.readers =
                 readers.map(|all| all.into_iter().flat_map(|it| it.addresses).map(at_port).collect());
             role.term = Term::of(view);
+            role.succession =
+                role::leads_or_succeeds(view).then(|| role.succession.unwrap_or(clock::now().0));
             role.host = host;
         });
         let detection = Duration::from_millis(wanted.failover.detection_ms);
@@ -120,12 +122,24 @@ impl Proxies {
         // The clock gives a number that no earlier process of this agent has used.
         let began = clock::now();
         let transition = self.begin_transition(Phase::Stopping(began.0));
+        self.wait_until_quiet(began.0).await;
+        Some(transition)
+    }
+
+    /// Waits for the open transactions of readers on the successor in a switchover. Proxies begin no new ones there.
+    pub(crate) async fn wait_for_readers(&self) {
+        let succession = self.role.borrow().succession;
+        if let Some(stop) = succession {
+            self.wait_until_quiet(stop).await;
+        }
+    }
+
+    async fn wait_until_quiet(&self, stop: u64) {
         let mut heard = self.heard.subscribe();
-        let quiet = heard.wait_for(|heard| heard.are_quiet_for(began.0));
+        let quiet = heard.wait_for(|heard| heard.are_quiet_for(stop));
         if tokio::time::timeout(PROXY_QUIET_TIMEOUT, quiet).await.is_err() {
             tracing::info!("a proxy still has open transactions, which the stop ends");
         }
-        Some(transition)
     }
 
     fn open_run(&self) -> Option<Run> {

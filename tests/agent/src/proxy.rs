@@ -39,6 +39,7 @@ const TESTS: &[(&str, Test)] = &[
     ("port-and-slices", |it| Box::pin(agent_port::port_and_slices_follow_the_proxies(it))),
     ("logins", |it| Box::pin(logins::the_clients_address_is_judged(it))),
     ("reads", |it| Box::pin(reads::sessions_follow_the_list_of_readers(it))),
+    ("reads-switchover", |it| Box::pin(reads::readers_leave_the_successor_without_an_error(it))),
     ("protocol", |it| Box::pin(protocol::the_proxy_speaks_like_postgresql(it))),
     ("pooling", |it| Box::pin(protocol::pooling::clients_share_a_connection(it))),
     ("pooling-order", |it| Box::pin(pool_upkeep::clients_keep_their_order_at_the_servers_limit(it))),

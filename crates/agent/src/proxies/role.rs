@@ -21,6 +21,14 @@ pub(super) struct Role {
     pub(super) server: ServerState,
     /// The phase that a running act has set.
     pub(super) transition: Option<Phase>,
+    /// The number of the stop that a standby announces while [`leads_or_succeeds`] holds.
+    pub(super) succession: Option<u64>,
+}
+
+/// Whether the record names this member as the leader or as its successor. A standby then ends its sessions soon.
+pub(super) fn leads_or_succeeds(view: &View) -> bool {
+    view.is_named_successor()
+        || matches!(&view.record, RecordView::Known { record, .. } if record.names(&view.member))
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -116,6 +124,8 @@ impl Role {
             }
         };
         let is_standby = matches!(self.server, ServerState::Standby(..));
+        let succession = self.succession.filter(|_| is_standby && phase == Phase::Open);
+        let phase = succession.map_or(phase, Phase::Stopping);
         Some(Server { run, is_standby, phase, port: ports::POSTGRES, host: self.host.clone() })
     }
 
@@ -144,6 +154,23 @@ mod tests {
         assert_eq!(Term::of(&view), term);
         view.boot = Boot(99);
         assert_eq!(Term::of(&view), None);
+    }
+
+    #[test]
+    fn a_standby_takes_no_readers_from_its_election_until_its_promotion() {
+        let mut view = fixtures::view(fixtures::record(1, 4), fixtures::primary(Gate::Open));
+        assert!(!leads_or_succeeds(&view));
+        view.record = fixtures::known(fixtures::record(0, 5));
+        assert!(leads_or_succeeds(&view));
+        let run = Run { boot: Boot(1), started: 2 };
+        for (server, phase) in [
+            (ServerState::Standby(run, Gate::Open), Phase::Stopping(3)),
+            (ServerState::Standby(run, Gate::Closed), Phase::Closed),
+            (ServerState::Primary(run, Gate::Open), Phase::Open),
+        ] {
+            let role = Role { server, succession: Some(3), ..Role::default() };
+            assert_eq!(role.server().unwrap().phase, phase, "{server:?}");
+        }
     }
 
     #[test]

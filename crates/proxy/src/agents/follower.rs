@@ -8,6 +8,7 @@ use session::verdict::Term;
 use tokio::time::Instant;
 use wire::proxy::{Leader, Phase};
 
+use super::readers::ReaderList;
 use super::{Route, Target};
 
 #[derive(Debug, Default)]
@@ -15,8 +16,7 @@ pub(super) struct Follower {
     /// The highest epoch so far, and the agent that leads in it.
     leader: Option<(Epoch, SocketAddr)>,
     target: Option<Target>,
-    /// The last list of [`Leader::readers`].
-    readers: Vec<SocketAddr>,
+    readers: ReaderList,
 }
 
 impl Follower {
@@ -24,7 +24,7 @@ impl Follower {
         self.target.as_ref()
     }
 
-    pub(super) fn readers(&self) -> &[SocketAddr] {
+    pub(super) fn readers(&self) -> &ReaderList {
         &self.readers
     }
 
@@ -50,7 +50,7 @@ impl Follower {
         if let Some(claim) = claim {
             self.leader = Some((claim.epoch, from));
             if let Some(readers) = &claim.readers {
-                self.readers.clone_from(readers);
+                self.readers = ReaderList { members: readers.clone(), author: claim.run };
             }
         }
         if let Some((claim, run)) = claim.and_then(|claim| Some((claim, claim.run?))) {

@@ -36,6 +36,21 @@ pub(crate) enum Activity {
     Lost,
 }
 
+/// The last list of [`wire::proxy::Leader::readers`].
+#[derive(Debug, Default)]
+pub(super) struct ReaderList {
+    pub(super) members: Vec<SocketAddr>,
+    /// The primary of the leader that sent it.
+    pub(super) author: Option<Run>,
+}
+
+impl ReaderList {
+    /// A primary counts only in its own list, because an earlier leader has listed it as a standby.
+    fn has(&self, target: &Target) -> bool {
+        self.members.contains(&target.agent) && (target.is_standby || self.author == Some(target.run))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     all: Vec<Reader>,
@@ -69,12 +84,12 @@ impl Reader {
 }
 
 impl Readers {
-    /// Takes note of an event. `listed` is the leader's list. Returns whether sessions must look again.
+    /// Takes note of an event. Returns whether sessions must look again.
     pub(super) fn observe(
         &mut self,
         from: SocketAddr,
         server: Option<&Server>,
-        listed: &[SocketAddr],
+        listed: &ReaderList,
         now: Instant,
     ) -> bool {
         let before = self.summary();
@@ -87,7 +102,7 @@ impl Readers {
             if reader.target.agent == from || was_deaf {
                 reader.heard_at = now;
             }
-            let is_listed = listed.contains(&reader.target.agent);
+            let is_listed = listed.has(&reader.target);
             reader.listed_at = is_listed.then_some(now).or(reader.listed_at);
             let has_left = reader.listed_at.is_none_or(|at| now - at >= LEAVE_AFTER);
             reader.standing =
@@ -197,6 +212,7 @@ mod tests {
         readers: Readers,
         now: Instant,
         listed: Vec<u16>,
+        author: u16,
     }
 
     fn standby(member: u16) -> Server {
@@ -206,14 +222,16 @@ mod tests {
 
     impl Cluster {
         fn new() -> Self {
-            let mut cluster = Self { readers: Readers::default(), now: Instant::now(), listed: vec![1, 2] };
+            let mut cluster =
+                Self { readers: Readers::default(), now: Instant::now(), listed: vec![1, 2], author: 0 };
             cluster.pass(200, &[1, 2, 3]);
             cluster
         }
 
         fn hear(&mut self, member: u16, server: Option<&Server>) -> bool {
             let address = |member: &u16| SocketAddr::from(([127, 0, 0, 1], *member));
-            let listed: Vec<_> = self.listed.iter().map(address).collect();
+            let members = self.listed.iter().map(address).collect();
+            let listed = ReaderList { members, author: standby(self.author).run };
             self.readers.observe(address(&member), server, &listed, self.now)
         }
 
@@ -277,6 +295,9 @@ mod tests {
         let mut cluster = Cluster::new();
         cluster.listed = vec![1];
         assert!(cluster.hear(1, Some(&Server { is_standby: false, ..standby(1) })));
+        assert_eq!(cluster.sessions(), [(0, Closed); 3], "it was listed only as a standby");
+        cluster.author = 1;
+        assert!(cluster.hear(1, None));
         assert_eq!(cluster.sessions(), [(4, Open); 3]);
         cluster.hear(1, Some(&Server { run: None, ..standby(1) }));
         assert_eq!(cluster.sessions(), [(0, Closed); 3]);

@@ -74,13 +74,15 @@ pub(super) async fn events_follow_the_leader(cluster: &ProxiedCluster) -> Result
     // A quiet proxy ends the wait.
     cluster.change_settings(&json!({"handoverAway": []}));
     cluster.wait_for_roles("the former leader as a standby", "pg-1", Some("pg-0")).await?;
+    let waits_in_vain = || cluster.member("pg-1").log(true).matches(NOT_QUIET).count();
+    let as_successor = waits_in_vain();
     cluster.change_settings(&json!({"handoverAway": ["pg-1"]}));
     let Phase::Stopping(stop) = second.leader(|leader| !is_open(leader)).await?.phase else {
         anyhow::bail!("no announcement of the second stop");
     };
     second.change_state(|state| state.quiet_for = Some(stop));
     first.leader(|leader| is_open(leader) && leader.epoch > successor.epoch).await?;
-    ensure!(!cluster.member("pg-1").log(true).contains(NOT_QUIET));
+    ensure!(waits_in_vain() == as_successor);
     Ok(())
 }
 

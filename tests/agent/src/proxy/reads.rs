@@ -1,23 +1,64 @@
 //! Sessions of the read Service, with and without pooling, follow the members that the leader lists.
 
-use anyhow::{Result, ensure};
+use std::cell::Cell;
+
+use anyhow::{Context as _, Result, ensure};
 use api::names::ports;
 use serde_json::json;
 
 use super::clients::{SqlClient, sqlstate};
 use super::fixture::{ProxiedCluster, eventually};
+use crate::test_cluster::until;
 
 /// The proxy takes this for a write, because `random` is volatile. So a pool resets its connection afterwards.
 const PLACE: &str =
     "SELECT concat_ws(' ', host(inet_server_addr()), pg_is_in_recovery(), current_setting('app.n'))
     WHERE random() < 2";
 
+async fn connect(cluster: &ProxiedCluster, proxy: u8) -> Result<SqlClient> {
+    SqlClient::connect((cluster.proxy(proxy).address.ip(), ports::PROXY_READ).into(), "app").await
+}
+
+pub(super) async fn readers_leave_the_successor_without_an_error(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start().await?;
+    cluster.start_proxy(1, &["--pool-size=1"]).await?;
+    let (writer, reader, pooled) =
+        (cluster.client().await?, connect(cluster, 0).await?, connect(cluster, 1).await?);
+    // The writer's transaction keeps the leader for two seconds.
+    for client in [&writer, &reader] {
+        client.batch_execute("BEGIN").await?;
+        client.batch_execute("SELECT 1").await?;
+    }
+    let has_switched = Cell::new(false);
+    let read = async {
+        while !has_switched.get() {
+            ensure!(pooled.text("SELECT pg_is_in_recovery()").await? == "t", "a reader is on the primary");
+        }
+        Ok(())
+    };
+    let switch = async {
+        cluster.change_settings(&json!({"handoverAway": ["pg-0"]}));
+        eventually("a successor", async || Ok(cluster.record().is_some_and(|it| it.handover.is_some())))
+            .await?;
+        reader
+            .batch_execute("SELECT pg_sleep(0.5); COMMIT")
+            .await
+            .context("a transaction on the successor")?;
+        drop(writer);
+        until("the switchover", || cluster.status_from("pg-1").map(drop)).await?;
+        cluster.change_settings(&json!({"handoverAway": []}));
+        let address = reader.text("SELECT host(inet_server_addr())").await?;
+        ensure!(address == cluster.member("pg-0").address.to_string(), "the reader is on {address}");
+        has_switched.set(true);
+        Ok(())
+    };
+    tokio::try_join!(read, switch).map(drop)
+}
+
 pub(super) async fn sessions_follow_the_list_of_readers(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start().await?;
     cluster.start_proxy(1, &["--pool-size=1"]).await?;
-    let connect = async |proxy| {
-        SqlClient::connect((cluster.proxy(proxy).address.ip(), ports::PROXY_READ).into(), "app").await
-    };
+    let connect = async |proxy| connect(cluster, proxy).await;
     let mut sessions = Vec::new();
     for (number, proxy) in [0, 1, 1].into_iter().enumerate() {
         let session = connect(proxy).await?;

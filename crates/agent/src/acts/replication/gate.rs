@@ -83,8 +83,10 @@ pub(crate) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Closes this standby's gate while the leader stops for a switchover to this standby. The promotion is then
-/// faster, because it has no client sessions to terminate (§4 step 6).
+/// faster, because it has no client sessions to terminate (§4 step 6). The election interrupts the wait for readers,
+/// so they never delay writes.
 pub(crate) async fn close_for_switchover(context: &Context) -> anyhow::Result<()> {
+    context.proxies.wait_for_readers().await;
     let session = context.server.session().await?;
     let facts = context.server.facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Closed)?;

@@ -6,6 +6,7 @@ use api::ProxyMode;
 use super::{PROXIED, PROXIED_READS, READS, WRITES, create, ensure_rows, proxies, replace_members, sidecar};
 use crate::cluster::HEAL_TIMEOUT;
 use crate::faults::{self, Fault};
+use crate::scenarios::failover::switch_over;
 use crate::workbench::Workbench;
 use crate::world::E2eWorld;
 
@@ -25,6 +26,9 @@ pub(crate) async fn outlive_standbys(world: &E2eWorld, mode: ProxyMode) -> Resul
     bench.run(&["sh", "-c", r#"printf '%s\n' "$1" > /tmp/block"#, "sh", BLOCK]).await?;
     let blocks = bench.start_pgbench(&uri, "--file=/tmp/block", "prepared").await?;
     let writer = beside.start_pgbench(sidecar::FOR_WRITES, WRITES, "prepared").await?;
+    for _ in 0..2 {
+        switch_over(world, &cluster, None).await?;
+    }
     replace_members(world, &cluster).await?;
     blocks.finish().await?;
     ensure_rows(world, &cluster, writer.finish().await?).await?;
