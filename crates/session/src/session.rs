@@ -271,6 +271,7 @@ impl Session {
             self.keep_state_known(step);
             self.release_if_free(step);
             self.look_for_ticket();
+            self.forgo_needless_ticket();
             self.send_requests(step);
             // A Flush among these requests releases answers, which can let more requests go.
             let waiting = self.answers.len();

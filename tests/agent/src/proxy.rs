@@ -52,6 +52,7 @@ const TESTS: &[(&str, Test)] = &[
 const LONG_TESTS: &[(&str, Test)] = &[
     ("dead-node", |it| Box::pin(agent_port::a_new_leader_removes_a_dead_proxy(it))),
     ("commits-same-run", |it| Box::pin(commits::the_same_run_gives_verdicts(it))),
+    ("commits-abandoned", |it| Box::pin(commits::a_blocked_write_ends_when_its_client_leaves(it))),
     ("commits-restart", |it| Box::pin(commits::a_reused_id_proves_nothing(it))),
     ("pooling-many", |it| Box::pin(protocol::pooling::many_clients_share_few_connections(it))),
     ("pooling-full", |it| Box::pin(protocol::pooling::pools_share_what_the_server_allows(it))),

@@ -90,6 +90,19 @@ impl Session {
         }
     }
 
+    /// Lets the last commit point of a client that has left go without its ticket. The connection can then close, so
+    /// that PostgreSQL can notice the departure while the statement still runs.
+    pub(super) fn forgo_needless_ticket(&mut self) {
+        if !self.is_client_closed || !matches!(self.request.commit, Commit::Asked(_)) {
+            return;
+        }
+        let mut rest = self.inbox.unsent();
+        let mut tags = std::iter::from_fn(|| message::take_message(&mut rest)).map(|(tag, _)| tag);
+        if tags.any(|tag| matches!(tag, b'Q' | b'S')) && tags.next().is_none_or(|tag| tag == b'X') {
+            self.request.flow = Flow::Free;
+        }
+    }
+
     /// The withheld answers up to the ticket's last. The client gets them after the verdict.
     pub(super) fn answers_before_commit<'a>(&self, withheld: &'a [u8]) -> &'a [u8] {
         let is_ticket = |message: &Unanswered| matches!(message, Unanswered::Ticket);

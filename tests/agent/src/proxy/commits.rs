@@ -112,6 +112,28 @@ pub(super) async fn the_same_run_gives_verdicts(cluster: &ProxiedCluster) -> Res
     Ok(())
 }
 
+/// The commit of such a write waits in the proxy, which must not hide the client's departure from PostgreSQL.
+pub(super) async fn a_blocked_write_ends_when_its_client_leaves(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    let (admin, _gate) = (cluster.admin().await?, close_gate(cluster).await?);
+    admin.batch_execute("ALTER ROLE app SET client_connection_check_interval = 100").await?;
+    let insert = "INSERT INTO gate DEFAULT VALUES";
+    let pipeline = [raw_client::extended(insert, &[]), raw_client::message(b'S', b"")].concat();
+    let with_goodbye = [raw_client::query(insert), raw_client::message(b'X', b"")].concat();
+    for flags in [&[][..], &["--pool-size=1"]] {
+        let proxy = cluster.start_proxy(0, flags).await?;
+        for request in [&raw_client::query(insert), &pipeline, &with_goodbye] {
+            let mut client = RawClient::logged_in(cluster, proxy.address, Security::Plain).await?;
+            client.send(request).await?;
+            wait_for_waits(&admin, "relation", 1).await?;
+            drop(client);
+            let blocked = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+            eventually("the end of the write", async || Ok(admin.text(blocked).await? == "0")).await?;
+        }
+    }
+    Ok(())
+}
+
 /// The WAL of the transaction never reaches the disk, so the agent's first commit gets its id.
 pub(super) async fn a_reused_id_proves_nothing(cluster: &ProxiedCluster) -> Result<()> {
     cluster.change_settings(&serde_json::json!({"postgres": {"parameters": {"wal_writer_delay": "10s"}}}));
