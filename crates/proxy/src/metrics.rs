@@ -26,6 +26,7 @@ pub(crate) struct Metrics {
     carried: Counter,
     run_again: Counter,
     state_reads: Counter,
+    scan_failures: Counter,
     commits: Counters,
     logins: Counters,
     errors: Counters,
@@ -56,6 +57,8 @@ impl Metrics {
             run_again: all
                 .counter("requests_run_again", "requests in flight that were sent to another primary"),
             state_reads: all.counter("state_reads", "times that a session's state was read from PostgreSQL"),
+            scan_failures: all
+                .counter("function_search_failures", "failed searches of a database's functions"),
             commits: all.counter("commits_in_doubt", "commits whose connection ended, by result"),
             logins: all.counter("logins", "logins of clients, by result"),
             errors: all.counter("errors", "errors that the proxy itself sent to sessions, by sqlstate"),
@@ -86,6 +89,7 @@ impl Metrics {
             }
             Occurrence::Held => self.held.inc(),
             Occurrence::Census => self.state_reads.inc(),
+            Occurrence::ScanFailed => self.scan_failures.inc(),
             Occurrence::Error(sqlstate) => self.errors.get_or_create(&[("sqlstate", sqlstate)]).inc(),
         };
     }

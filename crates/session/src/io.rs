@@ -109,6 +109,8 @@ pub enum Occurrence {
     Held,
     /// The session's state was read from the server.
     Census,
+    /// The database's functions could not be read.
+    ScanFailed,
     /// The client got an error from the proxy, with this SQLSTATE.
     Error(&'static str),
 }

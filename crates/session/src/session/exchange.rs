@@ -202,7 +202,10 @@ impl Session {
                 self.state.finish_census(Some(census));
             }
             (Purpose::Scan(..), Some(_))
-                if matches!(self.link, Link::Attached(_)) || self.last_write.is_none() => {}
+                if matches!(self.link, Link::Attached(_)) || self.last_write.is_none() =>
+            {
+                step.act(Action::Report(Occurrence::ScanFailed));
+            }
             (Purpose::Scan(..) | Purpose::Reset | Purpose::Restore(_), Some(error)) => return Err(error),
             (Purpose::Scan(scan, number, run), None) => {
                 // Pooled sessions keep their connections until the first scan has ended.

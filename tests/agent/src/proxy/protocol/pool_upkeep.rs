@@ -121,6 +121,7 @@ pub(crate) async fn an_idle_client_repeats_a_failed_first_scan(cluster: &Proxied
     admin.batch_execute("REVOKE SELECT ON pg_proc FROM PUBLIC").await?;
     let (mut idle, mut next) = (log_in(cluster, &[]).await?, log_in(cluster, &[]).await?);
     let backend = idle.text(BACKEND).await?;
+    ensure!(metric(&cluster.proxy(0), "function_search_failures_total").await? > 0);
     admin.batch_execute("GRANT SELECT ON pg_proc TO PUBLIC").await?;
     ensure!(next.text(BACKEND).await? == backend);
     Ok(())
