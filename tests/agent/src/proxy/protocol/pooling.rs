@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::probes::{memory, metric, wait_for_metric};
 use crate::proxy::clients::{SqlClient, sqlstate};
-use crate::proxy::fixture::{PASSWORD, ProxiedCluster, eventually};
+use crate::proxy::fixture::{ProxiedCluster, eventually};
 use crate::proxy::raw_client::{RawClient, Security, V3_0, message};
 
 const BACKEND: &str = "SELECT pg_backend_pid()";
@@ -110,6 +110,9 @@ pub(crate) async fn pools_share_what_the_server_allows(cluster: &ProxiedCluster)
 
 pub(crate) async fn many_clients_share_few_connections(cluster: &ProxiedCluster) -> Result<()> {
     const CLIENTS: usize = 10_000;
+    /// The usual password with one round of hashing. PostgreSQL 15 lacks `scram_iterations`.
+    const VERIFIER: &str = "SCRAM-SHA-256$1:MDEyMzQ1Njc4OWFiY2RlZg==\
+        $rb2i4FWE8CCi1HDhnBxhv8/uERf3QN6tiTjE4qSdliQ=:gWfVquF9Vgm4YA/KIyjllnL4Zn6B7unP+DKFnilYEAg=";
     let maximum = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     rustix::process::setrlimit(
         rustix::process::Resource::Nofile,
@@ -118,7 +121,7 @@ pub(crate) async fn many_clients_share_few_connections(cluster: &ProxiedCluster)
     cluster.start_leader().await?;
     let admin = cluster.admin().await?;
     // Otherwise the logins would take minutes.
-    admin.batch_execute(&format!("SET scram_iterations = 1; ALTER ROLE app PASSWORD '{PASSWORD}'")).await?;
+    admin.batch_execute(&format!("ALTER ROLE app PASSWORD '{VERIFIER}'")).await?;
     let proxy = cluster.start_proxy(0, &["--pool-size=50"]).await?;
     let before = memory(&proxy)?;
     let logins = (0..CLIENTS).map(|_| RawClient::logged_in(cluster, proxy.address, Security::Tls));
