@@ -19,7 +19,7 @@ const ENVIRONMENTS: [[&str; 3]; 4] = [
     ["1.35.12", "ipv4", "cluster.local"],
 ];
 
-const SCENARIOS: [&str; 5] = ["ready", "rights", "bad-input", "addresses", "namespace-deleted"];
+const SCENARIOS: [&str; 6] = ["ready", "rights", "bad-input", "addresses", "proxy", "namespace-deleted"];
 
 pub(super) fn run(versions: &[String]) -> Result<Counts> {
     let mut chosen = ENVIRONMENTS.to_vec();
