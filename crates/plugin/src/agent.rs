@@ -91,6 +91,24 @@ impl Agents {
         self.reports.get(member)?.view.as_ref()
     }
 
+    pub(crate) fn reports_waiting_commits(&self, leader: &str) -> bool {
+        self.reports
+            .get(leader)
+            .is_some_and(|it| it.status.problem_code == Some(api::ProblemCode::CommitsWait))
+    }
+
+    /// What the leader holds against a standby's claim to stream, which a stuck WAL receiver keeps up.
+    pub(crate) fn stream_fault(&self, leader: &str, member: &str) -> Option<&'static str> {
+        let view = self.view(member).filter(|it| !it.role.is_passive())?;
+        let Postgres::Primary(primary) = &self.view(leader)?.postgres else { return None };
+        match primary.walsenders.get(&view.member.incarnation) {
+            None => Some("disconnected"),
+            Some(sender) if !sender.streaming => Some("catching up"),
+            Some(sender) => (self.reports_waiting_commits(leader) && sender.flushed < Some(primary.flushed))
+                .then_some("stalled"),
+        }
+    }
+
     /// The bytes of the leader's WAL that `member` has not replayed.
     pub(crate) fn lag(&self, leader: &str, member: &str) -> Option<u64> {
         let view = self.view(member)?;

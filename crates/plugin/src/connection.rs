@@ -18,7 +18,7 @@ use crate::members;
 use crate::rights::{CallError, Right};
 
 pub(crate) struct Connection {
-    client: Client,
+    pub(crate) client: Client,
     pub(crate) flags: ConnectionFlags,
 }
 

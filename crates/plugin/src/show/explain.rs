@@ -75,25 +75,33 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
     let state = situation.as_ref().map(|it| evidence.leader_state(&it.leader.name.0));
     let leader =
         situation.as_ref().filter(|_| state == Some(LeaderState::Serving)).map(|it| it.leader.name.0.clone());
+    let commits_wait = leader.as_ref().is_some_and(|it| agents.reports_waiting_commits(it));
     let mut unknown = members::names(cluster);
     unknown.retain(|name| {
         agents.view(name).is_none()
             && !members::pool_role(cluster, name).is_some_and(PoolRole::is_passive)
             && evidence.absence_of_agent(name) == Absence::Unknown
     });
-    let summary = match &situation {
+    let mut summary = match &situation {
         _ if cluster.spec.instances == 0 && leader.is_none() => "The cluster is stopped, so nobody is elected.".to_owned(),
         Some(situation) => summarise(situation, evidence, &unknown),
         None if record.is_some() => "The cluster has had no leader yet; the first primary is being made.".to_owned(),
         None => "The cluster's Lease is missing or unreadable, so nobody can be elected; see docs/failover.md#a-lost-record.".to_owned(),
     };
+    if let Some(ready) = members::condition(cluster, types::READY).filter(|it| it.status != "True")
+        && leader.is_some()
+        && !commits_wait
+    {
+        summary = format!("{summary} But the operator reports: {}.", ready.message);
+    }
     let (accepts_writes, outcome) = match state {
+        _ if commits_wait => (Some(false), Outcome::NeedsAttention),
         // A leader that lets clients in may still lack its route, or standbys for its commits.
-        Some(LeaderState::Serving) => {
-            (members::has_status(cluster, types::READY, "True").then_some(true), Outcome::Success)
+        Some(LeaderState::Serving) if members::has_status(cluster, types::READY, "True") => {
+            (Some(true), Outcome::Success)
         }
         Some(LeaderState::NotServing) => (Some(false), Outcome::NeedsAttention),
-        Some(LeaderState::Missed) | None => (None, Outcome::NeedsAttention),
+        Some(LeaderState::Serving | LeaderState::Missed) | None => (None, Outcome::NeedsAttention),
         Some(LeaderState::Followed | LeaderState::Unknown) => (None, Outcome::Unknown),
     };
     let member = |name: String| MemberExplanation {
@@ -107,13 +115,15 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
             }
         },
         reasons: agents.reports.get(&name).map(|it| it.reasons.clone()).unwrap_or_default(),
-        if_lost: situation.as_ref().filter(|_| leader.is_some() && unknown.is_empty()).map(|situation| {
-            if members::pool_role(cluster, &name).is_some_and(PoolRole::is_passive) {
-                Loss::of_passive_member()
-            } else {
-                situation.loss_of(&name)
-            }
-        }),
+        if_lost: situation.as_ref().filter(|_| leader.is_some() && !commits_wait && unknown.is_empty()).map(
+            |situation| {
+                if members::pool_role(cluster, &name).is_some_and(PoolRole::is_passive) {
+                    Loss::of_passive_member()
+                } else {
+                    situation.loss_of(&name)
+                }
+            },
+        ),
         name,
     };
     let zones = leader
@@ -135,6 +145,9 @@ fn summarise(situation: &Situation, evidence: Evidence<'_>, unknown: &[String]) 
     let leader = &situation.leader.name;
     let election = |at_most: Absence| situation.describe_election(|it| evidence.absence(it).min(at_most));
     match evidence.leader_state(&leader.0) {
+        LeaderState::Serving if evidence.agents.reports_waiting_commits(&leader.0) => format!(
+            "{leader} leads, but commits wait, because too few standbys acknowledge WAL. `kubectl matriarch status` shows which; see docs/reference/waiting-commits.md."
+        ),
         LeaderState::Serving if unknown.is_empty() => situation.describe_commits(),
         LeaderState::Serving => format!(
             "{leader} leads, so no election is needed. What the loss of a member would mean is unknown without the state of {}; try again.",
@@ -162,7 +175,9 @@ fn situation(cluster: &PostgresCluster, record: &Record, agents: &Agents) -> Opt
     let views = agents.reports.values().filter_map(|report| report.view.as_ref());
     let voters = views.filter(|view| !view.role.is_passive()).filter_map(|view| {
         let is_streaming = match &view.postgres {
-            Postgres::Standby(standby) => standby.streaming,
+            Postgres::Standby(standby) => {
+                standby.streaming && agents.stream_fault(&leader.name.0, &view.member.name.0).is_none()
+            }
             Postgres::Primary(_) | Postgres::Stopped(_) | Postgres::Starting => false,
             Postgres::Absent | Postgres::Busy { .. } | Postgres::Unknown { .. } => return None,
         };

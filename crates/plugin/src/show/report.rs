@@ -58,7 +58,7 @@ async fn collect(cluster: &Cluster) -> Result<Contents> {
     let (api, pods) = (cluster.api::<Pod>(), cluster.pods().await?);
     let agents = Agents::ask(&api, &pods).await;
     let mut contents = Contents::default();
-    contents.add("status", json!(Overview::new(&cluster.object, &pods, &agents)));
+    contents.add("status", json!(Overview::new(&cluster.object, &pods, &agents, None)));
     contents.add("postgrescluster", json!(cluster.object));
     match Right("get leases").call(cluster.api::<Lease>().get(&names::lease(&cluster.name()))).await {
         Ok(lease) => {

@@ -1,6 +1,7 @@
 //! `status`: one screen about a cluster, or one line about each of several.
 
 mod findings;
+mod operator_lease;
 mod staleness;
 mod text;
 
@@ -27,7 +28,7 @@ pub(super) struct Overview {
     name: String,
     namespace: String,
     phase: Option<api::Phase>,
-    /// Whether the members contradict the phase or the conditions.
+    /// Whether the members contradict the phase or the conditions, or no operator updates them.
     stale: bool,
     leader: Option<String>,
     pub(super) members: Vec<Member>,
@@ -45,6 +46,8 @@ pub(super) struct Member {
     role: &'static str,
     ready: Option<bool>,
     state: String,
+    #[serde(skip)]
+    has_stream_fault: bool,
     pub(super) lag_bytes: Option<u64>,
     node: Option<String>,
     version: Option<String>,
@@ -64,8 +67,9 @@ struct Repository {
 pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Result<Outcome> {
     use futures::{StreamExt as _, TryStreamExt as _};
     const CLUSTERS_AT_ONCE: usize = 8;
-    let clusters = connection.clusters(&arguments.cluster).await?;
-    let reads = futures::stream::iter(&clusters).map(Overview::read);
+    let clusters = connection.clusters(&arguments.cluster).await.map_err(staleness::note_api_outage)?;
+    let absence = operator_lease::describe_absence(&connection.client).await;
+    let reads = futures::stream::iter(&clusters).map(|it| Overview::read(it, absence.clone()));
     let all: Vec<Overview> = reads.buffered(CLUSTERS_AT_ONCE).try_collect().await?;
     match (arguments.output, all.as_slice()) {
         // As in kubectl, the form of the JSON depends on the command line alone.
@@ -84,12 +88,17 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
 }
 
 impl Overview {
-    pub(super) async fn read(cluster: &Cluster) -> Result<Self> {
+    pub(super) async fn read(cluster: &Cluster, operator_absence: Option<String>) -> Result<Self> {
         let pods = cluster.pods().await?;
-        Ok(Self::new(&cluster.object, &pods, &Agents::ask(&cluster.api(), &pods).await))
+        Ok(Self::new(&cluster.object, &pods, &Agents::ask(&cluster.api(), &pods).await, operator_absence))
     }
 
-    pub(super) fn new(cluster: &PostgresCluster, pods: &[Pod], agents: &Agents) -> Self {
+    pub(super) fn new(
+        cluster: &PostgresCluster,
+        pods: &[Pod],
+        agents: &Agents,
+        operator_absence: Option<String>,
+    ) -> Self {
         let status = cluster.status.clone().unwrap_or_default();
         let leader = members::leader(cluster, pods).map(Pod::name_any);
         let mut names = members::names(cluster);
@@ -105,13 +114,14 @@ impl Overview {
             restorable_from: it.restorable_from.as_ref().map(|time| time.0),
             restorable_until: it.restorable_until.as_ref().map(|time| time.0),
         });
-        let contradiction = staleness::find_contradiction(cluster, &members, Evidence { pods, agents });
+        let why_stale =
+            staleness::find_contradiction(cluster, &members, Evidence { pods, agents }).or(operator_absence);
         Self {
             name: cluster.name_any(),
             namespace: cluster.namespace().unwrap_or_default(),
             phase: status.phase,
-            stale: contradiction.is_some(),
-            findings: findings::find(cluster, &members, pods, agents, contradiction),
+            stale: why_stale.is_some(),
+            findings: findings::find(cluster, &members, pods, agents, why_stale),
             leader,
             members,
             repositories: repositories.collect(),
@@ -138,6 +148,8 @@ impl Member {
         let is_silent = report.is_none() && agents.forbidden.is_none();
         let ready =
             pod.is_some_and(members::is_ready) && report.is_none_or(|it| it.status.ready != Some(false));
+        let stream_fault =
+            leader.filter(|it| *it != name).and_then(|leader| agents.stream_fault(leader, &name));
         let state = match (pod, agents.view(&name).map(|view| &view.postgres)) {
             (None, _) => "no pod",
             (Some(pod), _) if pod.metadata.deletion_timestamp.is_some() => "terminating",
@@ -148,7 +160,9 @@ impl Member {
             }
             _ if is_silent => "no answer",
             _ if reported.and_then(|it| it.replay.as_ref()).is_some_and(|it| it.held) => "held",
-            (_, Some(Postgres::Standby(standby))) if ready && standby.streaming => "streaming",
+            (_, Some(Postgres::Standby(standby))) if ready && standby.streaming => {
+                stream_fault.unwrap_or("streaming")
+            }
             _ if ready => "ready",
             (_, Some(Postgres::Busy { with })) => with,
             (_, Some(Postgres::Starting)) => "starting",
@@ -164,6 +178,7 @@ impl Member {
                 Some(role) => role.as_str(),
             },
             ready: if ready && is_silent { None } else { Some(ready) },
+            has_stream_fault: stream_fault.is_some(),
             state: state.to_owned(),
             lag_bytes: leader.and_then(|leader| agents.lag(leader, &name)),
             node: pod.and_then(|pod| pod.spec.as_ref()?.node_name.clone()),
@@ -197,6 +212,7 @@ mod tests {
             &members::example(json!({"instances": 1}), &status),
             &[serde_json::from_value(pod).unwrap()],
             &agents,
+            None,
         )
     }
 

@@ -21,6 +21,9 @@ pub(crate) struct Mock {
     pub(crate) agents: BTreeMap<u64, Value>,
     /// Applies to the opening of a forwarded port, and to the answer through it.
     pub(crate) delay: Duration,
+    /// When each operator last renewed its Lease; it is 15:30:00. With `None`, the user may not list Leases.
+    pub(crate) operator_renewals: Option<&'static [&'static str]>,
+    pub(crate) is_unavailable: bool,
     /// A request without these lines is refused.
     pub(crate) required_headers: &'static [&'static str],
 }
@@ -30,8 +33,10 @@ fn id(ordinal: u64) -> ha::MemberId {
 }
 
 fn page(ordinal: u64) -> Value {
+    let sender = json!({"streaming": true, "flushed": "0/1"});
+    let senders = BTreeMap::from([1, 2].map(|it| (ha::Incarnation(it), &sender)));
     let primary = json!({"is": "primary", "timeline": 1, "controlTimeline": 1, "gate": "open",
-        "names": {"names": "unknown"}, "flushed": "0/1", "firstRecord": "0/1", "walsenders": {},
+        "names": {"names": "unknown"}, "flushed": "0/1", "firstRecord": "0/1", "walsenders": senders,
         "prepared": [], "provisioned": true});
     let standby = json!({"is": "standby", "timeline": 1, "streaming": true});
     let (postgres, because) = match ordinal {
@@ -70,6 +75,8 @@ impl Mock {
             pods: [("pg-0", "master"), ("pg-1", "replica"), ("pg-2", "replica")].map(pod).into(),
             agents: (0..3).map(|it| (it, page(it))).collect(),
             delay: Duration::ZERO,
+            operator_renewals: None,
+            is_unavailable: false,
             required_headers: &[],
         }
     }
@@ -106,6 +113,15 @@ impl Mock {
         }
         let path: Vec<&str> = head[0].split([' ', '?']).nth(1).unwrap().split('/').collect();
         let body = match path[..] {
+            _ if self.is_unavailable => return write!(stream, "HTTP/1.0 503 X\r\n\r\n"),
+            [.., "leases"] => {
+                let Some(times) = self.operator_renewals else {
+                    return write!(stream, "HTTP/1.0 403 X\r\n\r\n");
+                };
+                let lease =
+                    |at| json!({"metadata": {}, "spec": {"renewTime": format!("2026-12-24T{at}.000000Z")}});
+                json!({"metadata": {}, "items": times.iter().map(lease).collect::<Vec<_>>()})
+            }
             [.., "postgresclusters"] => json!({"metadata": {}, "items": [self.cluster]}),
             [.., "postgresclusters", _] => self.cluster.clone(),
             [.., "pods"] => json!({"metadata": {}, "items": self.pods}),
@@ -116,7 +132,7 @@ impl Mock {
             [.., pod, "portforward"] => return self.forward(stream, &head, pod),
             _ => return write!(stream, "HTTP/1.0 404 X\r\n\r\n"),
         };
-        write!(stream, "HTTP/1.0 200 X\r\n\r\n{body}")
+        write!(stream, "HTTP/1.0 200 X\r\ndate: Thu, 24 Dec 2026 15:30:00 GMT\r\n\r\n{body}")
     }
 
     /// Answers only the first request, so the plugin has to do without `/metrics`.

@@ -73,7 +73,7 @@ fn an_old_or_unreadable_view_shows_nothing() {
 fn a_leader_alone_does_not_show_that_writes_work() {
     let mut mock = Mock::healthy();
     mock.cluster["status"]["conditions"][0]["status"] = json!("False");
-    mock.expect(0, "explain -o json", r#""acceptsWrites": null"#);
+    mock.expect(3, "explain -o json", r#""acceptsWrites": null"#);
 }
 
 #[test]
@@ -94,4 +94,31 @@ fn a_status_that_the_members_contradict_is_stale() {
         let ready = &mut it.cluster["status"]["conditions"][0];
         (ready["status"], ready["reason"]) = (json!("False"), json!("NoMaster"));
     });
+}
+
+#[test]
+fn a_status_that_nobody_updates_is_stale() {
+    let renewed = |times: &'static [&'static str]| Mock { operator_renewals: Some(times), ..Mock::healthy() };
+    renewed(&["15:29:00"]).expect(3, "status", "it is stale: no operator has renewed its Lease for 60 s");
+    renewed(&["15:29:00", "15:29:50"]).expect(0, "status", "Healthy");
+    renewed(&[]).expect(0, "status", "Healthy");
+    Mock { is_unavailable: true, ..Mock::healthy() }.expect(1, "status", "is stale");
+}
+
+#[test]
+fn waiting_commits_show_without_the_operator() {
+    let mut mock = Mock::healthy();
+    mock.expect(0, "status", "streaming");
+    let leader = mock.agents.get_mut(&0).unwrap();
+    leader["problemCode"] = json!("CommitsWait");
+    let primary = &mut leader["view"]["postgres"];
+    primary["flushed"] = json!("0/2");
+    primary["walsenders"].as_object_mut().unwrap().retain(|id, _| id.ends_with('1'));
+    let text = mock.expect(3, "status", "but its commits wait");
+    assert!(
+        text.contains("stalled") && text.contains("disconnected") && !text.contains("streaming"),
+        "{text}"
+    );
+    assert!(!mock.expect(3, "explain", "pg-0 leads, but commits wait").contains("If it were lost"));
+    mock.expect(3, "explain -o json", r#""acceptsWrites": false"#);
 }

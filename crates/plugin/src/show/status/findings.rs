@@ -56,16 +56,16 @@ pub(super) fn find(
     shown: &[Member],
     pods: &[Pod],
     agents: &Agents,
-    contradiction: Option<String>,
+    why_stale: Option<String>,
 ) -> Vec<Finding> {
     let mut found: Vec<Finding> =
         cluster.status.iter().flat_map(|it| &it.conditions).filter_map(of_condition).collect();
     let mut add = |subject: &str, message: String, needs_attention| {
         found.push(Finding { subject: subject.to_owned(), message, needs_attention });
     };
-    if let Some(contradiction) = contradiction {
+    if let Some(why_stale) = why_stale {
         let remedy = "if that lasts, check that the operator runs, and see `kubectl matriarch explain`";
-        add("Status", format!("it is stale: {contradiction}; {remedy}"), true);
+        add("Status", format!("it is stale: {why_stale}; {remedy}"), true);
     }
     for member in shown.iter().filter(|member| member.ready.is_none()) {
         let message = "its pod is ready, but this plugin cannot reach its agent; try again";

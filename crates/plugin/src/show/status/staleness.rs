@@ -6,6 +6,7 @@ use api::conditions::{reasons, types};
 
 use super::Member;
 use crate::members;
+use crate::rights::CallError;
 use crate::show::evidence::{Evidence, LeaderState};
 
 pub(super) fn find_contradiction(
@@ -22,6 +23,9 @@ pub(super) fn find_contradiction(
     if let Some(named) = &status.master {
         let fact = match (evidence.leader_state(named), serving) {
             (LeaderState::NotServing, _) => Some("that member does not serve".to_owned()),
+            (LeaderState::Serving, _) if evidence.agents.reports_waiting_commits(named) => {
+                Some("its commits wait for standbys".to_owned())
+            }
             (LeaderState::Missed, _) => Some("a standby misses the leader".to_owned()),
             (LeaderState::Unknown, Some(other)) => Some(format!("{other} leads")),
             _ => None,
@@ -41,4 +45,13 @@ pub(super) fn find_contradiction(
         None => return None,
     };
     Some(format!("it says that all is well, but {fact}"))
+}
+
+pub(super) fn note_api_outage(error: anyhow::Error) -> anyhow::Error {
+    if error.downcast_ref::<CallError>().is_none_or(CallError::is_definite) {
+        return error;
+    }
+    anyhow::anyhow!(
+        "{error:#}; if the API server is down, any status that you see elsewhere is stale; a leader goes on without it, so try a write"
+    )
 }

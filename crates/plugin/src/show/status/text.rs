@@ -87,9 +87,9 @@ fn row(member: &Member) -> [String; 7] {
         plain(&member.name),
         member.role.to_owned(),
         match member.ready {
-            Some(true) => state.green(),
+            Some(true) if !member.has_stream_fault => state.green(),
             Some(false) => state.red(),
-            None => state.yellow(),
+            _ => state.yellow(),
         }
         .to_string(),
         if member.role == "leader" { "-".to_owned() } else { cell(member.lag_bytes.map(bytes)) },
