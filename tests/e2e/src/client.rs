@@ -113,6 +113,12 @@ impl ClientPod {
             Ok(if writing { Ok(()) } else { Err(list(&logs)) })
         })
         .await?;
+        // A client that is tied to one member cannot follow the leader.
+        if options.host.as_ref().is_none_or(|host| *host == cluster.write_host()) {
+            let pod = world.api::<Pod>(&client.namespace).get(&client.pod).await?;
+            let node = pod.spec.and_then(|spec| spec.node_name).context("the client has no node")?;
+            world.status_judge.add_client(&client.pod, node, cluster.clone());
+        }
         Ok(client)
     }
 
@@ -258,6 +264,7 @@ impl ClientPod {
     }
 
     pub(crate) async fn stop(&self, world: &E2eWorld) -> Result<()> {
+        world.status_judge.remove_client(&self.pod);
         self.page::<Vec<Judgement>>(world, "stop").await.map(drop)
     }
 
@@ -276,6 +283,17 @@ impl ClientPod {
         let Self { namespace, pod, .. } = self;
         world.get(&format!("/api/v1/namespaces/{namespace}/pods/{pod}:{PORT}/proxy/{page}")).await
     }
+}
+
+/// Counts the writes that were acknowledged to the client in this pod since it last started.
+pub(crate) async fn count_acknowledged(world: &E2eWorld, namespace: &str, pod: &str) -> Result<u64> {
+    let client = ClientPod {
+        namespace: namespace.to_owned(),
+        pod: pod.to_owned(),
+        others: Vec::new(),
+        returns: false,
+    };
+    Ok(client.summary(world, None).await?.iter().filter(|log| log.mode != "read").map(|log| log.ok).sum())
 }
 
 fn manifest(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions, id: &str, pod: &str) -> Value {

@@ -61,6 +61,19 @@ pub(crate) struct ActiveFaults {
     broken_control_plane: BTreeSet<(&'static str, &'static str)>,
 }
 
+impl ActiveFaults {
+    /// Whether the API server or etcd is frozen or killed.
+    pub(crate) fn stops_api(&self) -> bool {
+        self.broken_control_plane.iter().any(|(repair, _)| *repair != "calm")
+    }
+
+    /// Whether a client on this node may time out although the cluster accepts writes.
+    pub(crate) fn hinders_client_on(&self, node: &str) -> bool {
+        let nodes = [&self.cut_nodes, &self.filtered_nodes, &self.frozen_nodes, &self.nodes_without_power];
+        nodes.iter().any(|it| it.contains(node)) || !self.starved_containers.is_empty()
+    }
+}
+
 impl Fault {
     pub(crate) async fn inject(self, world: &E2eWorld, cluster: &Cluster, primary: &MemberPod) -> Result<()> {
         let mut victim = Victim::of(cluster, primary)?;

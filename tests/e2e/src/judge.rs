@@ -1,6 +1,9 @@
 //! Checks that the following agree on which member is the primary: the pod label `role`, the record, the
 //! write Service `pgwrite`, the PostgresCluster's status, and PostgreSQL itself.
 
+pub(crate) mod status;
+mod streak;
+
 use std::time::Duration;
 
 use anyhow::Result;

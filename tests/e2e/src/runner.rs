@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::scenarios::backup::speed;
 use crate::scenarios::{SCENARIOS, Scenario};
 use crate::world::{self, E2eWorld};
-use crate::{bench, diagnose, faults, policies};
+use crate::{bench, diagnose, faults, judge, policies};
 
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -87,7 +87,8 @@ async fn run_scenario(target: &Target, scenario: &Scenario) -> Result<()> {
     world.policy_denial.set(target.network_policies);
     let with_policies = async {
         tokio::select! {
-            outcome = bounded => outcome?,
+            outcome = bounded => outcome?.and(world.status_judge.take_verdict()),
+            never = Box::pin(judge::status::keep_comparing(&world)) => match never {},
             Err(error) = Box::pin(policies::enforce(&world)) => Err(error),
         }
     };

@@ -20,6 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::Cluster;
 use crate::faults::ActiveFaults;
+use crate::judge::status::StatusJudge;
 use crate::policies::Denial;
 use crate::wait;
 
@@ -33,6 +34,7 @@ pub(crate) struct E2eWorld {
     pub(crate) client: Client,
     /// The configuration of `client`, from which scenarios derive clients with other credentials.
     pub(crate) config: Config,
+    pub(crate) kubeconfig: PathBuf,
     pub(crate) client_image: String,
     /// The root of the checkout, which holds the examples and the charts.
     pub(crate) tree: PathBuf,
@@ -45,6 +47,7 @@ pub(crate) struct E2eWorld {
     pub(crate) slow_periods: RefCell<Vec<Range<Timestamp>>>,
     /// Once this is set, the NetworkPolicies in the scenario's namespaces are enforced.
     pub(crate) policy_denial: Cell<Option<Denial>>,
+    pub(crate) status_judge: StatusJudge,
     namespaces: RefCell<Vec<String>>,
     serial: Cell<u32>,
     run_id: String,
@@ -70,6 +73,8 @@ impl E2eWorld {
         Ok(Self {
             client,
             config,
+            kubeconfig: file,
+            status_judge: StatusJudge::default(),
             client_image,
             tree: std::env::current_dir().context("find the tree")?,
             shares_machine: false,

@@ -22,6 +22,7 @@ use super::unknown::Proxies;
 use crate::client::{ClientOptions, ClientPod, Judgement, Verdict};
 use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT};
 use crate::faults::{self, Expected, Fault, FaultSequence, Victim};
+use crate::judge;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
@@ -155,6 +156,7 @@ pub(crate) async fn measure_once<S: System>(
         };
         let mut problems = Vec::new();
         injected.observe_until_healed(client, isolated, load, &mut line, &mut problems).await;
+        note_error(&mut problems, world.status_judge.take_verdict());
         if !problems.is_empty() {
             line.failure = Some(problems.join("; "));
         }
@@ -162,6 +164,7 @@ pub(crate) async fn measure_once<S: System>(
     };
     tokio::select! {
         line = line => line,
+        never = Box::pin(judge::status::keep_comparing(world)) => match never {},
         never = observed.observe(world, system) => match never {},
     }
 }

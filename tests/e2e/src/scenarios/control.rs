@@ -24,7 +24,13 @@ pub(crate) async fn operator_down(world: &E2eWorld) -> Result<()> {
     let operator = find_operator(world).await?;
     let replicas = operator.spec.replicas.unwrap_or(2);
     scale(world, &operator, 0).await?;
-    let outcome = failover::run_fault_on(world, &cluster, Fault::Postmaster, 3).await;
+    let outcome = async {
+        // Before the fault, no member contradicts the status.
+        let is_stale = async || judge::status::ensure_called_stale(world, &cluster).await.map(Ok);
+        wait::until("the plugin misses the operator", HEAL_TIMEOUT, is_stale).await?;
+        failover::run_fault_on(world, &cluster, Fault::Postmaster, 3).await
+    }
+    .await;
     scale(world, &operator, replicas).await?;
     outcome?;
     cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
