@@ -9,8 +9,10 @@
 
 mod agent_process;
 mod child_log;
+mod collector;
 pub mod control;
 mod livez;
+mod log_pipe;
 mod output;
 pub(crate) mod postgres_processes;
 mod processes;
@@ -55,7 +57,7 @@ pub fn run(config: SupervisorConfig) -> io::Result<()> {
     let mut supervisor = Supervisor::new(config)?;
     supervisor.run_loop();
     supervisor.agent_log.forward(&mut supervisor.output);
-    supervisor.postgres_log.forward(&mut supervisor.output);
+    supervisor.postgres_log.drain(&mut supervisor.output);
     supervisor.output.finish();
     Ok(())
 }
@@ -73,6 +75,10 @@ struct Supervisor {
     agent_log: ChildLog,
     postgres: PostgresProcesses,
     postgres_log: ChildLog,
+    /// A postmaster's PID and exit, until the agent is told.
+    unreported_exit: Option<(i32, Exit)>,
+    /// The number of dropped log lines that the running agent knows.
+    reported_drops: u64,
     mark: Option<ServerMark>,
     /// When the leader's lease began (asynchronous mode only), as the agent last reported. The supervisor
     /// stores the time only to pass it to a restarted agent.
@@ -104,6 +110,8 @@ impl Supervisor {
             agent_log: ChildLog::new(LogSource::Agent)?,
             postgres: PostgresProcesses::Gone,
             postgres_log: ChildLog::new(LogSource::Postgres)?,
+            unreported_exit: None,
+            reported_drops: 0,
             mark: None,
             lease_from: None,
             nonce: 0,
@@ -226,20 +234,43 @@ impl Supervisor {
                 self.output.log(Level::Warn, "the agent ended", fields);
             } else if Some(pid) == self.postgres.pid() {
                 self.postgres.postmaster_ended();
-                // The postmaster's last log lines may still be in the pipe.
-                self.postgres_log.forward(&mut self.output);
-                let start_errors = self.postgres_log.start_errors();
-                let fields = json!({ "pid": pid, "exit": exit.to_string() });
-                self.output.log(Level::Info, "the postmaster ended", fields);
-                self.send_to_agent(&ToAgent::Exited { pid: pid.cast_unsigned(), exit, start_errors });
+                self.unreported_exit = Some((pid, exit));
+                self.report_exit();
             }
+        }
+    }
+
+    /// After a failed start, this waits for the logging collector, which may still hold the reason.
+    fn report_exit(&mut self) {
+        let Some((pid, exit)) = self.unreported_exit else { return };
+        if self.postgres_log.awaits_start_errors() {
+            if self.postgres.spares_collector() {
+                return;
+            }
+            self.postgres_log.drain(&mut self.output);
+        }
+        self.unreported_exit = None;
+        // The postmaster's last log lines may still be in the pipe.
+        self.postgres_log.forward(&mut self.output);
+        let start_errors = self.postgres_log.start_errors();
+        let fields = json!({ "pid": pid, "exit": exit.to_string() });
+        self.output.log(Level::Info, "the postmaster ended", fields);
+        self.send_to_agent(&ToAgent::Exited { pid: pid.cast_unsigned(), exit, start_errors });
+    }
+
+    /// Call this only after a heartbeat, so that these messages cannot fill the agent's socket.
+    fn report_dropped_lines(&mut self) {
+        let total = self.output.dropped_lines();
+        if total != self.reported_drops && self.agent.send(&ToAgent::DroppedLogLines { total }).is_ok() {
+            self.reported_drops = total;
         }
     }
 
     fn handle_agent_messages(&mut self) {
         for message in self.agent.receive() {
             match message {
-                Ok(ToSupervisor::Heartbeat { .. }) => {}
+                Ok(ToSupervisor::Heartbeat { .. }) => self.report_dropped_lines(),
+                Ok(ToSupervisor::TerseLog { on }) => self.postgres_log.set_terse(on),
                 Ok(ToSupervisor::LeaseFrom { at }) => self.lease_from = Some(at),
                 Ok(ToSupervisor::Start(command)) => self.start_postgres(&command),
                 Ok(ToSupervisor::Kill { nonce }) => {
@@ -276,7 +307,7 @@ impl Supervisor {
             None => ServerMark::of(&command.program, &command.cwd)
                 .and_then(|mark| {
                     self.mark = Some(mark);
-                    self.postgres_log.begin_start(&mut self.output);
+                    self.postgres_log.begin_start(command.log_directory.as_deref(), &mut self.output)?;
                     self.postgres.start(command, &self.postgres_log)
                 })
                 .map_err(|error| error.to_string()),
@@ -314,7 +345,10 @@ impl Supervisor {
     }
 
     fn continue_kill(&mut self) {
-        match self.postgres.continue_kill(self.pid, self.agent.pid(), self.mark) {
+        let status =
+            self.postgres.continue_kill(self.pid, self.agent.pid(), self.mark, self.postgres_log.collector());
+        self.report_exit();
+        match status {
             Ok(KillStatus::NotDue) => {}
             Ok(KillStatus::Left(left)) => {
                 let what = "processes of Postgres are being killed";
@@ -358,6 +392,7 @@ impl Supervisor {
             lease_from: self.lease_from,
         };
         self.nonce = 0;
+        self.reported_drops = 0;
         match self.agent.start(&self.agent_log, &hello) {
             Ok(pid) => self.output.log(Level::Info, "the agent starts", json!({ "pid": pid })),
             Err(error) => self.log_error("cannot start the agent", &error),

@@ -1,4 +1,4 @@
-//! Parses the lines of PostgreSQL's log, so that the agent can forward them to its own log.
+//! Parses what PostgreSQL logs to its standard error. In a pod, that ends when the logging collector starts.
 //!
 //! A user cannot forge a log line with the text of an SQL statement. No field of `log_line_prefix` is under
 //! the user's control, and PostgreSQL indents every further line of a message with a tab.

@@ -162,6 +162,8 @@ impl Session {
                  -c default_transaction_read_only=off -c standard_conforming_strings=on -c lock_timeout={} \
                  -c row_security=off -c client_min_messages=error -c log_statement=none \
                  -c log_min_duration_statement=-1 -c log_min_error_statement=panic \
+                 -c log_duration=off -c log_min_duration_sample=-1 -c log_transaction_sample_rate=0 \
+                 -c auto_explain.log_min_duration=-1 -c pgaudit.log=none -c pgaudit.role= \
                  -c pg_stat_statements.track=none -c role={} -c local_preload_libraries= \
                  -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0 \
                  -c default_transaction_isolation=read\\ committed{}",
@@ -290,9 +292,10 @@ impl Session {
 
     /// Like [`Session::batch`], for statements that contain a password verifier. Turns `track_activities` off
     /// for the rest of the session. Otherwise any role in `pg_monitor` could read the verifier in
-    /// `pg_stat_activity`.
+    /// `pg_stat_activity`. The session also stops logging, whatever parameters and extensions ask for.
     pub async fn secret_batch(&self, what: &'static str, sql: &str) -> Result<(), SqlError> {
-        self.batch("hide the next statement", "SET track_activities = off").await?;
+        self.batch("hide the next statement", "SET track_activities = off; SET log_min_messages = panic")
+            .await?;
         self.batch(what, sql).await
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct PostgresImage {
     /// For an unreleased suite: the version with which the tests last passed. Debian keeps no older packages there,
     /// so CI skips any other version, which could fail a change that is not to blame.
     pub(crate) pinned: Option<&'static str>,
-    /// Packages with extensions that tests need.
+    /// Packages with extensions and tools that tests need.
     extensions: &'static [&'static str],
 }
 
@@ -38,7 +38,7 @@ pub(crate) const MAJORS: [PostgresImage; 4] = [
         suite: "trixie",
         early: None,
         pinned: None,
-        extensions: &["postgresql-17-pgvector"],
+        extensions: &["pgbadger", "postgresql-17-pgaudit", "postgresql-17-pgvector"],
     },
     PostgresImage { major: 18, suite: "sid", early: None, pinned: Some("18.6"), extensions: &[] },
     PostgresImage {

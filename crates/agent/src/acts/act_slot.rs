@@ -36,6 +36,14 @@ impl SlotAct {
         matches!(self, Self::Protocol(StartPrimary | StartStandby) | Self::Upkeep(Upkeep::Restart))
     }
 
+    /// Whether this act repeats although nothing has changed.
+    pub(crate) fn is_periodic(self) -> bool {
+        matches!(
+            self,
+            Self::Upkeep(Upkeep::Slots | Upkeep::Inspect | Upkeep::Databases | Upkeep::PausedReplay)
+        )
+    }
+
     /// The name in logs, Events and `/status`.
     pub(crate) fn name(self) -> &'static str {
         match self {

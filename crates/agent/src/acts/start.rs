@@ -205,7 +205,12 @@ pub(super) async fn launch_with_parameters(
         |text: OsString| text.into_string().map_err(|text| anyhow::anyhow!("not text: {}", text.display()));
     let mut args = command.args.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
     args.extend(parameters.iter().flat_map(|parameter| ["-c".to_owned(), parameter.clone()]));
-    let command = PostmasterCommand { program: command.program, args, cwd: context.server.layout.data() };
+    let command = PostmasterCommand {
+        program: command.program,
+        args,
+        cwd: context.server.layout.data(),
+        log_directory: Some(context.config.places.log_pipes()),
+    };
     let pid = context.server.postmaster.start(command).await?;
     tracing::info!(pid, "started PostgreSQL");
     Ok(())

@@ -97,6 +97,11 @@ impl Directories {
     pub fn lock(&self) -> PathBuf {
         self.state().join("lock")
     }
+
+    /// The pipes of PostgreSQL's log are on the memory volume, because the data volume may be full.
+    pub fn log_pipes(&self) -> PathBuf {
+        self.tls.join("log")
+    }
 }
 
 impl AgentConfig {

@@ -44,6 +44,11 @@ impl Driver {
             self.context.act_progress.text(),
             self.context.server.volume.space(),
         );
+        let postmaster = &self.context.server.postmaster;
+        self.reporter.show_dropped_log_lines(postmaster.dropped_log_lines());
+        postmaster.set_terse_log(wanted.postgres.parameters.iter().any(|(name, value)| {
+            name.eq_ignore_ascii_case("log_error_verbosity") && value.eq_ignore_ascii_case("terse")
+        }));
         let notes = self.compose_notes(wanted, view, decision, &findings, now);
         let context = &self.context;
         self.reporter.show_backups(notes.backup.as_deref(), &context.backups.archiving);

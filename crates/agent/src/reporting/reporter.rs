@@ -140,6 +140,10 @@ impl Reporter {
         events.report_findings(sender, cluster_uid, findings);
     }
 
+    pub(crate) fn show_dropped_log_lines(&self, total: u64) {
+        self.status.metrics().observe_dropped_log_lines(total);
+    }
+
     pub(crate) fn count_won_election(&self) {
         self.status.metrics().count_won_election();
     }
@@ -148,7 +152,11 @@ impl Reporter {
         let millis = u64::try_from(ended.took.as_millis()).unwrap_or(u64::MAX);
         match &ended.outcome {
             Ok(()) => {
-                tracing::info!(act = ended.act.name(), millis, "an act has succeeded");
+                if ended.act.is_periodic() {
+                    tracing::debug!(act = ended.act.name(), millis, "an act has succeeded");
+                } else {
+                    tracing::info!(act = ended.act.name(), millis, "an act has succeeded");
+                }
                 if ended.act.starts_postgres() {
                     self.status.metrics().count_postgres_start();
                 }

@@ -9,8 +9,8 @@ mod loop_progress;
 mod state;
 mod supervisor_link;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ha::{Boot, Instant};
@@ -72,6 +72,9 @@ struct PostmasterLink {
     killed: watch::Receiver<u64>,
     /// The nonce of the last `Kill` that was sent.
     kills: AtomicU64,
+    dropped_log_lines: watch::Receiver<u64>,
+    /// The last `TerseLog` that was sent.
+    terse_log: Mutex<Option<bool>>,
     starting: tokio::sync::Mutex<()>,
     lease_from: Option<Instant>,
 }
@@ -98,6 +101,7 @@ impl Postmaster {
             terminating: watch::Sender::new(terminating),
             lock: watch::Sender::new(holds_lock),
             killed: watch::Sender::new(0),
+            dropped_log_lines: watch::Sender::new(0),
         };
         let inner = PostmasterLink {
             boot,
@@ -110,6 +114,8 @@ impl Postmaster {
             progress: progress.clone(),
             killed: senders.killed.subscribe(),
             kills: AtomicU64::new(0),
+            dropped_log_lines: senders.dropped_log_lines.subscribe(),
+            terse_log: Mutex::default(),
             starting: tokio::sync::Mutex::new(()),
             lease_from,
         };
@@ -225,6 +231,18 @@ impl Postmaster {
     /// The startup errors of the postmaster that exited last. Empty if that postmaster accepted connections.
     pub fn start_errors(&self) -> String {
         self.inner.start_errors.borrow().clone()
+    }
+
+    pub fn dropped_log_lines(&self) -> u64 {
+        *self.inner.dropped_log_lines.borrow()
+    }
+
+    /// Keeps the details of PostgreSQL's messages out of the log, or lets them in. The next call repeats a failed one.
+    pub fn set_terse_log(&self, on: bool) {
+        let mut sent = self.inner.terse_log.lock().unwrap_or_else(PoisonError::into_inner);
+        if *sent != Some(on) && self.inner.to_supervisor.send(&ToSupervisor::TerseLog { on }).is_ok() {
+            *sent = Some(on);
+        }
     }
 
     pub fn watch_state(&self) -> watch::Receiver<PostmasterState> {

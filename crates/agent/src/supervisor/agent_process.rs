@@ -120,8 +120,9 @@ impl AgentProcess {
             };
             let packet = self.buffer.get(..length).unwrap_or_default();
             match serde_json::from_slice(packet) {
-                Ok(ToSupervisor::Heartbeat { at, .. }) => {
+                Ok(heartbeat @ ToSupervisor::Heartbeat { at, .. }) => {
                     self.last_heartbeat = self.last_heartbeat.max(at.min(clock::now()));
+                    messages.push(Ok(heartbeat));
                 }
                 other => {
                     if let Ok(ToSupervisor::Start(_)) = other {

@@ -1,30 +1,24 @@
 //! Reads the log of a child process from a pipe, and turns each message into one JSON object.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
 use std::process::Stdio;
 
-use postgres::log_line::LogLine;
 use rustix::event::{PollFd, PollFlags};
-use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, pipe_with};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::collector::{Collector, PostgresRecord};
+use super::log_pipe::{self, LineSplitter};
 use super::output::{Level, Output, timestamp};
 use super::start_errors::StartErrors;
-
-/// Longer lines are split into several.
-const MAX_LINE: usize = 32 * 1024;
-/// Limits the work of one loop iteration, so that a busy log cannot starve the supervisor.
-const MAX_BYTES_PER_ITERATION: usize = 256 * 1024;
-/// Leaves room for a burst of log lines. 1 MiB is the usual maximum for unprivileged processes.
-const PIPE_SIZE: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogSource {
     /// Lines of JSON, which are forwarded unchanged.
     Agent,
-    /// Lines with the prefix of [`postgres::log_line::LINE_PREFIX`].
+    /// Lines with the prefix of [`postgres::log_line::LINE_PREFIX`], until the [`Collector`] takes over.
     Postgres,
 }
 
@@ -34,8 +28,10 @@ pub(super) struct ChildLog {
     source: LogSource,
     read: OwnedFd,
     write: OwnedFd,
-    partial: Vec<u8>,
-    message: Option<Value>,
+    lines: LineSplitter,
+    message: Option<PostgresRecord>,
+    collector: Option<Collector>,
+    is_terse: bool,
     start_errors: StartErrors,
 }
 
@@ -43,14 +39,15 @@ impl ChildLog {
     pub(super) fn new(source: LogSource) -> io::Result<Self> {
         let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
         rustix::io::ioctl_fionbio(&read, true)?;
-        // The error is ignored, because a smaller pipe works, too.
-        let _ = rustix::pipe::fcntl_setpipe_size(&write, PIPE_SIZE);
+        log_pipe::enlarge(&write);
         Ok(Self {
             source,
             read,
             write,
-            partial: Vec::new(),
+            lines: LineSplitter::default(),
             message: None,
+            collector: None,
+            is_terse: false,
             start_errors: StartErrors::default(),
         })
     }
@@ -59,11 +56,40 @@ impl ChildLog {
         Ok(self.write.try_clone()?.into())
     }
 
-    /// Call this before a postmaster starts. Forwards waiting lines first, up to [`MAX_BYTES_PER_ITERATION`],
-    /// so that the previous postmaster's lines do not count as start errors of the new one.
-    pub(super) fn begin_start(&mut self, output: &mut Output) {
-        self.forward(output);
+    /// Call this before a postmaster starts. Forwards waiting lines first, so that the previous postmaster's
+    /// lines do not count as start errors of the new one.
+    pub(super) fn begin_start(
+        &mut self,
+        log_directory: Option<&Path>,
+        output: &mut Output,
+    ) -> io::Result<()> {
+        self.drain(output);
         self.start_errors.begin();
+        let create = |directory: &Path| {
+            std::fs::read_link(format!("/proc/self/fd/{}", self.write.as_raw_fd()))
+                .and_then(|stderr| Collector::create(directory, stderr))
+                .map_err(|error| {
+                    io::Error::other(format!(
+                        "cannot create the log's pipes in {}: {error}",
+                        directory.display()
+                    ))
+                })
+        };
+        self.collector = log_directory.map(create).transpose()?;
+        Ok(())
+    }
+
+    pub(super) fn collector(&self) -> Option<&Collector> {
+        self.collector.as_ref()
+    }
+
+    pub(super) fn set_terse(&mut self, is_terse: bool) {
+        self.is_terse = is_terse;
+    }
+
+    /// Whether start errors may arrive even after the postmaster has ended.
+    pub(super) fn awaits_start_errors(&self) -> bool {
+        self.collector.is_some() && self.start_errors.is_starting()
     }
 
     /// The errors that the last postmaster logged. Empty if that postmaster ever accepted connections.
@@ -73,79 +99,48 @@ impl ChildLog {
 
     pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         fds.push(PollFd::new(&self.read, PollFlags::IN));
+        if let Some(collector) = &self.collector {
+            collector.add_poll_fds(fds);
+        }
+    }
+
+    /// Forwards everything that is in the pipes now.
+    pub(super) fn drain(&mut self, output: &mut Output) {
+        for _ in 0..log_pipe::READS_PER_FULL_PIPE {
+            self.forward(output);
+            output.write_ready();
+        }
     }
 
     pub(super) fn forward(&mut self, output: &mut Output) {
-        let mut chunk = [0; 16 * 1024];
-        let mut total = 0;
-        while total < MAX_BYTES_PER_ITERATION {
-            match rustix::io::read(&self.read, &mut chunk) {
-                Ok(0) => break,
-                Ok(length) => {
-                    total += length;
-                    self.split_lines(chunk.get(..length).unwrap_or_default(), output);
-                }
-                Err(Errno::INTR) => {}
-                Err(_) => break,
+        for line in self.lines.split(&log_pipe::read(&self.read)) {
+            match self.source {
+                LogSource::Agent => agent_line(&line, output),
+                LogSource::Postgres => self.postgres_line(&line, output),
             }
         }
         // PostgreSQL writes all lines of a message at once. So the buffered message is complete if the last
         // read ended at a line break.
-        if self.partial.is_empty() {
+        if self.lines.is_between_lines() {
             self.end_message(output);
         }
-    }
-
-    fn split_lines(&mut self, bytes: &[u8], output: &mut Output) {
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            self.partial.extend_from_slice(piece);
-            if self.partial.last() == Some(&b'\n') || self.partial.len() >= MAX_LINE {
-                let line = std::mem::take(&mut self.partial);
-                let line = String::from_utf8_lossy(&line);
-                let line = line.trim_end_matches(['\n', '\r']);
-                match self.source {
-                    LogSource::Agent => agent_line(line, output),
-                    LogSource::Postgres => self.postgres_line(line, output),
-                }
-            }
+        if let Some(collector) = &mut self.collector {
+            collector.forward(self.is_terse, &mut self.start_errors, output);
         }
     }
 
     fn postgres_line(&mut self, line: &str, output: &mut Output) {
         let parsed = postgres::log_line::parse(line);
         self.start_errors.observe(&parsed);
-        if let LogLine::Continuation(more) = parsed
-            && let Some(Value::String(text)) = self.message.as_mut().and_then(|m| m.get_mut("message"))
-            && text.len() < MAX_LINE
-        {
-            text.push('\n');
-            text.push_str(more);
-            return;
+        if !self.message.as_mut().is_some_and(|message| message.append(&parsed)) {
+            self.end_message(output);
+            self.message = Some(PostgresRecord::from_line(&parsed));
         }
-        self.end_message(output);
-        self.message = Some(match parsed {
-            LogLine::Message { time, pid, backend, sqlstate, severity, text } => json!({
-                "timestamp": timestamp(parse_time(time).unwrap_or_else(jiff::Timestamp::now)),
-                "level": level(severity).as_str(),
-                "logger": "postgres",
-                "severity": severity,
-                "pid": pid,
-                "backend": backend,
-                "sqlstate": sqlstate,
-                "message": text,
-            }),
-            LogLine::Continuation(text) | LogLine::Other(text) => json!({
-                "timestamp": timestamp(jiff::Timestamp::now()),
-                "level": Level::Info.as_str(),
-                "logger": "postgres",
-                "message": text,
-            }),
-        });
     }
 
     fn end_message(&mut self, output: &mut Output) {
         if let Some(message) = self.message.take() {
-            output.line(message.to_string().as_bytes());
+            message.write(self.is_terse, output);
         }
     }
 }
@@ -162,33 +157,5 @@ fn agent_line(line: &str, output: &mut Output) {
             "message": line,
         });
         output.line(wrapped.to_string().as_bytes());
-    }
-}
-
-fn level(severity: &str) -> Level {
-    match severity {
-        "PANIC" | "FATAL" | "ERROR" => Level::Error,
-        "WARNING" => Level::Warn,
-        debug if debug.starts_with("DEBUG") => Level::Debug,
-        _ => Level::Info,
-    }
-}
-
-/// Parses the timestamp that `%n` in `log_line_prefix` produces: seconds since 1970, with milliseconds.
-fn parse_time(text: &str) -> Option<jiff::Timestamp> {
-    let (seconds, millis) = text.split_once('.')?;
-    let (seconds, millis): (i64, i64) = (seconds.parse().ok()?, millis.parse().ok()?);
-    jiff::Timestamp::from_millisecond(seconds.checked_mul(1000)?.checked_add(millis)?).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_servers_time_is_read() {
-        let at = parse_time("1700000000.123").unwrap();
-        assert_eq!(timestamp(at), "2023-11-14T22:13:20.123000Z");
-        assert_eq!(parse_time("soon"), None);
     }
 }

@@ -28,6 +28,8 @@ pub struct PostmasterCommand {
     pub args: Vec<String>,
     /// The working directory, PGDATA. The supervisor uses it to recognize leftover PostgreSQL processes.
     pub cwd: PathBuf,
+    /// Where the pipes of the logging collector go. Without it, the program logs to its standard error.
+    pub log_directory: Option<PathBuf>,
 }
 
 /// A signal that is sent only to the postmaster, not to its children.
@@ -83,6 +85,8 @@ pub enum ToSupervisor {
         /// A time on `CLOCK_BOOTTIME`, so that it stays valid for a restarted agent.
         at: Instant,
     },
+    /// Whether `log_error_verbosity` is `terse`.
+    TerseLog { on: bool },
     /// The agent is ready for the pod to end: kill the remaining processes and end the container.
     Finished,
 }
@@ -126,6 +130,10 @@ pub enum ToAgent {
     AllGone {
         /// The nonce of the last `Kill`, or 0 if there was none.
         nonce: u64,
+    },
+    /// The supervisor has dropped this many log lines since it started.
+    DroppedLogLines {
+        total: u64,
     },
     /// The supervisor received SIGTERM. The agent must switch over, stop PostgreSQL, and send `Finished`.
     Terminating,

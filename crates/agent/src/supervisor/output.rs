@@ -46,6 +46,8 @@ pub(super) struct Output {
     to: OwnedFd,
     backlog: VecDeque<u8>,
     dropped: u64,
+    /// How many of the dropped lines the log has reported.
+    reported: u64,
 }
 
 impl Output {
@@ -64,7 +66,7 @@ impl Output {
             Some(own) => own,
             None => stdout.as_fd().try_clone_to_owned()?,
         };
-        Ok(Self { to, backlog: VecDeque::new(), dropped: 0 })
+        Ok(Self { to, backlog: VecDeque::new(), dropped: 0, reported: 0 })
     }
 
     /// Writes a line of the supervisor's own log.
@@ -84,19 +86,30 @@ impl Output {
     /// Queues one line, given without its newline.
     pub(super) fn line(&mut self, line: &[u8]) {
         if self.backlog.len() + line.len() >= MAX_BACKLOG_BYTES {
-            self.dropped += 1;
+            self.count_dropped_line();
             return;
-        }
-        if self.dropped > 0 && self.backlog.len() < MAX_BACKLOG_BYTES / 2 {
-            let dropped = std::mem::take(&mut self.dropped);
-            self.log(
-                Level::Warn,
-                "log lines were dropped, because nobody read them in time",
-                json!({ "lines": dropped }),
-            );
         }
         self.backlog.extend(line);
         self.backlog.push_back(b'\n');
+    }
+
+    pub(super) fn count_dropped_line(&mut self) {
+        self.dropped += 1;
+    }
+
+    pub(super) fn dropped_lines(&self) -> u64 {
+        self.dropped
+    }
+
+    fn report_dropped_lines(&mut self) {
+        if self.dropped > self.reported && self.backlog.len() < MAX_BACKLOG_BYTES / 2 {
+            let lines = self.dropped - std::mem::replace(&mut self.reported, self.dropped);
+            self.log(
+                Level::Warn,
+                "log lines were dropped, because nobody read them in time",
+                json!({ "lines": lines }),
+            );
+        }
     }
 
     /// Adds the output to `fds`, so that `poll` wakes when there is a backlog and the output is writable.
@@ -115,6 +128,7 @@ impl Output {
 
     /// Writes as much of the backlog as is possible without blocking.
     pub(super) fn write_ready(&mut self) {
+        self.report_dropped_lines();
         while !self.backlog.is_empty() {
             let mut fds = [PollFd::new(&self.to, PollFlags::OUT)];
             if !matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1)) {

@@ -13,6 +13,7 @@ use postgres::environment::server_environment;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::child_log::ChildLog;
+use super::collector::Collector;
 use super::processes::{self, ProcessOrigin, ProcessTable, RootPids, ServerMark};
 use crate::clock;
 use crate::supervisor::control::{PostmasterCommand, PostmasterSignal};
@@ -21,6 +22,9 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(5);
 /// PostgreSQL counts as gone after this many consecutive scans of `/proc` have found none of its processes.
 /// A single scan can miss a process that is forked during the scan.
 const REQUIRED_EMPTY_SCANS: u32 = 2;
+/// How long a kill spares the logging collector, which serves no client and holds the last messages. It ends by
+/// itself as soon as all other processes have.
+const COLLECTOR_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) enum PostgresProcesses {
@@ -76,6 +80,10 @@ impl PostgresProcesses {
         matches!(self, Self::Ending(ending) if ending.with_agent)
     }
 
+    pub(super) fn spares_collector(&self) -> bool {
+        matches!(self, Self::Ending(ending) if clock::now().since(ending.since) < COLLECTOR_GRACE)
+    }
+
     pub(super) fn due(&self) -> Option<Instant> {
         match self {
             Self::Ending(ending) => Some(ending.scan_at),
@@ -86,6 +94,7 @@ impl PostgresProcesses {
     pub(super) fn start(&mut self, command: &PostmasterCommand, log: &ChildLog) -> io::Result<u32> {
         let child = Command::new(&command.program)
             .args(&command.args)
+            .args(log.collector().into_iter().flat_map(Collector::postmaster_arguments))
             .env_clear()
             .envs(server_environment(std::env::vars_os(), &command.program))
             .current_dir(&command.cwd)
@@ -138,7 +147,9 @@ impl PostgresProcesses {
         supervisor: i32,
         agent: Option<i32>,
         mark: Option<ServerMark>,
+        collector: Option<&Collector>,
     ) -> io::Result<KillStatus> {
+        let collector = collector.filter(|_| self.spares_collector());
         let Self::Ending(ending) = self else { return Ok(KillStatus::NotDue) };
         let now = clock::now();
         if now < ending.scan_at {
@@ -153,7 +164,14 @@ impl PostgresProcesses {
         let all = ProcessTable::list()?;
         let targets = all.select(roots, mark, &origins);
         let unclear = all.select(roots, None, &[ProcessOrigin::Unclear]).len();
-        ending.killed += kill_each(&targets)?;
+        let (spared, doomed): (Vec<_>, Vec<_>) = targets.iter().copied().partition(|(pid, _)| {
+            Some(*pid) != ending.postmaster && collector.is_some_and(|collector| collector.is_process(*pid))
+        });
+        ending.killed += kill_each(&doomed)?;
+        for pid in spared.iter().filter_map(|(pid, _)| Pid::from_raw(*pid)) {
+            // A stopped collector would use up its grace. If this fails, it is killed afterwards.
+            let _ = kill_process(pid, Signal::CONT);
+        }
         let left = targets.len() + unclear + usize::from(ending.postmaster.is_some());
         if left > 0 {
             ending.empty_scans = 0;

@@ -34,17 +34,29 @@ impl StartErrors {
             return;
         }
         match line {
-            LogLine::Message { text, .. } if text.starts_with(READY_MESSAGE) => *self = Self::default(),
             LogLine::Message { backend, sqlstate, severity, text, .. } => {
-                if STARTUP_BACKENDS.contains(backend) && *sqlstate != SUCCESS && *severity != "WARNING" {
-                    self.keep(text);
-                }
+                self.observe_message(backend, sqlstate, severity, text);
             }
             // Lines without our `log_line_prefix` come from the dynamic linker, or from PostgreSQL before it
             // has read its configuration.
             LogLine::Other(text) => self.keep(postgres::log_line::without_prefix(text)),
             LogLine::Continuation(_) => {}
         }
+    }
+
+    pub(super) fn observe_message(&mut self, backend: &str, sqlstate: &str, severity: &str, text: &str) {
+        if !self.starting || !STARTUP_BACKENDS.contains(&backend) {
+            return;
+        }
+        if text.starts_with(READY_MESSAGE) {
+            *self = Self::default();
+        } else if sqlstate != SUCCESS && severity != "WARNING" {
+            self.keep(text);
+        }
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        self.starting
     }
 
     /// The kept lines, or an empty string once the server has accepted connections.

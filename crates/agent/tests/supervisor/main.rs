@@ -259,6 +259,9 @@ fn an_unread_log_blocks_no_process() {
         ..PodOptions::default()
     });
     pod.eventually("Postgres wrote all", 20 * SECOND, |pod| pod.dir.join("wrote").exists());
+    pod.eventually("the agent knows of the dropped lines", 20 * SECOND, |pod| {
+        fs::read_to_string(pod.dir.join("dropped")).is_ok_and(|it| it.parse::<u32>().unwrap() > 70_000)
+    });
     assert!(pod.livez("/livez").unwrap().starts_with("HTTP/1.1 200"));
 }
 
@@ -275,14 +278,8 @@ fn servers(program: &Path, pgdata: &Path) -> Vec<(u32, String)> {
 #[test]
 #[ignore = "needs PostgreSQL: cargo xtask test postgres"]
 fn timed_a_frozen_agent_gets_every_process_of_a_real_postgres_killed() {
-    let bin = std::env::var_os("MATRIARCH_POSTGRES").expect("run by `cargo xtask test postgres`");
-    let bin = Path::new(&bin);
-    let keep = tempfile::tempdir().unwrap();
+    let (bin, keep) = initdb();
     let (dir, pgdata) = (keep.path().to_owned(), keep.path().join("pgdata"));
-    let mut initdb = Command::new(bin.join("initdb"));
-    let options = ["--no-sync", "--auth=trust", "--username=postgres", "--locale=C", "-D"];
-    let made = initdb.args(options).arg(&pgdata).current_dir("/").output().unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let pgdata = pgdata.canonicalize().unwrap();
 
     let program = bin.join("postgres").canonicalize().unwrap();
@@ -301,7 +298,7 @@ fn timed_a_frozen_agent_gets_every_process_of_a_real_postgres_killed() {
         let mut distinct: Vec<_> = servers(&program, &pgdata).into_iter().map(|(_, own)| own).collect();
         distinct.sort();
         distinct.dedup();
-        distinct.len() >= 14
+        distinct.len() >= 15
     });
 
     // The scripted agent freezes once the file `pids` lists three PIDs. Only the fake postmaster writes that
@@ -321,4 +318,41 @@ fn timed_a_frozen_agent_gets_every_process_of_a_real_postgres_killed() {
     pod.signal(Signal::TERM);
     assert_eq!(pod.wait_for_exit(10 * SECOND), Some(0));
     assert_eq!(servers(&program, &pgdata), []);
+}
+
+/// The collector is stopped before the postmaster logs why it fails, as if the node had no time for it.
+#[test]
+#[ignore = "needs PostgreSQL: cargo xtask test postgres"]
+fn a_late_collector_still_delivers_why_the_start_failed() {
+    let (bin, keep) = initdb();
+    let pgdata = keep.path().join("pgdata").canonicalize().unwrap();
+    let program = bin.join("postgres").canonicalize().unwrap();
+    let rules = pgdata.join("pg_hba.conf");
+    fs::remove_file(&rules).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, &rules, rustix::fs::Mode::RWXU).unwrap();
+    let args = format!("-D {} -k {} -clisten_addresses=", pgdata.display(), keep.path().display());
+    let env = vec![("ARGS", args), ("PROGRAM", program.display().to_string())];
+    let pod =
+        SupervisedPod::start(PodOptions { scene: "steady", env, dir: Some(keep), ..PodOptions::default() });
+    let find_collector = || {
+        let title = |number: &u32| fs::read_to_string(format!("/proc/{number}/cmdline")).unwrap_or_default();
+        servers(&program, &pgdata).into_iter().map(|it| it.0).find(|it| title(it).contains(": logger"))
+    };
+    pod.eventually("the collector starts", 60 * SECOND, |_| find_collector().is_some());
+    kill_process(pid(find_collector().unwrap()), Signal::STOP).unwrap();
+    fs::write(rules, "nonsense\n").unwrap();
+    pod.eventually("the agent learns why", 20 * SECOND, |pod| pod.dir.join("start-errors").exists());
+    let errors = fs::read_to_string(pod.dir.join("start-errors")).unwrap();
+    assert!(errors.starts_with("invalid connection type \"nonsense\"; line 1"), "{errors}");
+}
+
+/// Returns the directory of PostgreSQL's programs, and a directory with a new `pgdata`.
+fn initdb() -> (std::path::PathBuf, tempfile::TempDir) {
+    let bin = std::env::var_os("MATRIARCH_POSTGRES").expect("run by `cargo xtask test postgres`");
+    let keep = tempfile::tempdir().unwrap();
+    let mut initdb = Command::new(Path::new(&bin).join("initdb"));
+    let options = ["--no-sync", "--auth=trust", "--username=postgres", "--locale=C", "-D"];
+    let made = initdb.args(options).arg(keep.path().join("pgdata")).current_dir("/").output().unwrap();
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    (bin.into(), keep)
 }

@@ -24,7 +24,9 @@ fn command() -> PostmasterCommand {
     let args =
         std::env::var("ARGS").map(|args| args.split(' ').map(str::to_owned).collect()).unwrap_or_default();
     let program = std::env::var("PROGRAM").map_or_else(|_| dir.join("postgres"), PathBuf::from);
-    PostmasterCommand { program, args, cwd: dir.join("pgdata") }
+    // Only a real server has a logging collector.
+    let log_directory = dir.join("pgdata/PG_VERSION").exists().then(|| dir.join("log"));
+    PostmasterCommand { program, args, cwd: dir.join("pgdata"), log_directory }
 }
 
 async fn play(scene: &str) {
@@ -84,6 +86,12 @@ async fn play(scene: &str) {
         loop {
             if scene != "stall" {
                 postmaster.progress().touch();
+            }
+            if postmaster.dropped_log_lines() > 0 {
+                write_atomically(&dir.join("dropped"), &postmaster.dropped_log_lines().to_string());
+            }
+            if !postmaster.start_errors().is_empty() {
+                write_atomically(&dir.join("start-errors"), &postmaster.start_errors());
             }
             if *terminating.borrow_and_update() && scene != "deaf" {
                 postmaster.stop_fast(tokio::time::sleep(Duration::from_secs(2))).await.unwrap();

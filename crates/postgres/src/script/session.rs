@@ -25,7 +25,7 @@ use crate::steps::{self, StepKind};
 /// The last four settings keep statements and their errors out of `pg_stat_statements` and the server's log.
 /// This also covers what `auto_explain` logs, and what the postmaster logs when a backend crashes.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off \
-     -c standard_conforming_strings=on -c synchronous_commit=local -c log_min_messages=fatal -c log_statement=none \
+     -c standard_conforming_strings=on -c synchronous_commit=local -c log_min_messages=panic -c log_statement=none \
      -c track_activities=off -c pg_stat_statements.track=none";
 
 #[derive(Debug, thiserror::Error)]

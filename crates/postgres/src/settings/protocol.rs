@@ -164,7 +164,7 @@ impl Protocol {
             ("password_encryption", fixed("scram-sha-256")),
             ("hba_file", self.layout.data().join("pg_hba.conf").to_string_lossy().into_owned()),
             ("ident_file", self.layout.data().join("pg_ident.conf").to_string_lossy().into_owned()),
-            // The agent parses the log (see `log_line.rs`).
+            // The agent parses the log (see `log_line.rs`). The supervisor overrides the first two.
             ("log_destination", fixed("stderr")),
             ("logging_collector", fixed("off")),
             ("log_line_prefix", fixed(LINE_PREFIX)),

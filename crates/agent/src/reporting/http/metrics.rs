@@ -94,6 +94,7 @@ pub struct AgentMetrics {
     requests: Family<RequestLabels, Counter>,
     starts: Counter,
     elections: Counter,
+    dropped_log_lines: Counter,
     registry: Arc<MetricsRegistry>,
 }
 
@@ -171,6 +172,8 @@ impl Default for AgentMetrics {
                 .counter("api_requests", "requests to the API server, by verb, kind and outcome"),
             starts: metrics.counter("postgres_starts", "starts of PostgreSQL"),
             elections: metrics.counter("elections_won", "elections won by this member"),
+            dropped_log_lines: metrics
+                .counter("dropped_log_lines", "lines that are missing from the member's log"),
             registry: Arc::new(metrics),
         }
     }
@@ -239,6 +242,10 @@ impl AgentMetrics {
 
     pub fn observe_commit_stall(&self, lasted: std::time::Duration) {
         self.commit_stall.set(signed(lasted.as_secs()));
+    }
+
+    pub fn observe_dropped_log_lines(&self, total: u64) {
+        self.dropped_log_lines.inc_by(total.saturating_sub(self.dropped_log_lines.get()));
     }
 
     pub fn count_postgres_start(&self) {

@@ -39,6 +39,7 @@ pub(super) struct StateSenders {
     pub(super) terminating: watch::Sender<bool>,
     pub(super) lock: watch::Sender<bool>,
     pub(super) killed: watch::Sender<u64>,
+    pub(super) dropped_log_lines: watch::Sender<u64>,
 }
 
 pub(super) struct SupervisorLink {
@@ -163,6 +164,7 @@ impl StateSenders {
                 });
                 self.killed.send_replace(nonce);
             }
+            ToAgent::DroppedLogLines { total } => drop(self.dropped_log_lines.send_replace(total)),
             ToAgent::Terminating => drop(self.terminating.send_replace(true)),
         }
     }

@@ -11,6 +11,9 @@ use crate::terminal::plain;
 /// The fields that the readable form shows in its first columns, or not at all.
 const KNOWN: [&str; 9] =
     ["timestamp", "level", "logger", "target", "message", "severity", "backend", "sqlstate", "pid"];
+/// The further fields of PostgreSQL's records that the readable form shows, before and after the message.
+const WHO: [&str; 4] = ["user", "dbname", "remote_host", "application_name"];
+const WHAT: [&str; 6] = ["detail", "hint", "internal_query", "context", "statement", "truncated"];
 
 pub(crate) struct Line {
     /// When the node received it.
@@ -30,6 +33,10 @@ impl Line {
 
     fn field(&self, name: &str) -> Option<&str> {
         self.fields.get(name)?.as_str()
+    }
+
+    fn quote_fields(&self, names: &[&str]) -> String {
+        names.iter().filter_map(|name| Some(format!(" {name}={}", self.fields.get(*name)?))).collect()
     }
 
     pub(crate) fn json(&self) -> String {
@@ -52,10 +59,19 @@ impl Line {
         if let Some(pid) = self.fields.get("pid") {
             let _ = write!(rest, "[{pid}]");
         }
-        let _ = write!(rest, ": {}", self.field("message").unwrap_or_default());
-        for (name, value) in self.fields.iter().filter(|(name, _)| !KNOWN.contains(&name.as_str())) {
-            let _ =
-                write!(rest, " {name}={}", value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        let message = self.field("message").unwrap_or_default();
+        if self.field("logger") == Some("postgres") {
+            // Clients choose much of this text. The order and the quotes keep them from posing as somebody else.
+            let _ = write!(rest, "{}: {message}{}", self.quote_fields(&WHO), self.quote_fields(&WHAT));
+        } else {
+            let _ = write!(rest, ": {message}");
+            for (name, value) in self.fields.iter().filter(|(name, _)| !KNOWN.contains(&name.as_str())) {
+                let _ = write!(
+                    rest,
+                    " {name}={}",
+                    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+                );
+            }
         }
         format!("{:.3} {} {level} {}", self.time, style(&self.member).cyan(), plain(&rest))
     }
@@ -75,6 +91,10 @@ mod tests {
             (
                 r#"{"level":"INFO","logger":"postgres","severity":"LOG","pid":7,"message":"a\nb"}"#,
                 "LOG   postgres[7]: a\\nb",
+            ),
+            (
+                r#"{"logger":"postgres","message":"no","statement":"x","user":"a\" dbname=b","line_num":1}"#,
+                r#"-     postgres user="a\" dbname=b": no statement="x""#,
             ),
             ("not JSON", "-     agent: not JSON"),
         ] {

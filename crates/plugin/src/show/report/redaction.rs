@@ -119,6 +119,12 @@ pub(super) fn redact_line(mut line: Line) -> Line {
     let target =
         line.fields.get("target").and_then(Value::as_str).filter(|_| !line.fields.contains_key("logger"));
     let is_constant = target.is_some_and(|target| target == "agent" || target.starts_with("agent::"));
+    if line.fields.get("logger").is_some_and(|logger| logger == "postgres") {
+        // Clients choose the other texts, so even one that looks like a number may be a secret.
+        line.fields.retain(|key, value| {
+            !value.is_string() || ["timestamp", "message"].iter().chain(HARMLESS).any(|kept| kept == key)
+        });
+    }
     for (key, value) in &mut line.fields {
         if (key == "because" || key == "actions") && is_constant {
             // The agent logs the reasons and actions of a decision as JSON within a string.
@@ -156,7 +162,7 @@ mod tests {
     #[test]
     fn logs_keep_only_the_constant_messages_of_the_agent() {
         for (logged, kept) in [
-            (r#"{"logger":"postgres","sqlstate":"23505","message":"SECRET"}"#, "23505"),
+            (r#"{"logger":"postgres","sqlstate":"23505","message":"SECRET","detail":"4711"}"#, "23505"),
             (r#"{"target":"agent::acts","message":"cannot start","error":"SECRET"}"#, "cannot start"),
             (r#"{"target":"tokio_postgres::connection","level":"INFO","message":"SECRET"}"#, "INFO"),
             (r#"{"target":"agent::x","because":"[{\"reason\":\"leading\",\"why\":\"SECRET\"}]"}"#, "leading"),
@@ -164,7 +170,7 @@ mod tests {
         ] {
             let text =
                 redact_line(Line::parse("pg-0", &format!("2026-12-24T15:30:00Z {logged}")).unwrap()).json();
-            assert!(text.contains(kept) && !text.contains("SECRET"), "{text}");
+            assert!(text.contains(kept) && !text.contains("SECRET") && !text.contains("4711"), "{text}");
         }
     }
 }
