@@ -297,6 +297,7 @@ impl Postmaster {
                 ToSupervisor::Signal(PostmasterSignal::Reload) => "reload",
                 ToSupervisor::Signal(PostmasterSignal::Fast) => "fast stop",
                 ToSupervisor::LeaseFrom { .. } => "lease",
+                ToSupervisor::TerseLog { .. } => "terse log",
                 ToSupervisor::Finished => "finished",
             };
             request.to_owned()

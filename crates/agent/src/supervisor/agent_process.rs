@@ -104,7 +104,7 @@ impl AgentProcess {
         }
     }
 
-    /// Returns the agent's pending messages, except for heartbeats, which are handled here.
+    /// Returns the agent's pending messages, and notes the time of its heartbeats.
     pub(super) fn receive(&mut self) -> Vec<Result<ToSupervisor, serde_json::Error>> {
         let mut messages = Vec::new();
         let Some(running) = &mut self.running else { return messages };
