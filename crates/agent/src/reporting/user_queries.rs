@@ -2,6 +2,8 @@
 //! one delays no scrape and a wrong one is reported without Prometheus.
 
 mod definitions;
+mod targets;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use ha::Gate;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubernetes::watch::{Lookup, Watch};
 use postgres::statistics::Statistics;
+use postgres::statistics::user_query::{Metric, Target};
 use postgres::{Layout, Session, roles};
 use tokio::time::Instant;
 
@@ -29,6 +32,9 @@ const COSTLY: Duration = Duration::from_secs(1);
 const MAX_QUERIES: usize = 64;
 const MAX_TEXT_KIB: usize = 1024;
 const OWN_PREFIXES: [&str; 2] = ["matriarch_", "pg_exporter_"];
+/// A connection limit of -2 marks a database whose drop was interrupted.
+const DATABASES: &str = "SELECT ARRAY(SELECT datname::text FROM pg_database
+                                       WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 ORDER BY 1)";
 
 pub(crate) struct UserQueries {
     pub(crate) server: Arc<LocalServer>,
@@ -42,7 +48,9 @@ pub(crate) struct UserQueries {
 struct Answer {
     of: Definition,
     at: Instant,
-    text: Result<String, String>,
+    text: String,
+    /// Why some or all of the metrics are missing.
+    failure: Option<String>,
     may_be_kept: bool,
 }
 
@@ -87,9 +95,8 @@ impl UserQueries {
                 }
                 None => Round::default(),
             };
-            self.status.set_user_metrics(
-                last.answers.iter().filter_map(|it| it.text.as_deref().ok()).collect::<String>().into(),
-            );
+            self.status
+                .set_user_metrics(last.answers.iter().map(|it| it.text.as_str()).collect::<String>().into());
             // One round may fail because of a restart, or because a ConfigMap or the role has not arrived yet.
             let lasting = last.failures.iter().filter(|it| had_failed.contains(&it.subject));
             let lasting = lasting.map(|it| it.text.clone()).collect();
@@ -141,6 +148,10 @@ async fn run_round(
         "no query runs, because this standby has not replayed the creation of the role {} yet",
         postgres::settings::MONITOR_ROLE
     );
+    let version: i32 = session
+        .value("ask for the version", "SELECT current_setting('server_version_num')::int", &[])
+        .await?;
+    let databases: Vec<String> = session.value("list the databases", DATABASES, &[]).await?;
     drop(session);
     let mut names = Statistics::open(layout).await?.names().await?;
     names.insert("pg_up".to_owned());
@@ -148,25 +159,25 @@ async fn run_round(
     for definition in definitions {
         let answer = async {
             let definition = definition?;
-            if definition.is_for_primary && is_standby {
+            let is_for_other_versions = definition.versions.as_ref().is_some_and(|it| !it.contains(version));
+            if is_for_other_versions || (definition.is_for_primary && is_standby) {
                 return Ok(None);
             }
-            let name = definition.query.name.clone();
+            let subject = format!("the query {}", definition.name);
+            let targets = targets::select(&definition.databases, &databases).context(subject.clone())?;
             let kept = earlier
                 .iter()
                 .position(|it| it.of == definition && it.may_be_kept && it.at.elapsed() < it.of.lifetime);
             let kept = kept.map(|index| earlier.swap_remove(index));
-            let answer = answer(layout, definition, kept, &mut names, bytes_left).await;
-            answer.map(Some).with_context(|| format!("the query {name}"))
+            let answer = answer(layout, definition, &targets, kept, &mut names, bytes_left).await;
+            answer.map(Some).context(subject)
         };
         match answer.await {
             Ok(Some(answer)) => {
-                match &answer.text {
-                    Ok(text) => bytes_left = bytes_left.saturating_sub(text.len()),
-                    Err(why) => {
-                        let error = anyhow!("{why}").context(format!("the query {}", answer.of.query.name));
-                        round.failures.push(error.into());
-                    }
+                bytes_left = bytes_left.saturating_sub(answer.text.len());
+                if let Some(why) = &answer.failure {
+                    let error = anyhow!("{why}").context(format!("the query {}", answer.of.name));
+                    round.failures.push(error.into());
                 }
                 round.answers.push(answer);
             }
@@ -181,12 +192,12 @@ async fn run_round(
 async fn answer(
     layout: &Layout,
     definition: Definition,
+    targets: &[Target],
     kept: Option<Answer>,
     names: &mut BTreeSet<String>,
     bytes_left: usize,
 ) -> anyhow::Result<Answer> {
-    for (_, series) in definition.query.metrics() {
-        let name = series.name;
+    for Metric { name, .. } in &definition.query.metrics {
         ensure!(
             !OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && names.insert(name.clone()),
             "the name {name} belongs to another metric; rename the query, or remove it"
@@ -202,13 +213,17 @@ async fn answer(
         }
     };
     let began = Instant::now();
-    let text = match definition.query.run(layout, write).await {
-        Err(error) => Err(format!("{:#}", anyhow::Error::from(error))),
-        Ok(()) if text.len() > bytes_left => {
-            Err(format!("the metrics of all queries have over {MAX_TEXT_KIB} KiB; return fewer rows"))
+    let (text, failure) = match definition.query.run(layout, targets, write).await {
+        Err(error) => (String::new(), Some(format!("{:#}", anyhow::Error::from(error)))),
+        Ok(_) if text.len() > bytes_left => (
+            String::new(),
+            Some(format!("the metrics of all queries have over {MAX_TEXT_KIB} KiB; return fewer rows")),
+        ),
+        Ok(refusals) => {
+            let (failed, all) = (refusals.len(), targets.len());
+            (text, refusals.first().map(|it| format!("it fails in {failed} of {all} databases, first {it}")))
         }
-        Ok(()) => Ok(text),
     };
-    let may_be_kept = text.is_ok() || began.elapsed() >= COSTLY;
-    Ok(Answer { of: definition, at: Instant::now(), text, may_be_kept })
+    let may_be_kept = !text.is_empty() || began.elapsed() >= COSTLY;
+    Ok(Answer { of: definition, at: Instant::now(), text, failure, may_be_kept })
 }

@@ -3,4 +3,5 @@
 
 mod arguments;
 mod mock;
+mod queries;
 mod silence;

@@ -5,13 +5,18 @@
 //! single value or error message can have a gigabyte, and an agent without memory would cause a failover.
 //! Tested by `tests/servers/statistics.rs`.
 
+mod values;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
-use tokio_postgres::{Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::types::Type;
+use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
+pub use self::values::{Metric, Reading};
 use super::Series;
 use crate::layout::Layout;
 use crate::settings::MONITOR_ROLE;
@@ -26,22 +31,21 @@ const OPTIONS: &str = "-c statement_timeout=5s -c client_connection_check_interv
 /// The classes of SQLSTATE whose messages name objects and limits. Others may quote a row.
 const HARMLESS_CLASSES: [&str; 10] = ["0A", "25", "28", "3D", "3F", "40", "42", "53", "55", "57"];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
-#[serde(rename_all = "UPPERCASE")]
-pub enum Usage {
-    Label,
-    Gauge,
-    Counter,
-    Discard,
+#[derive(Debug, Clone, PartialEq)]
+pub struct UserQuery {
+    pub sql: String,
+    /// `sql` runs only in the databases where this query returns true.
+    pub predicate: Option<String>,
+    /// The columns that become labels.
+    pub labels: Vec<String>,
+    pub metrics: Vec<Metric>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UserQuery {
-    /// A metric's name is this, an underscore, and the name of the column.
-    pub name: String,
-    pub sql: String,
-    pub columns: Vec<(String, Usage)>,
-    pub databases: Vec<String>,
+pub struct Target {
+    pub database: String,
+    /// Whether the other databases still give their metrics if this one refuses the query.
+    pub is_optional: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +53,7 @@ pub enum UserQueryError {
     #[error("PostgreSQL does not accept connections")]
     Unreachable(#[source] std::io::Error),
     #[error("in the database {database}: {message}")]
-    Server { database: String, message: String },
+    Server { database: String, code: SqlState, message: String },
     #[error("the connection was lost")]
     Lost,
     #[error("there was no answer within {TIMEOUT:?}; make it cheaper")]
@@ -58,8 +62,18 @@ pub enum UserQueryError {
     TooLarge,
     #[error("the answer has no column {0}; correct the query or its metrics")]
     NoColumn(String),
-    #[error("the column {0} is no number; make it a LABEL, or for a time write extract(epoch FROM {0})")]
+    #[error("the column {0} is no number; make it a LABEL, or for an interval write extract(epoch FROM {0})")]
     NotANumber(String),
+    #[error("the column {0} is no duration such as 1h30m or 200ms; return a number, and make it a GAUGE")]
+    NotADuration(String),
+    #[error("the column {0} has a value that its metric_mapping lacks; add it there")]
+    NotMapped(String),
+    #[error(
+        "the columns {0} and {0}_bucket are no histogram; return an array of rising bounds, and one of as many counts"
+    )]
+    NotAHistogram(String),
+    #[error("predicate_query does not answer yes or no; return one boolean column, in at most one row")]
+    NotAPredicate,
     #[error(
         "two rows have the same labels; add a LABEL column that tells them apart, such as current_database()"
     )]
@@ -67,102 +81,127 @@ pub enum UserQueryError {
 }
 
 impl UserQuery {
-    /// The metrics that the query gives, without samples, each with its column.
-    pub fn metrics(&self) -> impl Iterator<Item = (&str, Series)> {
-        let values = self.columns.iter().filter(|(_, usage)| matches!(usage, Usage::Gauge | Usage::Counter));
-        values.map(|(column, usage)| {
-            let series = Series {
-                name: format!("{}_{column}", self.name),
-                is_counter: *usage == Usage::Counter,
-                label_names: self.labels().map(str::to_owned).collect(),
-                samples: Vec::new(),
-            };
-            (column.as_str(), series)
-        })
-    }
-
-    fn labels(&self) -> impl Iterator<Item = &str> {
-        self.columns.iter().filter(|(_, usage)| *usage == Usage::Label).map(|(column, _)| column.as_str())
-    }
-
-    /// Calls `visit` with one metric after the other. After an error, discard what it got.
-    pub async fn run(&self, layout: &Layout, mut visit: impl FnMut(Series)) -> Result<(), UserQueryError> {
-        let (mut rows, mut bytes_left) = (Vec::new(), MAX_ANSWER_KIB << 10);
-        for database in &self.databases {
-            let read = tokio::time::timeout(TIMEOUT, read_rows(layout, database, &self.sql, &mut bytes_left));
-            rows.extend(read.await.map_err(|_| UserQueryError::Timeout)??);
+    /// Calls `visit` with one metric after the other. After an error, discard what it got. Returns the refusals
+    /// of optional targets.
+    pub async fn run(
+        &self,
+        layout: &Layout,
+        targets: &[Target],
+        mut visit: impl FnMut(Series),
+    ) -> Result<Vec<UserQueryError>, UserQueryError> {
+        let (mut rows, mut refusals, mut bytes_left) = (Vec::new(), Vec::new(), MAX_ANSWER_KIB << 10);
+        for target in targets {
+            let read =
+                tokio::time::timeout(TIMEOUT, self.read_rows(layout, &target.database, &mut bytes_left));
+            match read.await.map_err(|_| UserQueryError::Timeout)? {
+                Ok(more) => rows.extend(more),
+                Err(error) if target.is_optional && error.is_refusal() => refusals.push(error),
+                Err(error) => return Err(error),
+            }
             if rows.len() > MAX_ROWS {
                 return Err(UserQueryError::TooLarge);
             }
         }
         let mut labels = Vec::new();
         for row in &rows {
-            let own = self.labels().map(|column| Ok(text(row, column)?.unwrap_or_default().to_owned()));
+            let own = self.labels.iter().map(|column| Ok(text(row, column)?.unwrap_or_default().to_owned()));
             labels.push(own.collect::<Result<Vec<_>, UserQueryError>>()?);
         }
         if labels.iter().collect::<BTreeSet<_>>().len() < labels.len() {
             return Err(UserQueryError::SameLabels);
         }
-        for (column, mut series) in self.metrics() {
-            for (row, labels) in rows.iter().zip(&labels) {
-                // NULL is unknown, so it gives no sample.
-                let value = match text(row, column)? {
-                    None => continue,
-                    Some("t") => 1.0,
-                    Some("f") => 0.0,
-                    Some(number) => {
-                        number.parse().map_err(|_| UserQueryError::NotANumber(column.to_owned()))?
-                    }
-                };
-                series.samples.push((labels.clone(), value));
-            }
-            visit(series);
+        for metric in &self.metrics {
+            visit(metric.read_series(&self.labels, rows.iter().zip(&labels))?);
         }
-        Ok(())
+        Ok(refusals)
     }
+
+    async fn read_rows(
+        &self,
+        layout: &Layout,
+        database: &str,
+        bytes_left: &mut u64,
+    ) -> Result<Vec<SimpleQueryRow>, UserQueryError> {
+        let socket = UnixStream::connect(layout.socket()).await.map_err(UserQueryError::Unreachable)?;
+        let (reader, writer) = socket.into_split();
+        let mut reader = reader.take(*bytes_left);
+        let mut config = Config::new();
+        config.user(MONITOR_ROLE).dbname(database).application_name(MONITOR_ROLE).options(OPTIONS);
+        let answer = async {
+            let (client, connection) =
+                config.connect_raw(tokio::io::join(&mut reader, writer), NoTls).await?;
+            let query = async move {
+                client.batch_execute("BEGIN READ ONLY").await?;
+                let answer = match self.ask_predicate(&client).await? {
+                    Some(true) => Ok(self.ask(&client).await?),
+                    Some(false) => Ok(Vec::new()),
+                    None => Err(UserQueryError::NotAPredicate),
+                };
+                client.batch_execute("ROLLBACK").await.map(|()| answer)
+            };
+            tokio::join!(query, connection).0
+        };
+        let answer = answer.await;
+        *bytes_left = reader.limit();
+        answer.map_err(|error| match error.as_db_error() {
+            Some(error) => UserQueryError::of_server(database, error),
+            None if *bytes_left == 0 => UserQueryError::TooLarge,
+            None => UserQueryError::Lost,
+        })?
+    }
+
+    /// `None` if the answer has another form. So a statement that would end the transaction never runs.
+    async fn ask_predicate(&self, client: &Client) -> Result<Option<bool>, tokio_postgres::Error> {
+        let Some(sql) = &self.predicate else { return Ok(Some(true)) };
+        if !matches!(client.prepare(sql).await?.columns(), [only] if *only.type_() == Type::BOOL) {
+            return Ok(None);
+        }
+        let rows = query_as_text(client, sql).await?;
+        Ok((rows.len() <= 1).then(|| rows.iter().any(|row| matches!(row.try_get(0), Ok(Some("t"))))))
+    }
+
+    async fn ask(&self, client: &Client) -> Result<Vec<SimpleQueryRow>, tokio_postgres::Error> {
+        // Only a single statement can be prepared, and that cannot end its read-only transaction.
+        let statement = client.prepare(&self.sql).await?;
+        let has_time = statement.columns().iter().any(|column| {
+            [Type::TIMESTAMPTZ, Type::TIMESTAMP, Type::DATE].contains(column.type_())
+                && self.metrics.iter().any(|it| it.column == column.name())
+        });
+        // Other queries keep the server's style, which shows in their labels.
+        if has_time {
+            client.batch_execute("SET LOCAL DateStyle = ISO").await?;
+        }
+        query_as_text(client, &self.sql).await
+    }
+}
+
+impl UserQueryError {
+    fn of_server(database: &str, error: &DbError) -> Self {
+        let code = error.code().clone();
+        let mut message = if HARMLESS_CLASSES.iter().any(|class| code.code().starts_with(class)) {
+            error.message().chars().take(200).collect()
+        } else {
+            format!("SQLSTATE {}; PostgreSQL's log has the message", code.code())
+        };
+        if [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_FUNCTION].contains(&code) {
+            message.push_str("; write its schema, because search_path has only the catalog");
+        } else if code == SqlState::INSUFFICIENT_PRIVILEGE {
+            message.push_str("; grant the right to pg_monitor");
+        }
+        Self::Server { database: database.to_owned(), code, message }
+    }
+
+    /// A timeout is none, because it might repeat in each database and hold up the other queries.
+    fn is_refusal(&self) -> bool {
+        matches!(self, Self::Server { code, .. } if *code != SqlState::QUERY_CANCELED)
+    }
+}
+
+async fn query_as_text(client: &Client, sql: &str) -> Result<Vec<SimpleQueryRow>, tokio_postgres::Error> {
+    let row = |message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None };
+    Ok(client.simple_query(sql).await?.into_iter().filter_map(row).collect())
 }
 
 fn text<'a>(row: &'a SimpleQueryRow, column: &str) -> Result<Option<&'a str>, UserQueryError> {
     row.try_get(column).map_err(|_| UserQueryError::NoColumn(column.to_owned()))
-}
-
-async fn read_rows(
-    layout: &Layout,
-    database: &str,
-    sql: &str,
-    bytes_left: &mut u64,
-) -> Result<Vec<SimpleQueryRow>, UserQueryError> {
-    let socket = UnixStream::connect(layout.socket()).await.map_err(UserQueryError::Unreachable)?;
-    let (reader, writer) = socket.into_split();
-    let mut reader = reader.take(*bytes_left);
-    let mut config = Config::new();
-    config.user(MONITOR_ROLE).dbname(database).application_name(MONITOR_ROLE).options(OPTIONS);
-    let answer = async {
-        let (client, connection) = config.connect_raw(tokio::io::join(&mut reader, writer), NoTls).await?;
-        let query = async move {
-            // Only a single statement can be prepared, and that cannot end its read-only transaction.
-            client.batch_execute("BEGIN READ ONLY").await?;
-            let _statement = client.prepare(sql).await?;
-            let answer = client.simple_query(sql).await?;
-            client.batch_execute("ROLLBACK").await.map(|()| answer)
-        };
-        tokio::join!(query, connection).0
-    };
-    let answer = answer.await;
-    *bytes_left = reader.limit();
-    let messages = answer.map_err(|error| match error.as_db_error() {
-        Some(error) => {
-            let code = error.code().code();
-            let message = if HARMLESS_CLASSES.iter().any(|class| code.starts_with(class)) {
-                error.message().chars().take(200).collect()
-            } else {
-                format!("SQLSTATE {code}; PostgreSQL's log has the message")
-            };
-            UserQueryError::Server { database: database.to_owned(), message }
-        }
-        None if *bytes_left == 0 => UserQueryError::TooLarge,
-        None => UserQueryError::Lost,
-    })?;
-    let row = |message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None };
-    Ok(messages.into_iter().filter_map(row).collect())
 }

@@ -7,6 +7,7 @@ use kube::api::{ListParams, PostParams};
 use serde_json::json;
 
 use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
+use crate::plugin::PluginUser;
 use crate::steps::sql;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
@@ -16,6 +17,17 @@ const WRONG: &str = "
 typo: {query: SELECT 1 AS n FROM nowhere, metrics: [n: {usage: GAUGE}]}
 huge: {query: \"SELECT repeat('x', 100000000)::int AS n\", metrics: [n: {usage: GAUGE}]}
 pg_wal: {query: SELECT 1 AS segments, metrics: [segments: {usage: GAUGE}]}
+partly: {query: SELECT count(*) FROM public.orders, target_databases: ['*'], metrics: [count: {usage: GAUGE}]}
+";
+const OF_CLOUDNATIVE_PG: &str = "
+old: {name: made, runonserver: '<14.0.0', query: SELECT nothing, metrics: [at: {usage: GAUGE}]}
+new:
+  name: made
+  runonserver: '>=14.0.0'
+  target_databases: ['*']
+  predicate_query: SELECT to_regclass('public.orders') IS NOT NULL
+  query: SELECT DISTINCT current_database() AS datname, to_timestamp(90) AS at FROM public.orders
+  metrics: [datname: {usage: LABEL}, at: {usage: GAUGE}]
 ";
 const SAMPLE: &str = "orders_count{state=\"open\"} 2";
 
@@ -29,7 +41,12 @@ pub(crate) async fn run(world: &E2eWorld) -> Result<()> {
     };
     let maps = world.api::<ConfigMap>(&namespace);
     maps.create(&PostParams::default(), &serde_yaml::from_str(block("kind: ConfigMap")?)?).await?;
-    merge_patch(&maps, "shop-metrics", &json!({"data": {"wrong.yaml": WRONG}})).await?;
+    merge_patch(
+        &maps,
+        "shop-metrics",
+        &json!({"data": {"wrong.yaml": WRONG, "cnpg.yaml": OF_CLOUDNATIVE_PG}}),
+    )
+    .await?;
     sql(world, &cluster, "CREATE TABLE orders AS SELECT 'open' AS state FROM generate_series(1, 2)").await?;
     sql(world, &cluster, block("GRANT")?).await?;
     cluster.patch(world, &serde_yaml::from_str(block("  monitoring:")?)?).await?;
@@ -46,7 +63,11 @@ pub(crate) async fn run(world: &E2eWorld) -> Result<()> {
         anyhow::Ok(())
     };
     expect(SAMPLE, true).await?;
-    expect("matriarch_agent_failed_queries 3", true).await?;
+    expect("made_at{datname=\"app\"} 90", true).await?;
+    expect("partly_count 2", true).await?;
+    expect("matriarch_agent_failed_queries 4", true).await?;
+    let user = PluginUser::new(world, &namespace, "edit").await?;
+    world.say(user.expect_words(0, "status", "the query partly: it fails in 1 of 2 databases").await?);
     let notes = wait::until("an Event for each wrong query", HEAL_TIMEOUT, async || {
         let events = world.api::<Event>(&namespace).list(&ListParams::default()).await?;
         let failed = events.into_iter().filter(|it| it.reason.as_deref() == Some("MonitoringQueryFailed"));

@@ -31,7 +31,7 @@ pub struct Findings {
     /// With `outgrown`: the size of the backup that the member restores.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_bytes: Option<u64>,
-    /// A message for each of the user's queries, or files of queries, that gives no metrics.
+    /// A message for each of the user's queries, or files of queries, that fails. The plugin's `status` shows them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_queries: Vec<String>,
     /// The collations that have another version in the image than in the catalog, and their indexes.

@@ -133,7 +133,7 @@ impl Default for AgentMetrics {
                 "diverged WAL that is kept aside until its directory is deleted",
             ),
             failed_queries: metrics
-                .gauge("failed_queries", "queries and files of spec.monitoring.queries that give no metrics"),
+                .gauge("failed_queries", "queries and files of spec.monitoring.queries that fail"),
             volume_size: metrics.gauge("volume_size_bytes", "size of the member's volume; 0 when unknown"),
             volume_free: metrics.gauge("volume_free_bytes", "free space on the member's volume"),
             refused: metrics.gauge("identity_refused", "1 while the API server refuses this pod's identity"),

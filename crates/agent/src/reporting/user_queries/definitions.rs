@@ -1,4 +1,5 @@
-//! Reads the queries of `spec.monitoring.queries`, which have the format of `postgres_exporter`.
+//! Reads the queries of `spec.monitoring.queries`, which have the format of `postgres_exporter`, with the
+//! additions of `CloudNativePG`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,15 +7,22 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use api::QuerySource;
 use k8s_openapi::api::core::v1::ConfigMap;
-use postgres::statistics::user_query::{Usage, UserQuery};
+use postgres::statistics::user_query::{Metric, Reading, UserQuery};
 use serde::Deserialize;
+
+use super::versions::VersionRange;
 
 const MAX_FILE_KIB: usize = 64;
 const MAX_DATABASES: usize = 16;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Definition {
+    /// The query's key in its file.
+    pub(super) name: String,
     pub(super) query: UserQuery,
+    /// Names and patterns.
+    pub(super) databases: Vec<String>,
+    pub(super) versions: Option<VersionRange>,
     pub(super) is_for_primary: bool,
     /// How long a result is used.
     pub(super) lifetime: Duration,
@@ -23,7 +31,10 @@ pub(super) struct Definition {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Written {
+    name: Option<String>,
     query: String,
+    predicate_query: Option<String>,
+    runonserver: Option<String>,
     metrics: Vec<BTreeMap<String, WrittenColumn>>,
     /// In `postgres_exporter` this means "only in the first database", which is the default here.
     #[serde(default, rename = "master")]
@@ -39,6 +50,21 @@ struct Written {
 #[derive(Deserialize)]
 struct WrittenColumn {
     usage: Usage,
+    name: Option<String>,
+    #[serde(alias = "metrics_mapping")]
+    metric_mapping: Option<BTreeMap<String, f64>>,
+}
+
+#[derive(PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum Usage {
+    Label,
+    Gauge,
+    Counter,
+    Discard,
+    MappedMetric,
+    Duration,
+    Histogram,
 }
 
 /// A mistake in one query or file leaves the others usable. `database` is the default for a query.
@@ -83,22 +109,75 @@ fn parse_file(text: &str) -> anyhow::Result<BTreeMap<String, serde_json::Value>>
 }
 
 fn define(name: &str, written: serde_json::Value, database: &str) -> anyhow::Result<Definition> {
-    let Written { query, metrics, primary, cache_seconds, mut target_databases, .. } =
-        serde_json::from_value(written)?;
-    let columns: Vec<_> = metrics.into_iter().flatten().map(|(column, it)| (column, it.usage)).collect();
-    let mut seen = BTreeSet::new();
-    check_name(name)?;
-    for (column, _) in columns.iter().filter(|(_, usage)| *usage != Usage::Discard) {
-        check_name(column)?;
-        ensure!(seen.insert(column), "metrics has the column {column} twice; remove one");
+    let written: Written = serde_json::from_value(written)?;
+    let prefix = filled(written.name).unwrap_or_else(|| name.to_owned());
+    check_name(&prefix)?;
+    let (mut seen, mut labels, mut metrics) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for (column, how) in written.metrics.into_iter().flatten().filter(|(_, it)| it.usage != Usage::Discard) {
+        check_name(&column)?;
+        ensure!(seen.insert(column.clone()), "metrics has the column {column} twice; remove one");
+        if how.usage == Usage::Label {
+            labels.push(column);
+        } else {
+            metrics.extend(define_metrics(&prefix, &column, how)?);
+        }
     }
-    ensure!(target_databases.len() <= MAX_DATABASES, "write at most {MAX_DATABASES} target_databases");
-    if target_databases.is_empty() {
-        target_databases.push(database.to_owned());
+    ensure!(!metrics.is_empty(), "metrics needs a column with usage: GAUGE or COUNTER");
+    ensure!(
+        labels.iter().all(|it| it != "le") || metrics.iter().all(|it| it.reading != Reading::Buckets),
+        "a histogram needs the label le for its bounds; rename that column"
+    );
+    let mut databases = written.target_databases;
+    ensure!(databases.len() <= MAX_DATABASES, "write at most {MAX_DATABASES} target_databases");
+    if databases.is_empty() {
+        databases.push(database.to_owned());
     }
-    let query = UserQuery { name: name.to_owned(), sql: query, columns, databases: target_databases };
-    ensure!(query.metrics().next().is_some(), "metrics needs a column with usage: GAUGE or COUNTER");
-    Ok(Definition { query, is_for_primary: primary, lifetime: Duration::from_secs(cache_seconds.into()) })
+    Ok(Definition {
+        name: name.to_owned(),
+        query: UserQuery { sql: written.query, predicate: filled(written.predicate_query), labels, metrics },
+        databases,
+        versions: filled(written.runonserver).as_deref().map(VersionRange::parse).transpose()?,
+        is_for_primary: written.primary,
+        lifetime: Duration::from_secs(written.cache_seconds.into()),
+    })
+}
+
+fn define_metrics(prefix: &str, column: &str, how: WrittenColumn) -> anyhow::Result<Vec<Metric>> {
+    let name = filled(how.name).unwrap_or_else(|| column.to_owned());
+    check_name(&name)?;
+    let metric = |name: &str, column: &str, reading| Metric {
+        name: format!("{prefix}_{name}"),
+        column: column.to_owned(),
+        reading,
+    };
+    // Agents up to revision 2 ignore `name`, and the metrics that they export must stay.
+    let with_both_names = |reading: Reading| {
+        BTreeSet::from([column, name.as_str()])
+            .into_iter()
+            .map(|it| metric(it, column, reading.clone()))
+            .collect()
+    };
+    Ok(match how.usage {
+        Usage::Label | Usage::Discard => Vec::new(),
+        Usage::Gauge => with_both_names(Reading::Gauge),
+        Usage::Counter => with_both_names(Reading::Counter),
+        Usage::MappedMetric => {
+            let numbers =
+                how.metric_mapping.with_context(|| format!("the column {column} needs a metric_mapping"))?;
+            vec![metric(&name, column, Reading::Mapped(numbers))]
+        }
+        Usage::Duration => vec![metric(&format!("{name}_milliseconds"), column, Reading::Milliseconds)],
+        Usage::Histogram => vec![
+            metric(&format!("{name}_bucket"), column, Reading::Buckets),
+            metric(&format!("{name}_sum"), &format!("{column}_sum"), Reading::Counter),
+            metric(&format!("{name}_count"), &format!("{column}_count"), Reading::Counter),
+        ],
+    })
+}
+
+/// Templates write an empty text for a field that is not set.
+fn filled(field: Option<String>) -> Option<String> {
+    field.filter(|it| !it.trim().is_empty())
 }
 
 fn check_name(name: &str) -> anyhow::Result<()> {
@@ -121,7 +200,7 @@ mod tests {
         let map =
             ConfigMap { data: Some([("a".to_owned(), text.to_owned())].into()), ..ConfigMap::default() };
         let source = QuerySource { name: "q".to_owned(), key: key.map(str::to_owned) };
-        let show = |it: Definition| format!("{} in {}", it.query.name, it.query.databases.concat());
+        let show = |it: Definition| format!("{} in {}", it.name, it.databases.concat());
         read(&source, &map, "app")
             .into_iter()
             .map(|it| it.map_or_else(|why| format!("{why:#}"), show))
@@ -135,9 +214,26 @@ mod tests {
     }
 
     #[test]
+    fn metrics_are_named_after_their_query_column_and_usage() {
+        let written = serde_json::json!({"name": "q", "query": "", "runonserver": "", "metrics": [
+            {"a": {"usage": "GAUGE", "name": "b"}},
+            {"d": {"usage": "DURATION"}},
+            {"h": {"usage": "HISTOGRAM"}},
+            {"m": {"usage": "MAPPEDMETRIC", "metric_mapping": {"on": 1}}},
+        ]});
+        let metrics = define("q-17", written, "app").unwrap().query.metrics;
+        let names: Vec<_> = metrics.into_iter().map(|it| it.name).collect();
+        assert_eq!(names.join(" "), "q_a q_b q_d_milliseconds q_h_bucket q_h_sum q_h_count q_m");
+    }
+
+    #[test]
     fn a_mistake_is_named_and_leaves_other_queries_usable() {
         for (from, to, words) in [
-            ("GAUGE", "HISTOGRAM", "expected one of `LABEL`"),
+            ("GAUGE", "SUMMARY", "expected one of `LABEL`"),
+            ("GAUGE", "MAPPEDMETRIC", "needs a metric_mapping"),
+            ("master: true", "runonserver: new", "no range of versions"),
+            ("master: true", "name: a b", "no name for Prometheus"),
+            ("description: x", "name: a b", "no name for Prometheus"),
             ("GAUGE", "LABEL", "needs a column with usage"),
             ("master", "mastr", "unknown field `mastr`"),
             ("- n:", "- 'n} 1':", "no name for Prometheus"),

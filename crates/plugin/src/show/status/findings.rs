@@ -1,5 +1,7 @@
 //! Selects what a user should read about a cluster. The messages of conditions include the remedy.
 
+use std::collections::BTreeMap;
+
 use api::PostgresCluster;
 use api::conditions::{reasons, types};
 use api::requests::RequestState;
@@ -7,6 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use serde::Serialize;
+use serde_json::Value;
 
 use super::Member;
 use crate::agent::Agents;
@@ -96,11 +99,26 @@ pub(super) fn find(
     for (pod, why) in pods.iter().filter_map(|pod| Some((pod, members::why_pending(pod)?))) {
         add(&pod.name_any(), why, false);
     }
+    for (why, members) in failed_queries(agents) {
+        add("Monitoring", format!("{why} (on {})", members.join(", ")), false);
+    }
     if let Some(error) = &agents.forbidden {
         add("Rights", format!("lag and volumes are unknown, because {error}"), false);
     }
     found.sort_by_key(|finding| !finding.needs_attention);
     found
+}
+
+/// Why queries of `spec.monitoring.queries` fail, and on which members.
+fn failed_queries(agents: &Agents) -> BTreeMap<&str, Vec<&str>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for (member, report) in &agents.reports {
+        let failed = report.status.findings.get("failedQueries").and_then(Value::as_array);
+        for why in failed.into_iter().flatten().filter_map(Value::as_str) {
+            all.entry(why).or_default().push(member.as_str());
+        }
+    }
+    all
 }
 
 fn of_condition(condition: &Condition) -> Option<Finding> {
