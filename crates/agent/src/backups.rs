@@ -41,7 +41,7 @@ use wal::completeness;
 pub(crate) use wal::final_push::FinalPush;
 use wal::gaps;
 pub(crate) use wal::gaps::is_abandoned;
-use wal::{lag, requests, wal_push};
+use wal::{lag, requests, wal_push, window_end};
 
 /// What archiving and backups may use. They read the protocol's state, but cannot change it.
 pub(crate) struct BackupContext {
@@ -70,8 +70,11 @@ pub(crate) fn start(context: &Arc<BackupContext>) {
 /// restarts the tasks, because what they know about the archive is then out of date.
 async fn supervise_destinations(context: Arc<BackupContext>) {
     gaps::load(&context.archiving).await;
+    window_end::load(&context.archiving).await;
     let storing = Arc::clone(&context);
-    tokio::spawn(async move { gaps::keep_stored(&storing.archiving).await });
+    tokio::spawn(async move {
+        tokio::join!(gaps::keep_stored(&storing.archiving), window_end::keep_stored(&storing.archiving))
+    });
     let (mut duties, mut config) = (context.archiving.duty.subscribe(), context.cluster_config.subscribe());
     loop {
         let duty = duties.borrow_and_update().clone();

@@ -27,7 +27,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
 use lost_record_answer::LostRecordAnswer;
-pub use notes::MemberNotes;
+pub use notes::{MemberNotes, WindowEnd};
 use table::PeerTable;
 pub use trust::TrustError;
 

@@ -20,9 +20,10 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 15] = [
+const TESTS: [(&str, Test); 16] = [
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
+    ("window-after-failover", |it| Box::pin(failover::window_keeps_its_end(it))),
     ("archive-in-parallel", |it| Box::pin(parallel::overtaken_segment_is_archived(it))),
     ("archive-with-a-hole", |it| Box::pin(failover::window_begins_after_a_hole(it))),
     ("identity-instead-of-keys", |it| Box::pin(identity::replaces_keys(it))),
@@ -38,7 +39,7 @@ const TESTS: [(&str, Test); 15] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 2] = ["chain-doubts", "store-without-tls"];
+const LONG: [&str; 3] = ["window-after-failover", "chain-doubts", "store-without-tls"];
 
 pub(crate) fn trials() -> Vec<Trial> {
     let trials = TESTS.map(|(name, test)| {

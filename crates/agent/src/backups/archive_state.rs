@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::cli::archive_command::quote;
 use crate::configuration::agent_config::AgentConfig;
-use crate::peers::MemberNotes;
+use crate::peers::{MemberNotes, WindowEnd};
 use destination::{Destination, MAX_PROBLEM_CHARS};
 use duty::Duty;
 
@@ -44,6 +44,8 @@ pub(crate) struct Archiving {
     pub(crate) has_tried_backup_clone: AtomicBool,
     gaps: Mutex<Gaps>,
     gaps_path: PathBuf,
+    window_ends: Mutex<BTreeMap<String, WindowEnd>>,
+    window_ends_path: PathBuf,
     /// The last reported status. It can list hundreds of backups, so it is rebuilt only when it changes.
     status: Mutex<Arc<BackupStatus>>,
 }
@@ -59,6 +61,8 @@ impl Archiving {
             has_tried_backup_clone: AtomicBool::default(),
             gaps: Mutex::default(),
             gaps_path: layout.state_directory().join("archive-gaps.json"),
+            window_ends: Mutex::default(),
+            window_ends_path: layout.state_directory().join("window-ends.json"),
             status: Mutex::default(),
         }
     }
@@ -98,6 +102,8 @@ impl Archiving {
             return;
         }
         let gaps = self.gaps().clone();
+        notes.window_ends.clone_from(&self.window_ends());
+        notes.window_ends.retain(|repository, _| destinations.iter().any(|it| it.name() == repository));
         let mut locked: Vec<_> = destinations.iter().map(|destination| destination.state()).collect();
         for state in &mut locked {
             let problem = state.archive_problem.as_ref().or(state.backup_problem.as_ref());
@@ -163,6 +169,7 @@ impl Archiving {
                 if let Some(gaps) = leader.and_then(|leader| leader.archive_gaps.as_ref()) {
                     self.gaps().clone_from(gaps);
                 }
+                self.window_ends().extend(leader.into_iter().flat_map(|leader| leader.window_ends.clone()));
                 let archived = leader.and_then(|notes| notes.archived.clone());
                 archived.map_or(Duty::Keep, |archived| Duty::KeepBeyond { archived })
             }
@@ -172,6 +179,14 @@ impl Archiving {
             *before = duty;
             changed
         });
+    }
+
+    pub(super) fn window_ends_file(&self) -> DurableFile<BTreeMap<String, WindowEnd>> {
+        DurableFile::new(self.window_ends_path.clone())
+    }
+
+    pub(super) fn window_ends(&self) -> MutexGuard<'_, BTreeMap<String, WindowEnd>> {
+        self.window_ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn gaps_file(&self) -> DurableFile<Gaps> {

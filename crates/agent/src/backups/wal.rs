@@ -12,3 +12,4 @@ pub(crate) mod requests;
 pub(crate) mod transfers;
 pub(crate) mod wal_push;
 pub(crate) mod wal_switch;
+pub(crate) mod window_end;

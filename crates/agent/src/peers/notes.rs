@@ -47,6 +47,9 @@ pub struct MemberNotes {
     /// The leader only: gaps in the WAL archives, by repository. A gap is listed until a later backup exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_gaps: Option<BTreeMap<String, api::ArchiveGap>>,
+    /// The leader only: the reported end of the restorable window, by repository.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub window_ends: BTreeMap<String, WindowEnd>,
     /// The leader only: the state of archive and backups. It is not sent to peers.
     #[serde(skip)]
     pub backup: Option<Arc<api::BackupStatus>>,
@@ -59,4 +62,11 @@ pub struct MemberNotes {
     /// The leader only: the result of applying each PostgresRole and PostgresDatabase. Not sent to peers.
     #[serde(skip)]
     pub databases: Arc<Vec<api::databases::Applied>>,
+}
+
+/// An archived segment, and the time up to which it reaches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowEnd {
+    pub segment: String,
+    pub until: jiff::Timestamp,
 }

@@ -9,6 +9,7 @@ use anyhow::{anyhow, ensure};
 use serde_json::json;
 
 use super::fixture::{BackedUpCluster, PREFIX};
+use crate::test_cluster::until;
 
 /// A leader dies just after a segment switch. Its standby has the switch record, but not all the padding after
 /// it. So the standby has no `.ready` mark for that segment, and the end of the file has its earlier content.
@@ -57,6 +58,32 @@ pub(super) async fn window_begins_after_a_hole(cluster: &BackedUpCluster) -> any
     }
     let restarted = cluster.wait_for_backups(2).await?;
     ensure!(restarted.restorable_from == second, "the window spans the gap after a restart: {restarted:?}");
+    Ok(())
+}
+
+/// A member that has archived nothing itself, and has restarted, still knows how far the archive reaches.
+pub(super) async fn window_keeps_its_end(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    cluster.start(2).await?;
+    // A leader reports its first segment at once, and later ones only after minutes.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    cluster.switch_over("pg-0", "pg-1").await?;
+    let last = cluster.archive_all("pg-1").await?;
+    let is_beyond =
+        |it: &api::RepositoryStatus| it.restorable_from.is_some() && it.restorable_until > it.restorable_from;
+    let before = cluster.wait_for_report("a window beyond the backup", is_beyond).await?;
+    cluster.wait_for_mark("pg-0", &format!("{last}.done")).await?;
+    let file = cluster.member("pg-0").layout.state_directory().join("window-ends.json");
+    until("the standby stores the end", || {
+        let stored = fs::read_to_string(&file).unwrap_or_default();
+        if before.last_segment.as_ref().is_some_and(|it| stored.contains(it)) { Ok(()) } else { Err(stored) }
+    })
+    .await?;
+
+    cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
+    cluster.kill_all();
+    cluster.member("pg-0").start();
+    let after = cluster.wait_for_backups(1).await?;
+    ensure!(after.restorable_until >= before.restorable_until, "it fell from {before:?} to {after:?}");
     Ok(())
 }
 

@@ -27,11 +27,12 @@ use tokio::time::Instant;
 
 use super::own_wal::OwnWal;
 use super::transfers::{self, MAX_AT_ONCE, Transfers};
-use super::{gaps, history_files};
+use super::{gaps, history_files, window_end};
 use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::Destination;
 use crate::backups::archive_state::duty::{Verdict, verdict_for};
 use crate::backups::{directory_name, ownership, repository};
+use crate::peers::WindowEnd;
 
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -170,6 +171,7 @@ impl<'a> Pusher<'a> {
             self.fill_holes(&repository, &info, wal, last).await?;
         }
         destination.state().last_segment = last.map(|number| wal.name(number));
+        window_end::adopt(&context.archiving, destination, wal, last);
         Ok(repository)
     }
 
@@ -360,6 +362,10 @@ impl<'a> Pusher<'a> {
         if is_due && until > state.status.restorable_until {
             (state.status.restorable_until, state.status.last_segment) = (until, state.last_segment.clone());
             self.reported = Some(Instant::now());
+            if let Some((segment, until)) = state.last_segment.clone().zip(state.archived_until) {
+                let end = WindowEnd { segment, until };
+                self.context.archiving.window_ends().insert(self.destination.name().to_owned(), end);
+            }
         }
     }
 }
