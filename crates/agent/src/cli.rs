@@ -1,6 +1,7 @@
 //! The subcommands of `matriarch-agent`.
 
 pub mod archive_command;
+mod diverged_wal;
 pub mod install;
 mod record_export;
 pub mod restore_command;
@@ -10,7 +11,7 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 use kubernetes::client::Origin;
 
-use crate::configuration::agent_config::{AgentConfig, SupervisorConfig};
+use crate::configuration::agent_config::{AgentConfig, Directories, SupervisorConfig};
 use crate::supervisor;
 
 /// The agent in every PostgreSQL pod: takes part in the election and controls PostgreSQL.
@@ -39,6 +40,17 @@ pub enum AgentMode {
     Fetch(restore_command::RestoreCommand),
     /// Prints this member's copy of the record as a Lease manifest, which can replace a deleted Lease.
     Record(Box<AgentConfig>),
+    /// Prints what the diverged WAL on the volume holds, as JSON.
+    #[command(name = api::diverged_wal::SHOW_COMMAND)]
+    DivergedWal(Box<AgentConfig>),
+    /// Deletes a directory of diverged WAL for good.
+    #[command(name = api::diverged_wal::DISCARD_COMMAND)]
+    DiscardDivergedWal {
+        /// The directory's `id`, as `diverged-wal` prints it.
+        id: String,
+        #[command(flatten)]
+        places: Directories,
+    },
 }
 
 impl AgentCli {
@@ -57,6 +69,8 @@ impl AgentCli {
             AgentMode::Archive(command) => archive_command::archive(&command),
             AgentMode::Fetch(command) => std::process::exit(restore_command::fetch(&command)),
             AgentMode::Record(config) => record_export::print_lease(&config),
+            AgentMode::DivergedWal(config) => diverged_wal::print_contents(&config),
+            AgentMode::DiscardDivergedWal { id, places } => diverged_wal::discard(&places.volume, &id),
         }
     }
 }

@@ -139,6 +139,7 @@ capabilities! {
     Pools: 2, Replaced, "work with reporting members, spares and shadows", ["pools"];
     AutoGrow: 2, Reported, "ask for a larger volume", ["storage.autoGrow"];
     MonitoringQueries: 2, Reported, "run your queries for metrics", ["monitoring"];
+    DivergedWal: 3, Awaited, "remove harmless diverged WAL, and show and discard the rest", [];
     Collations: 3, Awaited, "compare the versions of collations", ["update.acceptCollationChangeOf"];
     ProxyLimits: 3, Reported, "allow pinned connections beyond a pool, and let clients leave a terminating proxy",
         ["proxy.maxPinned", "proxy.gracePeriod"];

@@ -18,6 +18,7 @@ pub mod conditions;
 mod crd;
 pub mod cron;
 pub mod databases;
+pub mod diverged_wal;
 mod duration;
 pub mod names;
 pub mod parameters;

@@ -72,6 +72,8 @@ pub(crate) enum Command {
     /// Force a member to lead when no election can succeed. Commits may be lost.
     #[command(override_usage = PROMOTE_USAGE)]
     Promote(Promote),
+    /// Show the WAL that a member has kept because the leader lacks it, or discard it.
+    DivergedWal(DivergedWal),
     /// Make a backup now.
     Backup(Backup),
     /// List the backups.
@@ -224,6 +226,22 @@ pub(crate) struct Promote {
     allow_data_loss: bool,
     #[command(flatten)]
     pub(crate) member: MemberOperation,
+}
+
+#[derive(Args)]
+pub(crate) struct DivergedWal {
+    /// The member, by the name of its pod.
+    #[arg(value_name = "MEMBER", value_parser = parse_member)]
+    pub(crate) member: String,
+    /// Delete the WAL that is shown, for good.
+    #[arg(long)]
+    pub(crate) discard: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long, requires = "discard")]
+    pub(crate) yes: bool,
+    /// The format of the output.
+    #[arg(short, long, default_value = "text")]
+    pub(crate) output: Format,
 }
 
 #[derive(Clone, Copy, ValueEnum)]

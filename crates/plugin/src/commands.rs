@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::cli::{Cli, Command};
 use crate::connection::Connection;
-use crate::operate::{backup, requests, restore, shadow, stop};
+use crate::operate::{backup, diverged_wal, requests, restore, shadow, stop};
 use crate::outcome::Outcome;
 use crate::{access, show, terminal};
 
@@ -25,6 +25,7 @@ pub(crate) async fn run_command(cli: Cli) -> Result<Outcome> {
         Command::Start(arguments) => stop::start(connection, &arguments).await,
         Command::Reclone(arguments) => requests::reclone(connection, &arguments).await,
         Command::Promote(arguments) => requests::promote(connection, &arguments.member).await,
+        Command::DivergedWal(arguments) => diverged_wal::show_or_discard(connection, &arguments).await,
         Command::Backup(arguments) => backup::make(connection, &arguments).await,
         Command::Backups(arguments) => show::backups::print(connection, &arguments).await,
         Command::Restore(arguments) => restore::create_copy(connection, &arguments).await,

@@ -1,6 +1,7 @@
 //! The commands that change something. Each makes one write, and then follows the operation to its end.
 
 pub(crate) mod backup;
+pub(crate) mod diverged_wal;
 mod follow;
 mod refusals;
 pub(crate) mod requests;

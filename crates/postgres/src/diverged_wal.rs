@@ -1,4 +1,4 @@
-//! Copies the diverged WAL that a rewind would remove, and keeps it until a user deletes it (§4 step 10).
+//! Copies the diverged WAL that a rewind would remove, and keeps it if it may hold a commit (§4 step 10).
 //!
 //! The *fork* is the last position that this member's WAL shares with the leader's. This module copies the
 //! segments from the fork onward, and the segments and history files of later timelines, into a new *kept
@@ -7,6 +7,8 @@
 //! written, so `keep_aside` can be repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
 
 mod copy;
+pub mod summary;
+mod tail;
 
 use std::path::PathBuf;
 
@@ -14,11 +16,14 @@ use ha::Position;
 use serde::{Deserialize, Serialize};
 
 use crate::durable::{self, DurableError};
-use crate::layout::Layout;
+use crate::layout::{Layout, private_directory};
 use crate::wal::SegmentSize;
 
 /// The file that lists the content of a [`KeptDirectory`].
 pub const MANIFEST: &str = "manifest.json";
+
+/// The name of a kept directory while it is being removed.
+const DISCARDED: &str = ".discarded";
 
 /// The default limit for the total size of all [`KeptContents::Log`] copies: 64 segments of 16 MiB.
 pub const LIMIT: u64 = 1 << 30;
@@ -59,7 +64,7 @@ pub enum KeptContents {
     Unknown { why: String },
 }
 
-/// A directory with diverged WAL, which is kept until a user deletes it.
+/// A directory with diverged WAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptDirectory {
     pub name: String,
@@ -86,4 +91,22 @@ pub async fn keep_aside(
 pub async fn list_kept(layout: &Layout) -> Result<Vec<KeptDirectory>, DurableError> {
     let layout = layout.clone();
     durable::run_off_thread(&layout.diverged_wal(), move || copy::list(&layout)).await
+}
+
+/// Removes a kept directory. It is renamed first, so that a crash never leaves half of it to be reported.
+pub async fn discard(layout: &Layout, kept: &KeptDirectory) -> Result<(), DurableError> {
+    finish_discarding(layout).await?;
+    let (base, path) = (layout.diverged_wal(), kept.path.clone());
+    durable::run_off_thread(&kept.path, move || {
+        private_directory(&base)?;
+        durable::rename(&path, &base.join(DISCARDED))
+    })
+    .await?;
+    finish_discarding(layout).await
+}
+
+/// Removes what an interrupted [`discard`] has left.
+pub async fn finish_discarding(layout: &Layout) -> Result<(), DurableError> {
+    let path = layout.diverged_wal().join(DISCARDED);
+    durable::run_off_thread(&path.clone(), move || durable::remove_tree(&path).map(drop)).await
 }

@@ -13,7 +13,7 @@ const SHORT_HEADER: u64 = 24;
 /// The size of the header of a segment's first page (`SizeOfXLogLongPHD`).
 const LONG_HEADER: u64 = 40;
 /// Where a page header has the position of its page (`xlp_pageaddr`).
-const PAGE_ADDRESS: std::ops::Range<usize> = 8..16;
+pub(crate) const PAGE_ADDRESS: std::ops::Range<usize> = 8..16;
 
 /// The size of a WAL segment: a power of two from 1 MiB to 1 GiB, which `initdb` sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

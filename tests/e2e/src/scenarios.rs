@@ -9,6 +9,7 @@ mod certificates;
 mod chart;
 pub(crate) mod control;
 mod databases;
+mod diverged_wal;
 mod drivers;
 mod elector;
 pub(crate) mod failover;
@@ -131,6 +132,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| requests::switchover_waits(world)),
     scenario!(long "plugin-operations", "the plugin's top in a terminal, forward, logs, report, restart, reclone, stop and start", rig: true,
         |world| plugin::operate(world)),
+    scenario!(long "diverged-wal", "diverged WAL without a commit is removed, and the plugin discards the rest", rig: true,
+        |world| diverged_wal::only_commits_need_a_person(world)),
     scenario!(long "plugin-shadow", "the plugin holds a shadow, and replays it up to a dropped table", rig: true,
         |world| plugin::steer_shadow(world)),
     scenario!(long "plugin-backups", "the plugin makes a backup, and restores the moment before a dropped table", rig: true,

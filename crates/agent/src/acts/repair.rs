@@ -3,5 +3,6 @@
 pub(crate) mod clone;
 mod clone_from_backup;
 mod fork_point;
+pub(crate) mod harmless_wal;
 pub(crate) mod rewind;
 pub(crate) mod upstream_after_rewind;

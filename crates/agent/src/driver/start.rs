@@ -24,6 +24,7 @@ use crate::acts::act_slot::ActSlot;
 use crate::acts::collations::ImageCheck;
 use crate::acts::collations::monitor::monitor_collations;
 use crate::acts::context::{ActMemory, Context};
+use crate::acts::repair::harmless_wal::monitor_diverged_wal;
 use crate::acts::shadow;
 use crate::acts::upkeep::UpkeepTimes;
 use crate::backups::archive_state::Archiving;
@@ -93,6 +94,7 @@ impl Driver {
         }
         context.proxies.listen_while_wanted(config, &context.cluster_config, &context.findings);
         tokio::spawn(monitor_collations(Arc::clone(&context)));
+        tokio::spawn(monitor_diverged_wal(Arc::clone(server), context.findings.clone()));
         backups::start(&context.backups);
         shadow::start(&context).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());

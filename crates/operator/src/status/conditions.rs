@@ -471,9 +471,8 @@ fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
         return WantedCondition::new(types::DIVERGED_MEMBER, false, reasons::NOTHING_KEPT, message);
     }
     let message = format!(
-        "WAL that is not part of the leader's history is kept: {}; look with pg_waldump whether you need anything in it, then delete the directory in that member's pod (container {})",
-        kept.join(", "),
-        api::names::CONTAINER
+        "WAL that the leader's history lacks may hold commits: {}; look at it with `kubectl matriarch diverged-wal MEMBER`, then delete it with --discard",
+        kept.join(", ")
     );
     WantedCondition::new(types::DIVERGED_MEMBER, true, reasons::DIVERGED_WAL_KEPT, message)
 }

@@ -288,7 +288,7 @@ fn diverged_wal_that_a_member_keeps_is_reported_until_it_is_gone() {
     assert_eq!((shown.status.as_str(), shown.reason.as_str()), ("True", "DivergedWalKept"));
     assert_eq!(shown.observed_generation, nothing.observed_generation);
     assert!(shown.observed_generation.is_some());
-    let piece = "pg-1 keeps 16777216 bytes in /var/lib/postgresql/data/diverged/1; look";
+    let piece = "pg-1 keeps 16777216 bytes in /var/lib/postgresql/data/diverged/1; look at it with `kubectl matriarch diverged-wal";
     assert!(shown.message.contains(piece) && shown.message.contains("then delete"), "{}", shown.message);
 }
 

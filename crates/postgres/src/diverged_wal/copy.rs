@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ha::{Lsn, Position, Timeline};
 
-use super::{KeptContents, KeptDirectory, LogFile, MANIFEST, Manifest};
+use super::{DISCARDED, KeptContents, KeptDirectory, LogFile, MANIFEST, Manifest};
 use crate::durable::{self, DurableError, list_entries};
 use crate::durable_file::DurableFile;
 use crate::layout::{Layout, private_directory};
@@ -85,7 +85,7 @@ pub(super) fn keep(
 pub(super) fn list(layout: &Layout) -> Result<Vec<KeptDirectory>, DurableError> {
     let mut found = Vec::new();
     for (name, path) in list_entries(&layout.diverged_wal(), FileType::is_dir)? {
-        if name == HIDDEN {
+        if name == HIDDEN || name == DISCARDED {
             continue;
         }
         let contents = match DurableFile::<Manifest>::new(path.join(MANIFEST)).load() {
@@ -299,6 +299,16 @@ mod tests {
         fs::write(kept.path.join(MANIFEST), b"{").unwrap();
         let listed = list(&layout).unwrap();
         assert!(matches!(&listed[0].contents, KeptContents::Unknown { .. }), "{listed:?}");
+    }
+
+    #[tokio::test]
+    async fn a_removal_that_a_crash_cut_short_is_not_listed_and_blocks_no_other() {
+        let (_volume, layout) = volume();
+        fs::create_dir_all(layout.diverged_wal().join(DISCARDED).join("half")).unwrap();
+        let kept = keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap();
+        assert_eq!(list(&layout).unwrap().len(), 1);
+        crate::diverged_wal::discard(&layout, &kept).await.unwrap();
+        assert_eq!(fs::read_dir(layout.diverged_wal()).unwrap().count(), 0);
     }
 
     #[test]

@@ -21,6 +21,7 @@ use postgres::command::{self, CopyProgress};
 use postgres::{Binaries, diverged_wal};
 
 use super::fork_point::fork_point;
+use super::harmless_wal::remove_if_harmless;
 use crate::acts::context::Context;
 use crate::acts::record_checks::ensure_may_be_copied;
 use crate::server::planted_history::remove_planted_history;
@@ -70,7 +71,7 @@ pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     Ok(())
 }
 
-/// Saves the WAL that the rewind discards. The saved WAL is kept until the user deletes it (§4 step 10).
+/// Saves the WAL that the rewind discards. Unless it is harmless, only the user deletes it (§4 step 10).
 /// - In asynchronous mode, this WAL may be the only copy of acknowledged commits, so errors stop the rewind.
 /// - In quorum mode (no `lease_millis`), this WAL holds no acknowledged commit, so errors are only logged.
 async fn save_diverged_wal(context: &Context, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
@@ -88,7 +89,7 @@ async fn save_diverged_wal(context: &Context, binaries: &Binaries, record: &Reco
             Err(error) => return Err(error).context("keeping the diverged WAL aside"),
         };
     if let Some(kept) = kept {
-        tracing::warn!(at = %kept.path.display(), bytes = kept.bytes, "diverged WAL is kept aside");
+        remove_if_harmless(&context.server, &kept).await;
     }
     context.findings.update_diverged_wal(&context.server.layout).await
 }

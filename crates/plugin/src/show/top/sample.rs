@@ -3,15 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use api::names;
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::AttachParams;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+use crate::access::exec::run_in_pod;
 use crate::access::target;
 use crate::connection::Cluster;
-use crate::rights::Right;
 
 const QUERY: &str = include_str!("activity.sql");
 /// The session is the superuser's, so nothing that a database's owner can set or create may affect it.
@@ -74,18 +70,9 @@ impl Sample {
 async fn query(cluster: &Cluster, pod: &str) -> Result<String> {
     let command =
         ["psql", "--no-psqlrc", "--tuples-only", "--no-align", "--dbname", CONNINFO, "--command", QUERY];
-    let parameters = AttachParams::default().container(names::CONTAINER);
-    let mut psql =
-        Right("get and create pods/exec").call(cluster.api::<Pod>().exec(pod, command, &parameters)).await?;
-    let (output, errors) = tokio::try_join!(read_all(psql.stdout()), read_all(psql.stderr()))?;
+    let (output, errors) = run_in_pod(cluster, pod, &command).await?;
     ensure!(!output.trim().is_empty(), "psql has failed on {pod}: {}", errors.trim());
     Ok(output)
-}
-
-async fn read_all(stream: Option<impl AsyncRead + Unpin>) -> Result<String> {
-    let mut bytes = Vec::new();
-    stream.context("Kubernetes has not attached psql's output")?.read_to_end(&mut bytes).await?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

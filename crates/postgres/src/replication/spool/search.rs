@@ -262,7 +262,7 @@ impl Drop for Window<'_> {
     }
 }
 
-pub(super) fn commit_time(record: &WalRecord) -> Option<Timestamp> {
+pub(crate) fn commit_time(record: &WalRecord) -> Option<Timestamp> {
     commit(record).map(|commit| commit.time)
 }
 
