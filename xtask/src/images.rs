@@ -72,6 +72,8 @@ enum Extra {
     Collation,
     /// One test program per PostgreSQL client library, to check the cluster's connection Secret.
     Drivers,
+    /// PostgreSQL with four popular extensions.
+    Extensions,
     /// The major versions of PostgreSQL besides the default one.
     Majors,
     /// An S3 server for backups.
@@ -116,6 +118,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         Some(Extra::Collation) => {
             let (reference, code) = ("rig.test/pg-collation:17", include_str!("../rig/images/collation.c"));
             images.push((reference.to_owned(), preloading::ensure(&cache, "pg-collation", reference, code)?));
+        }
+        Some(Extra::Extensions) => {
+            images.push(debian::of_major(DEFAULT_MAJOR)?.ensure_with_popular_extensions(&cache)?);
         }
         Some(Extra::Majors) => {
             let others = postgres(&cache, |major| major != DEFAULT_MAJOR)?;

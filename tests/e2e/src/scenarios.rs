@@ -154,6 +154,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| proxy::use_pools(world, api::ProxyMode::Transaction)).needing("image=drivers"),
     scenario!(long "sessions-faults", "idle sessions keep their state while the primary dies, also with a proxy on its node", rig: true,
         |world| proxy::survive_faults(world)).needing("release"),
+    scenario!(long "extensions", "pg_cron, pg_partman, PostGIS and pgvector work through the proxy, a failover and a switchover", rig: true,
+        |world| proxy::extensions::follow_manual(world)).needing("image=extensions"),
     scenario!(long "sessions-pdo", "PDO and psycopg believe in no lost commit while the primary is killed ten times", rig: true,
         |world| proxy::applications::lose_no_commit(world)).needing(PDO_AND_PSYCOPG),
     scenario!("applications", "PDO and psycopg notice neither switchovers nor new proxies, and get only 40001 after a kill", rig: true,

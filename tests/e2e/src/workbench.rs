@@ -157,6 +157,14 @@ impl Session<'_> {
         self.0.wait_for(&format!("{number}|17MB|seven")).await.map(drop)
     }
 
+    /// Returns what the statements print. Fails if one of them does.
+    pub(crate) async fn run(&self, statements: &str) -> Result<String> {
+        let mark = format!("<{}>", self.0.bench.world.next_number());
+        self.0.send(&format!("\\echo {mark}\n{statements}\n\\echo {mark}.")).await?;
+        let output = self.0.wait_for(&format!("{mark}.")).await?;
+        Ok(output.split(&mark).nth(1).unwrap_or_default().trim().to_owned())
+    }
+
     pub(crate) async fn close(self) -> Result<()> {
         self.0.send("\\quit").await?;
         self.0.wait_for("psql: 0").await.map(drop)

@@ -69,6 +69,8 @@ pub(crate) fn reference(major: u8) -> String {
 /// What the official images install besides PostgreSQL.
 const PACKAGES: &str = "gnupg,less,libnss-wrapper,locales,xz-utils,zstd";
 
+const POPULAR_EXTENSIONS: [&str; 4] = ["cron", "partman", "postgis-3", "pgvector"];
+
 const HOME: &str = "/var/lib/postgresql";
 
 const LEFT_OUT: [&str; 6] = [
@@ -99,16 +101,28 @@ impl PostgresImage {
 
     /// Returns the image archive. Builds it if it is not cached, which takes about a minute.
     pub(crate) fn ensure(&self, cache: &Cache) -> Result<PathBuf> {
-        let arguments = self.arguments(self.extensions);
+        self.ensure_with(cache, &format!("pg{}", self.major), &self.reference(), self.extensions)
+    }
+
+    /// Returns the name and the archive of an image that also has [`POPULAR_EXTENSIONS`].
+    pub(super) fn ensure_with_popular_extensions(&self, cache: &Cache) -> Result<(String, PathBuf)> {
+        let reference = format!("rig.test/pg-extensions:{}", self.major);
+        let packages = POPULAR_EXTENSIONS.map(|name| format!("postgresql-{}-{name}", self.major));
+        let archive =
+            self.ensure_with(cache, "pg-extensions", &reference, &packages.each_ref().map(String::as_str))?;
+        Ok((reference, archive))
+    }
+
+    fn ensure_with(&self, cache: &Cache, name: &str, reference: &str, packages: &[&str]) -> Result<PathBuf> {
+        let arguments = self.arguments(packages);
         let config = self.config();
-        let key =
-            Key::new("debian 1").with(arguments.join("\n")).with(self.reference()).with(config.fingerprint());
-        cache.ensure("images", &format!("pg{}", self.major), &key, ".tar", |path| {
+        let key = Key::new("debian 1").with(arguments.join("\n")).with(reference).with(config.fingerprint());
+        cache.ensure("images", name, &key, ".tar", |path| {
             let scratch =
                 tempfile::tempdir_in(cache.root()).context("making a directory for a root file system")?;
             let layer = scratch.path().join("root.tar");
             self.bootstrap(&arguments, &layer)?;
-            archive::write(&self.reference(), Architecture::HOST, &config, &layer, path)
+            archive::write(reference, Architecture::HOST, &config, &layer, path)
         })
     }
 

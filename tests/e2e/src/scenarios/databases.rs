@@ -57,7 +57,7 @@ pub(crate) async fn from_resources(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-async fn create_and_wait<K>(
+pub(super) async fn create_and_wait<K>(
     world: &E2eWorld,
     objects: &Api<K>,
     object: &K,

@@ -2,6 +2,7 @@
 //! connections that ends fails a scenario.
 
 pub(crate) mod applications;
+pub(crate) mod extensions;
 mod logins;
 pub(crate) mod reads;
 pub(super) mod sidecar;
