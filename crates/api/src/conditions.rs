@@ -171,6 +171,8 @@ pub mod reasons {
     pub const MEMBERS_MISSING: &str = "MembersMissing";
     /// All members are ready, but one of them reports a problem that needs attention.
     pub const MEMBER_PROBLEM: &str = "MemberProblem";
+    /// All members serve, but a side-car keeps a pod from being ready.
+    pub const SIDE_CAR_NOT_READY: &str = "SideCarNotReady";
     /// Enough standbys are streaming WAL.
     pub const QUORUM: &str = "Quorum";
     /// Too few standbys are streaming WAL.

@@ -42,6 +42,8 @@ pub enum NodeLookup {
 pub struct NodeFacts {
     pub zone: Option<String>,
     pub out_of_service: bool,
+    /// The kubelet has stopped reporting, so the state of its containers is out of date.
+    pub silent: bool,
     /// The memory that is available to pods, as a Kubernetes quantity.
     pub allocatable_memory: Option<String>,
 }
@@ -50,7 +52,9 @@ impl NodeFacts {
     pub fn of(node: &Node) -> Self {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
         let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
+        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         Self {
+            silent: conditions.any(|it| it.type_ == "Ready" && it.status == "Unknown"),
             zone: node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).cloned(),
             out_of_service: taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE),
             allocatable_memory: allocatable.and_then(|all| all.get("memory")).map(|memory| memory.0.clone()),

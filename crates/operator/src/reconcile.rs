@@ -101,6 +101,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
         && !results.observed.has_data();
     let is_unwatched = is_refused_by_kubernetes
         || results.halted.is_some()
+        || results.observed.facts.unready_side_cars().next().is_some()
         || names_certificate
         || is_restore_refused
         || results.has_outgrown_member();

@@ -200,6 +200,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
             Phase::Updating
         }
         Progress::Settled if restore_skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
+        Progress::Settled if facts.unready_side_cars().next().is_some() => Phase::Degraded,
         Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,
         Progress::Settled => Phase::Degraded,
     }

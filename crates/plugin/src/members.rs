@@ -53,10 +53,12 @@ pub(crate) fn is_observed(cluster: &PostgresCluster) -> bool {
     cluster.status.as_ref().is_some_and(|it| it.observed_generation >= cluster.metadata.generation)
 }
 
+/// Whether the member is ready, whatever its side-cars do.
 pub(crate) fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
     pod.metadata.deletion_timestamp.is_none()
-        && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+        && (conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+            || !api::member_pod::unready_side_cars(pod).is_empty())
 }
 
 /// Why the pod does not run yet, in the words of the scheduler or the kubelet. `None` once it has run.

@@ -220,6 +220,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| rollout::bad_parameter(world)).side_by_side(),
     scenario!(long "missing-image", "an image that does not exist: halted, gone back, healed by undoing", rig: false,
         |world| rollout::missing_image(world)),
+    scenario!(long "unready-side-car", "the status names a side-car that fails, and its removal rolls out", rig: true,
+        |world| rollout::unready_side_car(world)),
     scenario!("parameters", "a reload, and restarts in the order that standbys need", rig: false,
         |world| parameters::changed(world)).side_by_side(),
     scenario!(long "objects", "deleted Services, Secrets, Roles and the StatefulSet come back", rig: false,

@@ -239,6 +239,7 @@ pub(crate) mod tests {
         let standbys: BTreeSet<String> = (1..n).map(|ordinal| format!("pg-{ordinal}")).collect();
         ClusterFacts {
             cluster: "pg".into(),
+            good_hash: Some("old".into()),
             instances: n,
             replicas: Some(n),
             members: (0..n).map(|ordinal| (format!("pg-{ordinal}"), member(ordinal))).collect(),

@@ -23,7 +23,7 @@ use kubernetes::{
 use super::{
     claims,
     objects::ObservedObjects,
-    obstacle::PodObstacle,
+    obstacle::{self, PodObstacle},
     pool_facts::{self, PoolFacts},
     pool_id::PoolId,
 };
@@ -52,8 +52,8 @@ pub struct ClusterFacts {
     pub writable: bool,
     /// Whether the record is known and says that the cluster has never had data.
     pub uninitialised: bool,
-    /// Whether no pod template has ever had all members ready, so that there is none to roll back to.
-    pub lacks_good_template: bool,
+    /// The hash of the last template with which all pods of the default pool were ready.
+    pub good_hash: Option<String>,
     pub in_any_electorate: BTreeSet<String>,
     /// The members that led when an electorate of the record was made.
     pub electorate_leaders: BTreeSet<String>,
@@ -85,7 +85,10 @@ pub struct MemberFacts {
     pub is_held: bool,
     /// The hash of the pod's template, or `None` if `kubectl rollout restart` or the mode `async` needs a new pod.
     pub hash: Option<String>,
+    /// PostgreSQL is ready. The pod is too, unless there are `unready_side_cars`.
     pub ready: bool,
+    /// A message that names the side-cars which alone keep the pod unready.
+    pub unready_side_cars: Option<String>,
     pub terminating: bool,
     /// How long ago the pod's deletion was requested.
     pub terminating_for: Duration,
@@ -104,6 +107,13 @@ pub struct MemberFacts {
     /// Whether changed parameters need a restart, according to the cluster's status. `None` if the member has
     /// not yet reported on the current spec, for example while it restarts.
     pub pending_restart: Option<bool>,
+}
+
+impl MemberFacts {
+    /// Only a pod whose containers are all ready shows that its template works.
+    pub fn is_pod_ready(&self) -> bool {
+        self.ready && self.unready_side_cars.is_none()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,7 +198,10 @@ impl ClusterFacts {
             refused_pods: refused.map(|(pod, why)| (pod.clone(), PodObstacle::of_refused_pod(why))).collect(),
             leader: record.and_then(|record| record.leader.as_ref()).map(|leader| leader.name.0.clone()),
             uninitialised: record.is_some_and(|record| record.phase == ha::Phase::Uninitialised),
-            lacks_good_template: observed.template_memory().last_good.is_none(),
+            good_hash: observed
+                .template_memory()
+                .last_good
+                .map(|good| template_hash(good.metadata.as_ref()).unwrap_or_default().to_owned()),
             in_any_electorate: electorates.iter().flat_map(names_in).collect(),
             unrecorded_copies: if record.is_some() { BTreeSet::new() } else { claim_owners(observed) },
             in_current_electorate,
@@ -265,6 +278,16 @@ impl ClusterFacts {
 
     pub fn obstacle(&self, pod: &str) -> Option<&PodObstacle> {
         self.obstacles().find(|(name, _)| *name == pod).map(|(_, obstacle)| obstacle)
+    }
+
+    /// The members that serve in a pod that is not ready, each with a message that names its side-cars.
+    pub fn unready_side_cars(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.all_members().filter_map(|(pod, it)| Some((pod.as_str(), it.unready_side_cars.as_deref()?)))
+    }
+
+    /// The pod's name, and its obstacle if one is known.
+    pub fn describe(&self, pod: &str) -> String {
+        self.obstacle(pod).map_or_else(|| pod.to_owned(), |obstacle| format!("{pod} ({})", obstacle.why()))
     }
 
     /// Names of pods in the default pool.
@@ -458,7 +481,13 @@ fn member_facts(
             let restart = requested_restart(observed, &pool, now);
             let since = |at: &Time| now.duration_since(at.0).try_into().unwrap_or(Duration::ZERO);
             let age = pod.metadata.creation_timestamp.as_ref().map_or(Duration::ZERO, since);
-            let ready = seen.ready == Some(true) && !seen.finished;
+            let is_pod_ready = seen.ready == Some(true) && !seen.finished;
+            let unready_side_cars =
+                obstacle::of_side_cars(pod, observed).filter(|_| !is_pod_ready && !seen.finished);
+            let terminating_for = deletion_requested_at(pod).as_ref().map_or(Duration::ZERO, since);
+            let why_unready = || {
+                PodObstacle::of_refused_image(cluster, pod).or_else(|| PodObstacle::find(pod, age, observed))
+            };
             let report = reported.iter().find(|member| member.name == seen.name);
             // Ignore a report about an older spec, which may have had other parameters. Accept a report
             // without `observedGeneration`: old agents omit it, and still run after an operator upgrade.
@@ -477,16 +506,13 @@ fn member_facts(
                 is_held: pools.iter().any(|it| it.id == pool && it.replay != Replay::Delayed)
                     || report.is_some_and(|member| member.replay.as_ref().is_some_and(|replay| replay.held)),
                 hash: hash.map(str::to_owned),
-                ready,
+                ready: is_pod_ready || unready_side_cars.is_some(),
                 terminating: seen.terminating,
-                terminating_for: deletion_requested_at(pod).as_ref().map_or(Duration::ZERO, since),
-                never_started: pod_phase(pod) == Some("Pending"),
-                obstacle: (!ready)
-                    .then(|| {
-                        PodObstacle::of_refused_image(cluster, pod)
-                            .or_else(|| PodObstacle::find(pod, age, observed))
-                    })
-                    .flatten(),
+                terminating_for,
+                never_started: pod_phase(pod) == Some("Pending") && unready_side_cars.is_none(),
+                unready_side_cars,
+                obstacle: PodObstacle::of_ending(pod, terminating_for, observed)
+                    .or_else(|| (!is_pod_ready).then(why_unready).flatten()),
                 age,
                 unready_for: unready_since(pod).map_or(Duration::ZERO, since),
                 recovering: report.is_some_and(|member| member.recovering),

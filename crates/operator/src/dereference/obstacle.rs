@@ -5,8 +5,12 @@
 
 use std::time::Duration;
 
-use api::names::{self, DEFAULT_POOL, labels};
+use api::{
+    member_pod::{containers, unready_side_cars},
+    names::{self, DEFAULT_POOL, labels},
+};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
+use kubernetes::nodes::NodeLookup;
 
 use super::{
     facts::{pod_phase, scheduling_failure},
@@ -63,12 +67,36 @@ impl PodObstacle {
         Self::Elsewhere(format!("Kubernetes does not create the pod: {why}; {}", advise(why)))
     }
 
+    /// What keeps a deleted pod from ending.
+    pub fn of_ending(pod: &Pod, terminating_for: Duration, observed: &ObservedObjects) -> Option<Self> {
+        if terminating_for < REPORTED_AFTER {
+            return None;
+        }
+        let runs = |it: &&ContainerStatus| it.state.as_ref().is_some_and(|state| state.running.is_some());
+        let running: Vec<&str> = containers(pod).filter(runs).map(|it| it.name.as_str()).collect();
+        let finalizers = pod.metadata.finalizers.as_deref().unwrap_or_default();
+        Some(Self::Waiting(if let Some(node) = silent_node(pod, observed) {
+            format!(
+                "its node {node} does not answer; the pod ends when that returns, or when its Node is deleted"
+            )
+        } else if !running.is_empty() {
+            format!(
+                "its end waits for the container {}, at most for the pod's grace period; see that container's log",
+                running.join(" and ")
+            )
+        } else if !finalizers.is_empty() {
+            format!("its end waits for the finalizer {}", finalizers.join(" and "))
+        } else {
+            return None;
+        }))
+    }
+
     pub fn find(pod: &Pod, age: Duration, observed: &ObservedObjects) -> Option<Self> {
         if age < REPORTED_AFTER {
             return None;
         }
         let status = pod.status.as_ref()?;
-        containers(status)
+        containers(pod)
             .find_map(of_container)
             .or_else(|| of_scheduling(pod, observed))
             .or_else(|| of_start(pod, status, observed))
@@ -81,8 +109,24 @@ pub fn is_starting(pod: &Pod) -> bool {
     is_assigned && pod_phase(pod) == Some("Pending")
 }
 
-fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
-    status.init_container_statuses.iter().chain(status.container_statuses.iter()).flatten()
+/// The pod's node, if it is gone or its kubelet has stopped reporting.
+fn silent_node<'a>(pod: &'a Pod, observed: &ObservedObjects) -> Option<&'a String> {
+    pod.spec.as_ref()?.node_name.as_ref().filter(|name| match observed.nodes.get(*name) {
+        Some(NodeLookup::Known(node)) => node.silent,
+        Some(NodeLookup::Missing) => true,
+        Some(NodeLookup::Unknown) | None => false,
+    })
+}
+
+/// Names the side-cars that alone keep the pod unready, if there are any.
+pub(super) fn of_side_cars(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
+    let names: Vec<&str> = unready_side_cars(pod).iter().map(|it| it.name.as_str()).collect();
+    match names.as_slice() {
+        _ if silent_node(pod, observed).is_some() => None,
+        [] => None,
+        [one] => Some(format!("the side-car {one} is not ready")),
+        several => Some(format!("the side-cars {} are not ready", several.join(", "))),
+    }
 }
 
 /// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the
@@ -159,7 +203,7 @@ fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option
         let is_waiting = |container: &&ContainerStatus| {
             container.state.as_ref().is_some_and(|state| state.waiting.is_some())
         };
-        let next = containers(status).find(is_waiting)?;
+        let next = containers(pod).find(is_waiting)?;
         return Some(PodObstacle::Waiting(format!("{}: waits for image {}", next.name, next.image)));
     }
     let Some(warning) = observed.warnings.get(pod.metadata.name.as_deref()?) else {

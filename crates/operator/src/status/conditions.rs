@@ -215,6 +215,15 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         let pods = inputs.observed.facts.all_members().map(|(pod, _)| pod);
         let troubled: Vec<String> =
             pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
+        let side_cars =
+            describe(inputs.observed.facts.unready_side_cars().map(|(pod, why)| (Some(pod), why)));
+        if !side_cars.is_empty() {
+            let advice = format!(
+                "all members serve, but {side_cars}; see its log, or correct spec.podTemplate; meanwhile no disruption budget protects these pods"
+            );
+            let message = [vec![advice], troubled].concat().join("; also ");
+            return WantedCondition::new(types::DEGRADED, true, reasons::SIDE_CAR_NOT_READY, message);
+        }
         if troubled.is_empty() {
             return WantedCondition::new(
                 types::DEGRADED,

@@ -37,7 +37,9 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
         (types::READY | types::PROXY_READY, false, _)
         | (types::PROGRESSING, true, _)
         | (types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED)
-        | (types::DEGRADED, true, reasons::MEMBERS_MISSING) => Some(types::RECONCILING),
+        | (types::DEGRADED, true, reasons::MEMBERS_MISSING | reasons::SIDE_CAR_NOT_READY) => {
+            Some(types::RECONCILING)
+        }
         _ => None,
     }
 }

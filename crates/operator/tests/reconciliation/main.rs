@@ -28,6 +28,7 @@ mod released;
 mod requests;
 mod restore;
 mod rotation;
+mod side_cars;
 mod status;
 mod superuser;
 mod validate;

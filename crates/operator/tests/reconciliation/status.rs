@@ -35,7 +35,7 @@ pub(crate) fn write_route(epoch: u64, uid: &str) -> BTreeMap<String, SliceState>
     [("pg-pgwrite-ipv4".to_owned(), SliceState::of(slice))].into()
 }
 
-fn healthy() -> ObservedObjects {
+pub(crate) fn healthy() -> ObservedObjects {
     let member =
         |ordinal: u8| json!({"name": format!("pg-{ordinal}"), "incarnation": format!("{ordinal:016x}")});
     let electorates = json!([{"members": [member(1), member(2)], "acks": 1, "leader": member(0)}]);
@@ -47,11 +47,11 @@ fn healthy() -> ObservedObjects {
     }
 }
 
-fn observe(cluster: &PostgresCluster, objects: &ObservedObjects) -> ObservedCluster {
+pub(crate) fn observe(cluster: &PostgresCluster, objects: &ObservedObjects) -> ObservedCluster {
     observed_at(NOW.parse().unwrap(), cluster, objects)
 }
 
-fn status_of(cluster: &PostgresCluster, objects: &ObservedObjects) -> PostgresClusterStatus {
+pub(crate) fn status_of(cluster: &PostgresCluster, objects: &ObservedObjects) -> PostgresClusterStatus {
     compute_status(&StatusInputs::of_observed(&observe(cluster, objects)))
 }
 
@@ -65,7 +65,12 @@ fn find(status: &PostgresClusterStatus, type_: &str) -> Option<Condition> {
 
 /// Asserts the status and reason of a condition, and returns its message.
 #[track_caller]
-fn assert_condition(status: &PostgresClusterStatus, type_: &str, value: &str, reason: &str) -> String {
+pub(crate) fn assert_condition(
+    status: &PostgresClusterStatus,
+    type_: &str,
+    value: &str,
+    reason: &str,
+) -> String {
     let condition = find(status, type_).unwrap();
     assert_eq!((&*condition.status, &*condition.reason), (value, reason), "{}", condition.message);
     condition.message

@@ -88,6 +88,53 @@ pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
+/// A side-car of all members stops being ready, as when its backend is down, and the user removes it.
+pub(crate) async fn unready_side_car(world: &E2eWorld) -> Result<()> {
+    let cluster = world.new_cluster().await?;
+    let first = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let replace_pods = async |template: Value, old: &ClusterSnapshot| {
+        cluster.patch(world, &json!({"spec": {"podTemplate": template}})).await?;
+        let are_new = |seen: &ClusterSnapshot| {
+            old.members.iter().all(|old| seen.member(&old.name).is_some_and(|new| new.uid != old.uid))
+        };
+        cluster.wait_until(world, "all pods are replaced", HEAL_TIMEOUT * 3, are_new).await?;
+        cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await
+    };
+    let shipper = json!({
+        "name": "shipper", "image": first.leader_pod()?.image,
+        "command": ["sh", "-c", "trap exit TERM; while sleep 1; do :; done"],
+        "readinessProbe": {"periodSeconds": 2, "timeoutSeconds": 10, "exec": {"command": ["test", "!", "-e", "/dev/shm/down"]}},
+    });
+    let before = replace_pods(json!({"spec": {"containers": [shipper]}}), &first).await?;
+    let client = start_bystander(world, &cluster, &before).await?;
+    let since = now();
+    for member in &before.members {
+        world
+            .rig(&[
+                "kubectl",
+                "exec",
+                "-n",
+                &cluster.namespace,
+                &member.name,
+                "-c",
+                "shipper",
+                "--",
+                "touch",
+                "/dev/shm/down",
+            ])
+            .await?;
+    }
+    let names_all = |it: &Condition| {
+        it.message.contains("shipper")
+            && before.members.iter().all(|member| it.message.contains(&member.name))
+    };
+    world.say(cluster.wait_for_condition(world, types::DEGRADED, names_all).await?.message);
+    cluster.wait_for_condition(world, types::READY, |it: &Condition| it.status == "True").await?;
+    let after = replace_pods(Value::Null, &before).await?;
+    ensure_unharmed(world, &before, &after, &client.summary(world, Some(since)).await?)?;
+    client.finish(world, &cluster).await
+}
+
 fn is_refusal(status: &str, reason: &str, message: &str) -> bool {
     let words = ["shared_buffers", "last good ones stay in force", "correct spec.postgres.parameters"];
     status == "False"

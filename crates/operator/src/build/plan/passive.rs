@@ -92,7 +92,8 @@ fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option
     let Some((pod, member)) = next else {
         return wait(format!("{} is stopping", stopping.filter(|(_, it)| targets.is_outdated(it))?.0));
     };
-    let proves_change = |it: &MemberFacts| it.pool == PoolId::Default && it.ready && !targets.is_outdated(it);
+    let proves_change =
+        |it: &MemberFacts| it.pool == PoolId::Default && it.is_pod_ready() && !targets.is_outdated(it);
     if !facts.members.values().any(proves_change) {
         return wait(format!("{pod} is replaced once another member is ready with the change"));
     }

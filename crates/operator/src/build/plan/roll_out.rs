@@ -53,7 +53,7 @@ pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDel
 /// A cluster that adopts volumes with a wrong image or version has data, but no template to roll back to.
 /// Nor has a new pool.
 fn is_stuck_without_rollback(facts: &ClusterFacts, pod: &str, member: &MemberFacts) -> bool {
-    facts.pool_of(pod).map_or(facts.lacks_good_template && !facts.writable, |pool| pool.good_hash.is_none())
+    facts.pool_of(pod).map_or(facts.good_hash.is_none() && !facts.writable, |pool| pool.good_hash.is_none())
         && !member.recovering
         && member.unready_for > ROLL_OUT_TIMEOUT
 }
@@ -76,6 +76,14 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
         };
         let why = facts.obstacle(pod).map(|obstacle| format!(": {}", obstacle.why())).unwrap_or_default();
         return RollOutStep::Wait(format!("{pod} {state}{why}"));
+    }
+    // Side-cars do not affect the quorum, so they hold up only a template that has not worked yet.
+    let is_on_trial = |pod: &str| {
+        let good = facts.pool_of(pod).map_or(&facts.good_hash, |pool| &pool.good_hash);
+        facts.members.get(pod).is_some_and(|member| !targets.is_outdated(member) && member.hash != *good)
+    };
+    if let Some((pod, why)) = facts.unready_side_cars().find(|(pod, _)| is_on_trial(pod)) {
+        return RollOutStep::Wait(format!("{pod}: {why}"));
     }
     let Some(leader) = &facts.leader else { return RollOutStep::Wait("there is no leader".to_owned()) };
     let candidate =
@@ -136,12 +144,15 @@ mod tests {
 
     #[test]
     fn a_member_that_never_ran_on_adopted_volumes_is_replaced_after_a_correction() {
-        let mut facts = ClusterFacts { writable: false, lacks_good_template: true, ..healthy(1) };
+        let mut facts = ClusterFacts { writable: false, good_hash: None, ..healthy(1) };
         let member = facts.members.get_mut("pg-0").unwrap();
         (member.ready, member.unready_for) = (false, ROLL_OUT_TIMEOUT * 2);
         assert_eq!(find_broken_pod(&facts, "new", None).unwrap().pod, "pg-0");
         assert_eq!(find_broken_pod(&facts, "old", None), None, "nothing was corrected");
-        assert_eq!(find_broken_pod(&ClusterFacts { lacks_good_template: false, ..facts }, "new", None), None);
+        assert_eq!(
+            find_broken_pod(&ClusterFacts { good_hash: Some("good".into()), ..facts }, "new", None),
+            None
+        );
     }
 
     #[test]

@@ -45,11 +45,8 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     let Some(leader) =
         facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {
-        let left: Vec<&str> = facts.all_members().map(|(pod, _)| pod.as_str()).collect();
-        return step(
-            0,
-            format!("waiting for the end of {}; a pod on a lost node ends with its Node", left.join(", ")),
-        );
+        let left: Vec<String> = facts.all_members().map(|(pod, _)| facts.describe(pod)).collect();
+        return step(0, format!("waiting for the end of {}", left.join(", ")));
     };
     if *leader != first {
         return keep_standbys(format!(
@@ -66,7 +63,7 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     if others.any(|(_, member)| member.terminating_for < STANDBY_STOP_TIMEOUT) {
         return step(1, "the standbys end".to_owned());
     }
-    step(0, format!("{first} ends"))
+    step(0, format!("{} ends", facts.describe(&first)))
 }
 
 fn is_ready_soon(member: &MemberFacts) -> bool {

@@ -66,7 +66,8 @@ pub fn decide_template(
             halted: Some(why),
         };
     }
-    let is_ready_with_it = |member: &MemberFacts| member.ready && member.hash.as_ref() == Some(&hash);
+    let is_ready_with_it =
+        |member: &MemberFacts| member.is_pod_ready() && member.hash.as_ref() == Some(&hash);
     let mut pods = pool.pod_names(0..pool.instances.max(1)).into_iter();
     let is_good = pods.all(|pod| facts.member(&pod).is_some_and(is_ready_with_it));
     let last_good = if is_good { Some(wanted.clone()) } else { memory.last_good.clone() };
@@ -92,14 +93,16 @@ pub fn keep(template: PodTemplateSpec, memory: TemplateMemory) -> ActiveTemplate
 /// volume or an image is not a failure.
 fn find_failure(facts: &ClusterFacts, hash: &str) -> Option<String> {
     facts.all_members().find_map(|(pod, member)| {
-        if member.hash.as_deref() != Some(hash) || member.ready || member.terminating {
+        if member.hash.as_deref() != Some(hash) || member.is_pod_ready() || member.terminating {
             return None;
         }
         match &member.obstacle {
             Some(PodObstacle::Template(why)) => Some(format!("{pod}: {why}")),
             Some(PodObstacle::Elsewhere(_) | PodObstacle::Waiting(_)) => None,
-            None => (member.unready_for > ROLL_OUT_TIMEOUT && !member.recovering)
-                .then(|| format!("{pod}: not ready within {} minutes", ROLL_OUT_TIMEOUT.as_secs() / 60)),
+            None => (member.unready_for > ROLL_OUT_TIMEOUT && !member.recovering).then(|| {
+                let what = member.unready_side_cars.as_deref().unwrap_or("not ready");
+                format!("{pod}: {what} within {} minutes", ROLL_OUT_TIMEOUT.as_secs() / 60)
+            }),
         }
     })
 }

@@ -135,9 +135,11 @@ fn give_up_copy(facts: &ClusterFacts, request: &Reclone, is_noted: bool) -> Verd
     let Some(pod) =
         pod.filter(|pod| !(pod.unscheduled && pod.claim.as_ref().is_some_and(|claim| claim.terminating)))
     else {
-        let message = format!(
-            "waiting until Kubernetes has replaced the pod {member}; if that takes long, check its node and the finalizers of the claim {name}"
+        let why = facts.obstacle(member).map_or_else(
+            || format!("if that takes long, check the finalizers of the claim {name}"),
+            |obstacle| obstacle.why().to_owned(),
         );
+        let message = format!("waiting until Kubernetes has replaced the pod {member}; {why}");
         return Verdict::new(Reason::MemberNotReady, message);
     };
     let is_scaling =
