@@ -219,8 +219,16 @@ async fn write_objects(
         volume_note,
         create_record,
     } = objects;
-    let DesiredMembers { plan: _, halted: _, mode_refusal: _, stateful_set, pools: _, templates, settings } =
-        members;
+    let DesiredMembers {
+        plan: _,
+        progress: _,
+        halted: _,
+        mode_refusal: _,
+        stateful_set,
+        pools: _,
+        templates,
+        settings,
+    } = members;
     let calls = applier.calls();
     // This comes first, because a policy may refuse every other write to an object that lacks a label.
     let updated = Box::pin(common_metadata::update_observed(calls, cluster, &observed.objects)).await;
@@ -417,9 +425,9 @@ async fn delete_pod(
     plan: &ClusterPlan,
 ) -> Result<Option<(String, String)>, ApplyError> {
     let Some(deletion) = &plan.delete else { return Ok(None) };
-    if let Some((claim, cause)) = &plan.delete_claim {
+    if let Some(claim) = &plan.delete_claim {
         let action = "delete the volume claim of a member that is cloned anew";
-        let is_deleted = claim_deletion::delete_claim(calls, cluster, objects, claim, deletion, *cause).await;
+        let is_deleted = claim_deletion::delete_claim(calls, cluster, objects, claim, deletion).await;
         if !is_deleted.map_err(ApplyError::failed_to(action))? {
             return Ok(None);
         }

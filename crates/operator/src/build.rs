@@ -44,7 +44,7 @@ pub mod volume_note;
 use certificates::CertificateError;
 use network_policy::OperatorPods;
 use objects::DesiredObjects;
-use plan::ClusterPlan;
+use plan::{ClusterPlan, RequestedSteps, actions::Progress};
 use pools::{DesiredPool, PoolTemplates};
 
 #[derive(Debug)]
@@ -60,6 +60,8 @@ pub struct DesiredCluster {
 #[derive(Clone, Debug)]
 pub struct DesiredMembers {
     pub plan: ClusterPlan,
+    /// The plan's progress, and what the mode `async` waits for.
+    pub progress: Progress,
     /// Why the spec's pod template was rolled back, if it was.
     pub halted: Option<String>,
     /// Why the mode `async` cannot take effect until a user acts.
@@ -115,19 +117,14 @@ fn build_members(
     cluster: &ValidatedCluster,
     templates: &PoolTemplates,
 ) -> DesiredMembers {
-    let mut plan = plan::make_plan(&observed.facts, &templates.targets());
-    if let Some(step) = requests::reclone::decide(observed, Some(cluster)).and_then(|verdict| verdict.step) {
-        if !observed.facts.is_passive(&step.member) {
-            plan = plan.with_reclone(step.member, step.delete);
-        } else if let Some(replacement) = step.delete {
-            plan.add_passive_replacement(replacement);
-        }
-    }
-    plan.instructions.promote =
-        requests::promote::decide(observed, Some(cluster)).and_then(|verdict| verdict.step);
-    plan.instructions.switchover =
-        requests::switchover::decide(observed, Some(cluster)).and_then(|verdict| verdict.step);
+    let requested = RequestedSteps {
+        reclone: requests::reclone::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
+        promote: requests::promote::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
+        switchover: requests::switchover::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
+    };
+    let plan = plan::make_plan(&observed.facts, &templates.targets(), &requested);
     let mut members = DesiredMembers {
+        progress: plan.progress.clone(),
         mode_refusal: None,
         halted: templates.halted(),
         stateful_set: templates.default_stateful_set(observed, cluster, &plan),

@@ -12,7 +12,10 @@ use kubernetes::{
 };
 
 use crate::{
-    build::plan::{actions::PodDeletion, replacement::Cause},
+    build::plan::{
+        actions::PodDeletion,
+        replacement::{Cause, ClaimDeletion},
+    },
     dereference::{
         facts::{VolumeLocation, is_unscheduled, pod_phase},
         objects::ObservedObjects,
@@ -28,9 +31,8 @@ pub async fn delete_claim(
     calls: &Calls,
     cluster: &ValidatedCluster,
     observed: &ObservedObjects,
-    (name, uid): &(String, String),
+    ClaimDeletion { name, uid, cause }: &ClaimDeletion,
     pod: &PodDeletion,
-    cause: Cause,
 ) -> Result<bool, CallError> {
     let claim = observed.claims.iter().find(|claim| claim.metadata.name.as_ref() == Some(name));
     let Some(claim) = claim.filter(|claim| claim.metadata.uid.as_ref() == Some(uid)) else {
@@ -52,7 +54,7 @@ pub async fn delete_claim(
     let is_unchanged = |now: &Pod| {
         now.metadata.uid.as_ref() == Some(&pod.uid)
             && now.metadata.deletion_timestamp.is_none()
-            && (cause == Cause::Requested || (pod_phase(now) == Some("Pending") && is_unscheduled(now)))
+            && (*cause == Cause::Requested || (pod_phase(now) == Some("Pending") && is_unscheduled(now)))
     };
     if !calls.get::<Pod>(&cluster.namespace, &pod.pod).await?.as_ref().is_some_and(is_unchanged) {
         return Ok(false);

@@ -31,8 +31,8 @@ pub(super) fn hold_back(observed: &ObservedCluster, members: &mut DesiredMembers
         return;
     }
     let is_template_fit = members.stateful_set.spec.template.spec.as_ref().is_some_and(liveness::suits_async);
-    match &mut members.plan.progress {
-        Progress::Settled if is_outdated => members.plan.progress = Progress::Rolling(WAITING.to_owned()),
+    match &mut members.progress {
+        Progress::Settled if is_outdated => members.progress = Progress::Rolling(WAITING.to_owned()),
         Progress::Rolling(what)
         | Progress::Scaling(what)
         | Progress::Replacing(what)

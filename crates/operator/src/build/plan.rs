@@ -7,11 +7,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{WhenShort, names};
+use api::{
+    WhenShort, names,
+    settings::{ForcedPromotion, RequestedSwitchover},
+};
 
+use super::requests::reclone::RecloneStep;
 use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts, pool_id::PoolId};
 
 pub mod actions;
+mod disruption;
 pub mod missing_pods;
 mod passive;
 mod pool_changes;
@@ -23,11 +28,19 @@ pub mod stop;
 pub mod targets;
 pub mod template;
 
-use actions::{MemberInstructions, PodDeletion, Progress};
-use replacement::{Cause, Replacement, ReplacementStep};
-use restart::RestartStep;
-use roll_out::RollOutStep;
+use actions::{HeldMember, MemberInstructions, PodDeletion, Progress};
+use disruption::Disruption;
+use replacement::{ClaimDeletion, ReplacementStep};
+use scaling::Scaling;
 use targets::Targets;
+
+/// The steps that users' requests call for now.
+#[derive(Clone, Debug, Default)]
+pub struct RequestedSteps {
+    pub reclone: Option<RecloneStep>,
+    pub promote: Option<ForcedPromotion>,
+    pub switchover: Option<RequestedSwitchover>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterPlan {
@@ -38,62 +51,15 @@ pub struct ClusterPlan {
     pub finished_pools: BTreeSet<PoolId>,
     pub instructions: MemberInstructions,
     pub delete: Option<PodDeletion>,
-    /// Name and UID of a volume claim to delete before the pod in `delete` (K14), and the cause.
-    pub delete_claim: Option<((String, String), Cause)>,
-    /// The pod name of a member whose replacement is blocked, and the reason.
-    pub held: Option<(String, String)>,
+    /// A volume claim to delete before the pod in `delete` (K14).
+    pub delete_claim: Option<ClaimDeletion>,
+    pub held: Option<HeldMember>,
     pub progress: Progress,
     /// Why a shadow that is held does not match the spec.
     pub postponed: Option<String>,
 }
 
 impl ClusterPlan {
-    fn with_replacement(mut self, replacement: Replacement) -> Self {
-        self.progress = Progress::Replacing(format!("{}: {}", replacement.pod.pod, replacement.pod.why));
-        self.delete_claim = Some((replacement.claim, replacement.cause));
-        self.delete = Some(replacement.pod);
-        self
-    }
-
-    /// Any other deletion goes first, so that the members that can lead do not wait.
-    pub fn add_passive_replacement(&mut self, Replacement { claim, pod, cause }: Replacement) {
-        self.report(Progress::Replacing(format!("{}: {}", pod.pod, pod.why)));
-        if self.delete.is_none() {
-            (self.delete, self.delete_claim) = (Some(pod), Some((claim, cause)));
-        }
-    }
-
-    /// Reports `progress` unless the plan has more important work to report.
-    fn report(&mut self, progress: Progress) {
-        if self.progress == Progress::Settled {
-            self.progress = progress;
-        }
-    }
-
-    /// Puts a requested reclone in the place of a roll-out or a restart, so that only one member is away at a
-    /// time. The replacement of a member on a lost node goes first.
-    #[must_use]
-    pub fn with_reclone(mut self, member: String, delete: Option<Replacement>) -> Self {
-        if self.delete_claim.is_some() {
-            return self;
-        }
-        self.progress = Progress::Replacing(format!("{member} is about to be cloned anew"));
-        self.held.take_if(|(pod, _)| *pod == member);
-        self.instructions.handover_away = [member].into();
-        self.instructions.restart.clear();
-        self.delete = None;
-        delete.into_iter().fold(self, Self::with_replacement)
-    }
-
-    fn keep_copy(&mut self, pod: String) {
-        let claim = names::data_claim(&pod);
-        let why = format!(
-            "the claim {claim} is being deleted and its copy of the data would go with the pod; make sure of another copy, then delete the pod yourself"
-        );
-        self.progress = Progress::Rolling(format!("{pod} is not replaced: {why}"));
-        self.held = Some((pod, why));
-    }
-
     /// The pods that the members' RBAC Role must name, including those about to be created or removed (K17).
     pub fn role_pods(&self, facts: &ClusterFacts) -> BTreeSet<String> {
         let most = self.replicas.max(facts.instances).max(facts.replicas.unwrap_or_default());
@@ -102,121 +68,77 @@ impl ClusterPlan {
     }
 }
 
-pub fn make_plan(facts: &ClusterFacts, targets: &Targets) -> ClusterPlan {
-    let mut plan = decide_step(facts, targets);
-    if let Some(deletion) = plan.delete.take_if(|deletion| would_lose_copy(facts, &deletion.pod)) {
-        plan.delete_claim = None;
-        plan.keep_copy(deletion.pod);
-    }
-    if facts.instances > 0 {
-        passive::add_steps(&mut plan, facts, targets);
-        plan.report(pool_changes::progress(facts));
-    }
-    plan
-}
+pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedSteps) -> ClusterPlan {
+    let runs = facts.instances > 0;
+    let scaling = if runs { scaling::decide_scaling(facts) } else { stop::decide_stop(facts) };
+    let is_steady = runs && scaling.progress == Progress::Settled;
+    let lost = if is_steady { replacement::decide_replacement(facts) } else { ReplacementStep::None };
+    let reclone = requested.reclone.as_ref();
+    let proposals = disruption::propose(facts, targets, &scaling.progress, &lost, reclone);
+    let chosen = proposals.first();
+    let passive = if runs { passive::decide(facts, targets, reclone) } else { passive::Steps::default() };
 
-/// Whether `pod` is ready and a user has deleted its claim. Kubernetes keeps a deleted claim only as long as
-/// its pod exists, so deleting the pod would lose a good copy of the data (S6).
-fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
-    facts
-        .member(pod)
-        .is_some_and(|member| member.ready && member.claim.as_ref().is_some_and(|claim| claim.terminating))
-}
-
-/// Decides the replicas of all pools, and the next step for the members that can lead.
-fn decide_step(facts: &ClusterFacts, targets: &Targets) -> ClusterPlan {
-    let stops = facts.instances == 0;
-    let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // Decide whether to mark the leaving standbys as unelectable. Suppose that a cluster with
-    // `whenShort: block` shrinks to one member. Its leader insists on a standby for every commit as long as
-    // any peer is electable. So the last standby could never leave the electorate. Once all standbys are
-    // marked, the leader lets it go.
-    //
-    // Now suppose that the leader accepts no writes, and a leaving standby is ready. The leader may have
-    // failed, and that standby could replace it. So in this case the standbys stay electable.
-    let stays_alone = facts.wanted_electable().len() == 1
-        && facts.when_short == WhenShort::Block
-        && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
-        && facts.leader == Some(names::pod(&facts.cluster, 0));
-    let members = |replicas| facts.pod_names(0..replicas).collect::<BTreeSet<_>>();
-    let in_pool = |pool: &PoolFacts| {
-        pool.pod_names(0..scaling.pool_replicas.get(&pool.id).copied().unwrap_or_default())
+    // The chosen step comes first, so that the members that can lead never wait for a passive one.
+    let steps = || chosen.into_iter().chain(&passive.steps);
+    let deleting = steps().find(|step| step.deleted_pod().is_some());
+    let leaving = chosen.and_then(Disruption::leaving).into_iter().chain(lost.leaving());
+    let held = match chosen {
+        Some(Disruption::Keep(held)) => Some(held.clone()),
+        Some(Disruption::Reclone(step)) => lost.held().filter(|held| held.pod != step.member),
+        _ => lost.held(),
     };
-    let in_pools: BTreeSet<String> = facts.pools.iter().flat_map(in_pool).collect();
-    let mut plan = ClusterPlan {
+    let progress = proposals.iter().chain(&passive.steps).find_map(Disruption::progress);
+    ClusterPlan {
+        instructions: MemberInstructions {
+            members: planned_members(facts, &scaling),
+            unelectable: unelectable(facts, &scaling),
+            handover_away: leaving.chain(&scaling.leaving).cloned().collect(),
+            restart: steps().filter_map(Disruption::restarting).cloned().collect(),
+            zones: facts.zones.clone(),
+            promote: requested.promote.clone(),
+            switchover: requested.switchover.clone(),
+        },
         replicas: scaling.replicas,
         pool_replicas: scaling.pool_replicas,
         finished_pools: pool_changes::find_finished(facts),
-        instructions: MemberInstructions {
-            members: &members(scaling.replicas) | &in_pools,
-            unelectable: if stays_alone { scaling.leaving.clone() } else { BTreeSet::new() },
-            handover_away: scaling.leaving,
-            restart: BTreeSet::new(),
-            zones: facts.zones.clone(),
-            promote: None,
-            switchover: None,
-        },
-        delete: None,
-        delete_claim: None,
-        held: None,
-        progress: scaling.progress,
-        postponed: None,
-    };
-    if stops {
+        delete: deleting.and_then(Disruption::deleted_pod).cloned(),
+        delete_claim: deleting.and_then(Disruption::replacement).map(|it| it.claim.clone()),
+        held: held.or(passive.held),
+        progress: progress.unwrap_or_else(|| pool_changes::progress(facts)),
+        postponed: passive.postponed,
+    }
+}
+
+fn planned_members(facts: &ClusterFacts, scaling: &Scaling) -> BTreeSet<String> {
+    if facts.instances == 0 {
         // The cluster is scaled to zero. Keep the members in the plan, so that their replication slots and
         // replication roles survive the stop.
         let is_known =
             |pod: &&String| names::ordinal(&facts.cluster, pod).is_some() || facts.pool_of(pod).is_some();
         let planned = facts.planned_members.iter().filter(is_known).cloned();
         let of_pools = facts.pools.iter().flat_map(PoolFacts::known_pods);
-        plan.instructions.members =
-            planned.chain(of_pools).chain(members(facts.replicas.unwrap_or_default().max(1))).collect();
-        return plan;
+        let running = facts.pod_names(0..facts.replicas.unwrap_or_default().max(1));
+        return planned.chain(of_pools).chain(running).collect();
     }
-    if let Some(broken) = roll_out::find_broken_pod(facts, targets) {
-        plan.delete = Some(broken);
-    }
-    if plan.progress != Progress::Settled {
-        return plan;
-    }
-    if let Some(replacement) = replacement::replace_uncorrected_claim(facts) {
-        return plan.with_replacement(replacement);
-    }
-    match replacement::decide_replacement(facts) {
-        ReplacementStep::None => {}
-        ReplacementStep::Held { pod, why, leave } => {
-            if leave {
-                plan.instructions.handover_away.insert(pod.clone());
-            }
-            plan.held = Some((pod, why));
-        }
-        ReplacementStep::Replace(replacement) => return plan.with_replacement(replacement),
-    }
-    match roll_out::decide_roll_out(facts, targets) {
-        RollOutStep::Done => {}
-        RollOutStep::Wait(why) => plan.progress = Progress::Rolling(why),
-        // `make_plan` would block this deletion anyway. Check here already, so that the member does not leave
-        // the electorate for nothing.
-        RollOutStep::Replace { pod, .. } if would_lose_copy(facts, &pod) => plan.keep_copy(pod),
-        RollOutStep::Replace { pod, delete } => {
-            let why = if delete.is_some() { "is replaced" } else { "leaves before it is replaced" };
-            plan.progress = Progress::Rolling(format!("{pod} {why}"));
-            plan.instructions.handover_away.insert(pod);
-            plan.delete = plan.delete.or(delete);
-        }
-    }
-    if plan.progress == Progress::Settled {
-        match restart::decide_restart(facts) {
-            RestartStep::Done => {}
-            RestartStep::Wait(why) => plan.progress = Progress::Restarting(why),
-            RestartStep::Restart(pod) => {
-                plan.progress =
-                    Progress::Restarting(format!("{pod} restarts PostgreSQL for changed parameters"));
-                plan.instructions.restart.insert(pod);
-            }
-        }
-    }
-    plan
+    let in_pool = |pool: &PoolFacts| {
+        pool.pod_names(0..scaling.pool_replicas.get(&pool.id).copied().unwrap_or_default())
+    };
+    facts.pod_names(0..scaling.replicas).chain(facts.pools.iter().flat_map(in_pool)).collect()
+}
+
+/// Decides whether to mark the leaving standbys as unelectable. Suppose that a cluster with
+/// `whenShort: block` shrinks to one member. Its leader insists on a standby for every commit as long as
+/// any peer is electable. So the last standby could never leave the electorate. Once all standbys are
+/// marked, the leader lets it go.
+///
+/// Now suppose that the leader accepts no writes, and a leaving standby is ready. The leader may have
+/// failed, and that standby could replace it. So in this case the standbys stay electable.
+fn unelectable(facts: &ClusterFacts, scaling: &Scaling) -> BTreeSet<String> {
+    let stays_alone = facts.wanted_electable().len() == 1
+        && facts.when_short == WhenShort::Block
+        && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
+        && facts.leader == Some(names::pod(&facts.cluster, 0));
+    if stays_alone { scaling.leaving.clone() } else { BTreeSet::new() }
 }
 
 #[cfg(test)]
@@ -225,6 +147,10 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::dereference::facts::{ClaimFacts, MemberFacts, VolumeLocation};
+
+    pub(crate) fn make_plan(facts: &ClusterFacts, targets: &Targets) -> ClusterPlan {
+        super::make_plan(facts, targets, &RequestedSteps::default())
+    }
 
     /// A healthy cluster of `n` members on template `old`, led by `pg-0`.
     pub(crate) fn healthy(n: u32) -> ClusterFacts {
@@ -285,9 +211,34 @@ pub(crate) mod tests {
             let held = make_plan(&facts, &Targets::of_default_pool("new", None));
             assert_eq!(held.delete, None);
             assert!(held.instructions.handover_away.is_empty(), "nor does it leave the electorate for that");
-            let (pod, why) = held.held.unwrap();
+            let HeldMember { pod, why } = held.held.unwrap();
             assert!(pod == "pg-2" && why.contains("pgdata-pg-2 is being deleted"), "{why}");
         }
+    }
+
+    #[test]
+    fn only_the_most_urgent_disruption_runs() {
+        let disturbed = |facts: &ClusterFacts, template, reclone: Option<&str>| {
+            let reclone = reclone.map(|member| RecloneStep { member: member.into(), delete: None });
+            let requested = RequestedSteps { reclone, ..RequestedSteps::default() };
+            let plan = super::make_plan(facts, &Targets::of_default_pool(template, None), &requested);
+            let MemberInstructions { handover_away, restart, .. } = plan.instructions;
+            handover_away.into_iter().chain(restart).chain(plan.delete.map(|it| it.pod)).collect::<Vec<_>>()
+        };
+        let mut facts = healthy(5);
+        facts.members.get_mut("pg-0").unwrap().pending_restart = Some(true);
+        assert_eq!(disturbed(&facts, "old", None), ["pg-0"], "a restart");
+        assert_eq!(disturbed(&facts, "new", None), ["pg-4"], "a roll-out");
+        for pod in ["pg-2", "pg-3"] {
+            let member = facts.members.get_mut(pod).unwrap();
+            (member.ready, member.never_started, member.unscheduled) = (false, true, true);
+            leave_electorates(&mut facts, pod);
+        }
+        assert_eq!(disturbed(&facts, "new", None), ["pg-2"], "a broken pod");
+        assert_eq!(disturbed(&facts, "new", Some("pg-1")), ["pg-1"], "a reclone");
+        let location = VolumeLocation::Gone("n3".into());
+        facts.members.get_mut("pg-3").unwrap().claim = Some(ClaimFacts { location, ..claim() });
+        assert_eq!(disturbed(&facts, "new", Some("pg-1")), ["pg-3"], "a lost node");
     }
 
     #[test]

@@ -238,8 +238,8 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
     let described: Vec<String> = missing
         .iter()
         .map(|pod| {
-            if let Some((_, why)) = inputs.held.as_ref().filter(|(held, _)| held == pod) {
-                return format!("{pod} ({why})");
+            if let Some(held) = inputs.held.as_ref().filter(|held| held.pod == **pod) {
+                return format!("{pod} ({})", held.why);
             }
             let obstacle = inputs.observed.facts.obstacle(pod).map(|obstacle| obstacle.why().to_owned());
             let why = obstacle.or_else(|| problem(inputs, pod));

@@ -7,7 +7,10 @@ use api::{FixedField, MemberStatus, conditions::reasons, requests::RequestStatus
 
 use crate::{
     apply::{ApplyError, ApplyOutcome},
-    build::{DesiredCluster, plan::actions::Progress},
+    build::{
+        DesiredCluster,
+        plan::actions::{HeldMember, Progress},
+    },
     dereference::{ObservedCluster, choices::Choices},
     validate::{Validation, image_update::ImageReport, refusal::SpecRefusal},
 };
@@ -20,8 +23,7 @@ pub struct StatusInputs<'a> {
     pub progress: Progress,
     /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
-    /// A member whose pod or volume should be replaced but may not be: the pod's name, and the reason.
-    pub held: Option<(String, String)>,
+    pub held: Option<HeldMember>,
     /// Why a shadow that is held does not match the spec.
     pub postponed: Option<String>,
     /// Reason and message for the condition `SpecValid`, if the spec or an object of the cluster was refused.
@@ -101,7 +103,7 @@ impl<'a> StatusInputs<'a> {
         let refused_mode = members.mode_refusal.map(|why| (reasons::PROBE_TOO_SLOW, why.to_owned()));
         Self {
             choices: Some(desired.cluster.choices.clone()),
-            progress: members.plan.progress.clone(),
+            progress: members.progress.clone(),
             halted: members.halted.clone(),
             held: members.plan.held.clone(),
             postponed: members.plan.postponed.clone(),

@@ -96,7 +96,7 @@ fn restart(
         return Verdict::blocked();
     }
     let members = &desired.members;
-    match (&members.halted, &members.plan.progress) {
+    match (&members.halted, &members.progress) {
         (Some(why), _) => Verdict::new(Reason::RolledBack, why),
         (None, Progress::Rolling(what)) => Verdict::new(Reason::InProgress, what),
         (None, Progress::Settled) if members.plan.postponed.is_some() => {

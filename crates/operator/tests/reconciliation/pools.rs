@@ -118,9 +118,9 @@ impl Model {
         let sets = &mut self.objects.pools.stateful_sets;
         sets.extend(members.pools.iter().map(|(id, pool)| (id.clone(), pool.stateful_set.clone())));
         sets.retain(|id, _| !members.plan.finished_pools.contains(id));
-        if let Some(((claim, _), _)) = &members.plan.delete_claim {
-            self.objects.claims.retain(|there| there.name_any() != *claim);
-            self.deleted_claims.push(claim.clone());
+        if let Some(claim) = &members.plan.delete_claim {
+            self.objects.claims.retain(|there| there.name_any() != claim.name);
+            self.deleted_claims.push(claim.name.clone());
         }
         if let Some(deletion) = &members.plan.delete {
             self.objects.pods.retain(|pod| pod.name_any() != deletion.pod);

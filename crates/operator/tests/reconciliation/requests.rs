@@ -205,7 +205,8 @@ fn a_reclone_deletes_its_claim_after_the_member_has_left_and_never_another() {
     // The second round is that of an operator which crashed between the two deletions.
     for _ in 0..2 {
         let plan = it.expect(Reason::InProgress, "").plan;
-        assert_eq!(plan.delete_claim.unwrap().0, ("pgdata-pg-2".to_owned(), "claim-2".to_owned()));
+        let claim = plan.delete_claim.unwrap();
+        assert_eq!((claim.name, claim.uid), ("pgdata-pg-2".to_owned(), "claim-2".to_owned()));
         assert_eq!(plan.delete.unwrap().uid, "uid-2");
         it.objects.claims[2].metadata.deletion_timestamp = parse(json!("2026-01-01T00:00:00Z"));
     }

@@ -12,7 +12,9 @@ use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Condition};
 use kubernetes::{endpoint_slices::SliceState, record::RecordRead};
 use operator::{
-    build::plan::{actions::Progress, make_plan, targets::Targets, template::decide_template},
+    build::plan::{
+        RequestedSteps, actions::Progress, make_plan, targets::Targets, template::decide_template,
+    },
     dereference::{
         ObservedCluster, facts::ClusterFacts, objects::ObservedObjects, template_memory::TemplateMemory,
     },
@@ -264,7 +266,7 @@ fn pending_restarts_are_read_from_the_leaders_report() {
         let members = [("pg-0", true), ("pg-1", true), ("pg-2", false)].map(entry);
         cluster.status = Some(parse(json!({"members": members})));
         let facts = ClusterFacts::new(&cluster, &healthy(), NOW.parse().unwrap());
-        make_plan(&facts, &Targets::of_default_pool("h", None))
+        make_plan(&facts, &Targets::of_default_pool("h", None), &RequestedSteps::default())
     };
     let now = plan(Some(4));
     assert_eq!(now.instructions.restart, ["pg-1".to_owned()].into());
@@ -515,7 +517,9 @@ fn kubectl_rollout_restart_replaces_the_pods_that_are_older() {
         let annotations = observed.pods[2].metadata.annotations.get_or_insert_default();
         annotations.insert("kubectl.kubernetes.io/restartedAt".to_owned(), asked.to_owned());
         let facts = ClusterFacts::new(&cluster(MINIMAL), &observed, NOW.parse().expect("a time"));
-        make_plan(&facts, &Targets::of_default_pool("h", None)).instructions.handover_away
+        make_plan(&facts, &Targets::of_default_pool("h", None), &RequestedSteps::default())
+            .instructions
+            .handover_away
     };
     assert_eq!(replaced("2026-01-01T01:09:00+01:00"), ["pg-1".to_owned()].into(), "pg-2 is new already");
     assert!(replaced("2025-12-30T00:00:00Z").is_empty(), "an earlier operator ignored it");

@@ -43,3 +43,10 @@ pub struct PodDeletion {
     /// Why the pod is deleted, as text for the Kubernetes Event.
     pub why: String,
 }
+
+/// A member whose pod or volume should be replaced but may not be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldMember {
+    pub pod: String,
+    pub why: String,
+}

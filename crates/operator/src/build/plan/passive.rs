@@ -1,6 +1,6 @@
 //! Decides the next steps for reporting members and shadows.
 //!
-//! These steps are added to the finished plan for the members that can lead, so nothing there waits for a
+//! These steps run beside the one step for the members that can lead, so nothing there waits for a
 //! passive member. Each passive pool goes on by itself, one member at a time. A shadow that is held keeps its
 //! pod and its running server, because a user may be reading from it.
 
@@ -9,13 +9,12 @@ use std::time::Duration;
 use api::names::labels;
 
 use super::{
-    ClusterPlan,
-    actions::{PodDeletion, Progress},
-    replacement::{self, ReplacementStep},
-    scaling,
+    actions::{HeldMember, PodDeletion, Progress},
+    disruption::{Disruption, would_lose_copy},
+    replacement, scaling,
     targets::Targets,
-    would_lose_copy,
 };
+use crate::build::requests::reclone::RecloneStep;
 use crate::dereference::{
     facts::{ClusterFacts, MemberFacts},
     obstacle::PodObstacle,
@@ -26,43 +25,32 @@ use crate::dereference::{
 /// How long a pool waits for a member that stops or restarts. After that, the member counts as dead.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-enum Step {
-    Wait(Progress),
-    Delete(PodDeletion),
-    Restart(String),
+#[derive(Default)]
+pub(super) struct Steps {
+    pub steps: Vec<Disruption>,
+    pub held: Option<HeldMember>,
+    /// Why a shadow that is held does not match the spec.
+    pub postponed: Option<String>,
 }
 
-pub(super) fn add_steps(plan: &mut ClusterPlan, facts: &ClusterFacts, targets: &Targets) {
-    match replacement::decide_among(facts, facts.wanted_passive()) {
-        ReplacementStep::Held { pod, why, .. } => plan.held = plan.held.take().or(Some((pod, why))),
-        ReplacementStep::Replace(replacement) => plan.add_passive_replacement(replacement),
-        ReplacementStep::None => {}
-    }
+pub(super) fn decide(facts: &ClusterFacts, targets: &Targets, reclone: Option<&RecloneStep>) -> Steps {
+    let lost = replacement::decide_among(facts, facts.wanted_passive());
+    let mut steps = Vec::from_iter(lost.replacement().cloned().map(Disruption::Replace));
     for pool in facts.passive_pools() {
         let scaling = Some(scaling::scale_pool(facts, pool).progress).filter(|it| *it != Progress::Settled);
-        let step = scaling.map(Step::Wait).or_else(|| roll_out(facts, pool, targets));
-        match step.or_else(|| restart(facts, pool)) {
-            None => {}
-            Some(Step::Wait(progress)) => plan.report(progress),
-            Some(Step::Delete(deletion)) => {
-                plan.report(Progress::Rolling(format!("{} is replaced", deletion.pod)));
-                plan.delete.get_or_insert(deletion);
-            }
-            Some(Step::Restart(pod)) => {
-                plan.report(Progress::Restarting(format!(
-                    "{pod} restarts PostgreSQL for changed parameters"
-                )));
-                plan.instructions.restart.insert(pod);
-            }
-        }
+        let step = scaling.map(Disruption::Wait).or_else(|| roll_out(facts, pool, targets));
+        steps.extend(step.or_else(|| restart(facts, pool)));
     }
+    let reclone = reclone.filter(|step| facts.is_passive(&step.member) && step.delete.is_some());
+    steps.extend(reclone.cloned().map(Disruption::Reclone));
     let is_due = |member: &MemberFacts| targets.is_outdated(member) || member.pending_restart == Some(true);
-    plan.postponed = facts.passive.iter().find(|(_, it)| it.is_held && is_due(it)).map(|(pod, member)| {
+    let postponed = facts.passive.iter().find(|(_, it)| it.is_held && is_due(it)).map(|(pod, member)| {
         format!(
             "{pod} gets a change only when its replay is no longer held; remove the annotation {}, or call pg_wal_replay_resume() if you paused it",
             labels::replay_annotation(member.pool.name())
         )
     });
+    Steps { steps, held: lost.held(), postponed }
 }
 
 /// The wanted members that have a pod, starting with the highest ordinal.
@@ -70,11 +58,12 @@ fn members<'a>(facts: &'a ClusterFacts, pool: &PoolFacts) -> Vec<(&'a String, &'
     pool.wanted_pods().iter().rev().filter_map(|pod| facts.passive.get_key_value(pod)).collect()
 }
 
-fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option<Step> {
-    let wait = |why: String| Some(Step::Wait(Progress::Rolling(why)));
+fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option<Disruption> {
+    let wait = |why: String| Some(Disruption::Wait(Progress::Rolling(why)));
     let delete = |pod: &String, member: &MemberFacts| {
         let why = "its template changed".to_owned();
-        Some(Step::Delete(PodDeletion { pod: pod.clone(), uid: member.uid.clone(), why }))
+        let delete = Some(PodDeletion { pod: pod.clone(), uid: member.uid.clone(), why });
+        Some(Disruption::RollOut { pod: pod.clone(), delete })
     };
     let all = members(facts, pool);
     let outdated = || all.iter().copied().filter(|(_, it)| targets.is_outdated(it) && !it.terminating);
@@ -122,10 +111,10 @@ fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option
     delete(pod, member)
 }
 
-fn restart(facts: &ClusterFacts, pool: &PoolFacts) -> Option<Step> {
+fn restart(facts: &ClusterFacts, pool: &PoolFacts) -> Option<Disruption> {
     facts.leader.as_ref()?;
     let all = members(facts, pool);
-    let wait = |why: String| Some(Step::Wait(Progress::Restarting(why)));
+    let wait = |why: String| Some(Disruption::Wait(Progress::Restarting(why)));
     if let Some((pod, _)) = all.iter().find(|(_, it)| it.ready && !it.is_held && it.pending_restart.is_none())
     {
         return wait(format!("{pod} has not said yet whether the parameters need a restart"));
@@ -137,6 +126,6 @@ fn restart(facts: &ClusterFacts, pool: &PoolFacts) -> Option<Step> {
     let (pod, _) = all.iter().find(|(_, it)| is_due(it))?;
     match all.iter().find(|(other, it)| other != pod && is_away(it)) {
         Some((other, _)) => wait(format!("{pod} restarts for changed parameters once {other} is ready")),
-        None => Some(Step::Restart((*pod).clone())),
+        None => Some(Disruption::Restart((*pod).clone())),
     }
 }

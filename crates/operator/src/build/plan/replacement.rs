@@ -13,7 +13,7 @@
 
 use api::names;
 
-use super::actions::PodDeletion;
+use super::actions::{HeldMember, PodDeletion};
 use crate::dereference::facts::{ClaimFacts, ClusterFacts, MemberFacts, VolumeLocation};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,12 +29,33 @@ pub enum ReplacementStep {
     Replace(Replacement),
 }
 
+impl ReplacementStep {
+    pub(super) fn replacement(&self) -> Option<&Replacement> {
+        if let Self::Replace(replacement) = self { Some(replacement) } else { None }
+    }
+
+    pub(super) fn held(&self) -> Option<HeldMember> {
+        let Self::Held { pod, why, .. } = self else { return None };
+        Some(HeldMember { pod: pod.clone(), why: why.clone() })
+    }
+
+    /// The member is down already, so it may leave the electorate whatever else goes on.
+    pub(super) fn leaving(&self) -> Option<&String> {
+        if let Self::Held { pod, leave: true, .. } = self { Some(pod) } else { None }
+    }
+}
+
 /// The objects that the operator deletes to replace a member: first its claim, then its pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
-    /// Name and UID of the claim.
-    pub claim: (String, String),
+    pub claim: ClaimDeletion,
     pub pod: PodDeletion,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClaimDeletion {
+    pub name: String,
+    pub uid: String,
     pub cause: Cause,
 }
 
@@ -71,13 +92,16 @@ pub(super) fn decide_among(facts: &ClusterFacts, pods: Vec<String>) -> Replaceme
         match find_objection(facts, &pod) {
             None => {
                 return ReplacementStep::Replace(Replacement {
-                    claim: (names::data_claim(&pod), claim.uid.clone()),
+                    claim: ClaimDeletion {
+                        name: names::data_claim(&pod),
+                        uid: claim.uid.clone(),
+                        cause: Cause::Unschedulable,
+                    },
                     pod: PodDeletion {
                         pod,
                         uid: member.uid.clone(),
                         why: format!("{cause}; it is cloned anew"),
                     },
-                    cause: Cause::Unschedulable,
                 });
             }
             Some((why, leave)) if held == ReplacementStep::None => {
@@ -99,9 +123,12 @@ pub fn replace_uncorrected_claim(facts: &ClusterFacts) -> Option<Replacement> {
         let claim = member.claim.as_ref().filter(unfit)?;
         let why = "its claim has no volume and is older than the last change of spec.storage".to_owned();
         Some(Replacement {
-            claim: (names::data_claim(pod), claim.uid.clone()),
+            claim: ClaimDeletion {
+                name: names::data_claim(pod),
+                uid: claim.uid.clone(),
+                cause: Cause::Unschedulable,
+            },
             pod: PodDeletion { pod: pod.clone(), uid: member.uid.clone(), why },
-            cause: Cause::Unschedulable,
         })
     })
 }
@@ -191,10 +218,7 @@ mod tests {
     }
 
     fn replaced(facts: &ClusterFacts) -> Option<Replacement> {
-        match decide_replacement(facts) {
-            ReplacementStep::Replace(replacement) => Some(replacement),
-            ReplacementStep::None | ReplacementStep::Held { .. } => None,
-        }
+        decide_replacement(facts).replacement().cloned()
     }
 
     fn held(facts: &ClusterFacts) -> String {
@@ -208,7 +232,10 @@ mod tests {
     fn k14_a_member_is_replaced_if_its_node_is_gone_or_out_of_service() {
         for location in [VolumeLocation::Gone("n3".into()), VolumeLocation::OutOfService("n3".into())] {
             let replacement = replaced(&lost(location)).unwrap();
-            assert_eq!(replacement.claim, ("pgdata-pg-2".into(), "claim-2".into()));
+            assert_eq!(
+                (replacement.claim.name, replacement.claim.uid),
+                ("pgdata-pg-2".into(), "claim-2".into())
+            );
             assert_eq!((replacement.pod.pod.as_str(), replacement.pod.uid.as_str()), ("pg-2", "uid-2"));
         }
     }
@@ -302,7 +329,7 @@ mod tests {
         let unfit = ClaimFacts { bound: false, outdated: true, ..claim() };
         let made_anew = |facts: &mut ClusterFacts, claim: ClaimFacts| {
             facts.members.get_mut("pg-2").unwrap().claim = Some(claim);
-            replace_uncorrected_claim(facts).map(|replacement| replacement.claim)
+            replace_uncorrected_claim(facts).map(|it| (it.claim.name, it.claim.uid))
         };
         let expected = Some(("pgdata-pg-2".to_owned(), "claim-2".to_owned()));
         assert_eq!(made_anew(&mut facts, unfit.clone()), expected);

@@ -73,7 +73,10 @@ fn is_ready_soon(member: &MemberFacts) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{make_plan, targets::Targets, tests::healthy};
+    use super::super::{
+        targets::Targets,
+        tests::{healthy, make_plan},
+    };
     use super::*;
 
     #[test]

@@ -13,7 +13,7 @@ use super::{ASK_AGAIN, Verdict, final_status, how_to_ask, is_member, unknown_mem
 use crate::{
     build::plan::{
         actions::PodDeletion,
-        replacement::{Cause, Replacement, find_objection},
+        replacement::{Cause, ClaimDeletion, Replacement, find_objection},
     },
     dereference::{ObservedCluster, facts::ClusterFacts},
     validate::cluster::ValidatedCluster,
@@ -166,13 +166,12 @@ fn give_up_copy(facts: &ClusterFacts, request: &Reclone, is_noted: bool) -> Verd
     };
     let verdict = Verdict::new(Reason::InProgress, message);
     let delete = (is_noted && !must_leave).then(|| Replacement {
-        claim: (name, request.claim_uid.clone()),
+        claim: ClaimDeletion { name, uid: request.claim_uid.clone(), cause: Cause::Requested },
         pod: PodDeletion {
             pod: member.clone(),
             uid: pod.uid.clone(),
             why: "a user asked to clone it anew".to_owned(),
         },
-        cause: Cause::Requested,
     });
     verdict.with(step(delete))
 }
