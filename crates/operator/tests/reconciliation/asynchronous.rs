@@ -72,7 +72,10 @@ fn k14_a_lost_node_s_member_is_cloned_anew_when_another_streams() {
 
     let facts = facts_of(&reporting(3, [false, true, false]), &observed);
     let ReplacementStep::Replace(replacement) = decide_replacement(&facts) else { panic!("{facts:?}") };
-    assert_eq!(replacement.claim, ("pgdata-pg-2".to_owned(), "claim-2".to_owned()));
+    assert_eq!(
+        (replacement.claim.name, replacement.claim.uid),
+        ("pgdata-pg-2".to_owned(), "claim-2".to_owned())
+    );
 
     for (epoch, streaming) in [(3, [true, false, true]), (2, [false, true, false])] {
         let facts = facts_of(&reporting(epoch, streaming), &observed);

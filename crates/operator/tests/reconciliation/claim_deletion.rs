@@ -4,7 +4,10 @@ use http::Method;
 use kubernetes::nodes::{NodeLookup, VolumeHost};
 use operator::{
     apply::claim_deletion::delete_claim,
-    build::plan::{actions::PodDeletion, replacement::Cause},
+    build::plan::{
+        actions::PodDeletion,
+        replacement::{Cause, ClaimDeletion},
+    },
     dereference::objects::ObservedObjects,
 };
 use serde_json::{Value, json};
@@ -69,9 +72,9 @@ async fn try_to_delete_for(cause: Cause, node: NodeLookup, now: ServerState) -> 
         hosts: [("pgdata-pg-2".to_owned(), (host, node))].into(),
         ..nothing()
     };
-    let wanted = ("pgdata-pg-2".to_owned(), "claim-2".to_owned());
+    let wanted = ClaimDeletion { name: "pgdata-pg-2".to_owned(), uid: "claim-2".to_owned(), cause };
     let deletion = PodDeletion { pod: "pg-2".to_owned(), uid: "uid-2".to_owned(), why: String::new() };
-    let done = delete_claim(&calls, &accepted(""), &observed, &wanted, &deletion, cause).await.unwrap();
+    let done = delete_claim(&calls, &accepted(""), &observed, &wanted, &deletion).await.unwrap();
     let requests = requests.lock().unwrap();
     let sent = requests.iter().find(|request| request.method() == Method::DELETE);
     (done, sent.map(|request| request.body()["preconditions"].clone()))
