@@ -9,11 +9,11 @@
 //!   out.
 
 mod incoming;
-mod lost_record_answer;
 mod message;
 mod notes;
 mod outgoing;
 pub(crate) mod peer_presence;
+mod record_answer;
 mod table;
 mod trust;
 
@@ -26,8 +26,8 @@ use ha::{Announcement, Boot, MemberName, Peer};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
-use lost_record_answer::LostRecordAnswer;
 pub use notes::{MemberNotes, WindowEnd};
+use record_answer::RecordAnswer;
 use table::PeerTable;
 pub use trust::TrustError;
 
@@ -62,7 +62,8 @@ struct Shared {
     /// The next announcement to send. `sent_at` and `echoes` are filled in when it is sent.
     own_announcement: watch::Sender<Option<Arc<Announcement>>>,
     notes: Mutex<MemberNotes>,
-    lost_record: LostRecordAnswer,
+    lost_record: RecordAnswer,
+    newest_record: RecordAnswer,
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
     outgoing_tasks: Mutex<BTreeMap<MemberName, (IpAddr, AbortHandle)>>,
     changed: Notify,
@@ -77,7 +78,8 @@ impl Channel {
             options,
             own_announcement: watch::Sender::new(None),
             notes: Mutex::default(),
-            lost_record: LostRecordAnswer::default(),
+            lost_record: RecordAnswer::default(),
+            newest_record: RecordAnswer::default(),
             trust: watch::Sender::new(None),
             outgoing_tasks: Mutex::default(),
             changed: Notify::new(),
@@ -147,6 +149,11 @@ impl Channel {
     /// because the last answer of a hanging driver may be out of date.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {
         self.shared.lost_record.set(kept, at);
+    }
+
+    /// Sets what this member answers to [`wire::Question::NewestRecord`]. It expires like the other answer.
+    pub fn set_newest_record_answer(&self, known: ha::Kept, at: ha::Instant) {
+        self.shared.newest_record.set(Some(known), at);
     }
 
     /// Sets this member's notes: information for users, which elections ignore. They are sent with the next

@@ -17,7 +17,7 @@ use pki::{Authority, IssuedCertificate, Leaf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use wire::{AskError, LostRecordReply, MemberClient, Question};
+use wire::{AskError, MemberClient, Question, RecordReply};
 
 struct PeerCluster {
     authority: Authority,
@@ -232,7 +232,7 @@ fn client(trusted: &Authority, certificate: &IssuedCertificate) -> MemberClient 
 async fn ask(cluster: &PeerCluster, client: &MemberClient, ordinal: u8) -> Result<Option<Kept>, AskError> {
     let host = api::names::member_host("pg", "shop", &name(ordinal).0);
     let at = SocketAddr::new(address(ordinal), cluster.port);
-    client.ask(&host, at, Question::LostRecord).await.map(|LostRecordReply { kept }| kept)
+    client.ask(&host, at, Question::LostRecord).await.map(|RecordReply { kept }| kept)
 }
 
 fn kept(ordinal: u8) -> Kept {
@@ -279,6 +279,18 @@ async fn an_authenticated_client_may_ask_about_a_lost_record() {
     assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), None, "the answer has expired");
     eventually("members talk as before", || hears(&zero, 1, |_| true) && hears(&one, 0, |_| true)).await;
     assert_eq!(zero.heard().len(), 1, "the operator is not listed as a peer");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_tells_its_newest_record_without_calling_it_lost() {
+    let cluster = PeerCluster::new();
+    let zero = cluster.member(0, 1, &[]);
+    let operator = client(&cluster.authority, &cluster.leaf());
+    let (host, at) =
+        (api::names::member_host("pg", "shop", "pg-0"), SocketAddr::new(address(0), cluster.port));
+    zero.set_newest_record_answer(kept(0), agent::clock::now());
+    assert_eq!(operator.ask(&host, at, Question::NewestRecord).await.unwrap().kept, Some(kept(0)));
+    assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), None);
 }
 
 /// A member answers only clients of its own cluster, and a client accepts answers only from members (K10).

@@ -141,6 +141,7 @@ capabilities! {
     MonitoringQueries: 2, Reported, "run your queries for metrics", ["monitoring"];
     DivergedWal: 3, Awaited, "remove harmless diverged WAL, and show and discard the rest", [];
     Collations: 3, Awaited, "compare the versions of collations", ["update.acceptCollationChangeOf"];
+    NewestRecord: 3, Awaited, "confirm the record before a volume is replaced", [];
     ProxyLimits: 3, Reported, "allow pinned connections beyond a pool, and let clients leave a terminating proxy",
         ["proxy.maxPinned", "proxy.gracePeriod"];
     AcrossZones: 3, Reported, "wait for a standby in another zone", ["durability.acrossZones"];

@@ -35,7 +35,7 @@ pub use decision::{Decision, Reason, Refusal};
 pub use electorate::Electorate;
 #[cfg(any(test, feature = "switchable-rules"))]
 pub use electorate::satisfied;
-pub use lost_record::{Kept, NotRebuilt};
+pub use lost_record::{Kept, NotRebuilt, Unconfirmed};
 pub use memory::Memory;
 pub use promise::{Bootstrap, Promise};
 pub use record::{DataLoss, Handover, HistoryEntry, LeaderId, Phase, Record, SwitchedOver};

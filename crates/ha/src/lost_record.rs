@@ -49,7 +49,7 @@ use crate::view::{RecordView, View};
 /// peers would take the restored record for outdated.
 const GENERATION_MARGIN: u64 = 2;
 
-/// A member's answer when the operator asks what it knows of a lost record.
+/// A member's answer when the operator asks what it knows of the record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Kept {
@@ -70,14 +70,47 @@ pub struct Kept {
 /// This member's answer. It answers only if its last read found the record missing and no swap is in flight.
 pub fn kept(memory: &Memory, view: &View) -> Option<Kept> {
     let closed = view.record == RecordView::Missing && !view.swapping;
-    closed.then(|| Kept {
+    closed.then(|| known(memory, view))
+}
+
+/// What this member knows now. Unlike [`kept`], it may learn of a newer record at any moment.
+pub fn known(memory: &Memory, view: &View) -> Kept {
+    Kept {
         member: view.member.clone(),
         cluster_uid: view.promise.cluster_uid.clone(),
         record: newest_known(memory, view),
         boot: view.boot,
         older_life: older_life_may_lead(view),
         sealed_below: Some(view.promise.sealed_below),
-    })
+    }
+}
+
+/// Why a member's answer does not show that a record is the newest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unconfirmed {
+    /// The member knows a later write, or other contents of this one.
+    Superseded,
+    /// The member has not seen this write yet.
+    Unseen,
+    /// The answer is not from the life that the record names as the leader.
+    NotLeader,
+}
+
+impl Kept {
+    /// Checks that `record` is the newest that its leader knows. A Lease from a backup does not show its age (K14).
+    ///
+    /// # Errors
+    /// The answer does not show that.
+    pub fn confirm(&self, record: &Record) -> Result<(), Unconfirmed> {
+        let leads =
+            record.names(&self.member) && record.leader.as_ref().is_some_and(|it| it.boot == self.boot);
+        match &self.record {
+            Some(known) if !record.supersedes(known) => Err(Unconfirmed::Superseded),
+            _ if !leads => Err(Unconfirmed::NotLeader),
+            Some(known) if known.supersedes(record) => Ok(()),
+            _ => Err(Unconfirmed::Unseen),
+        }
+    }
 }
 
 /// Why a lost record is not restored now.

@@ -31,7 +31,7 @@ use crate::{
         certificates::{Certificates, rotation::RotationProgress},
         config_map, metadata,
         objects::DesiredObjects,
-        plan::ClusterPlan,
+        plan::{ClusterPlan, actions::HeldMember},
         routes,
     },
     dereference::{ObservedCluster, objects::ObservedObjects, pool_id::PoolId},
@@ -56,6 +56,7 @@ mod storage;
 mod wal_switch;
 
 pub use applier::Applier;
+use claim_deletion::ClaimOutcome;
 pub use error::ApplyError;
 
 #[derive(Debug, Default)]
@@ -78,6 +79,12 @@ impl ApplyOutcome {
         !self.changes.is_complete && self.error.as_ref().is_some_and(|error| !error.is_conflict())
     }
 
+    /// Says why a volume was not replaced as planned.
+    pub fn replacement_wait(&self) -> Option<String> {
+        let HeldMember { pod, why } = self.changes.unconfirmed.as_ref()?;
+        Some(format!("{pod} keeps its volume for now: {why}"))
+    }
+
     /// Whether such an error came before the members' settings, which carry switchovers and promotions.
     pub fn are_settings_blocked(&self) -> bool {
         self.is_blocked() && !self.are_settings_written
@@ -91,6 +98,8 @@ pub struct Changes {
     pub record_created: bool,
     /// The pod that was deleted, and why.
     pub deleted_pod: Option<(String, String)>,
+    /// The member that keeps its volume against the plan, because the leader has not confirmed the record.
+    pub unconfirmed: Option<HeldMember>,
     /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
     /// The members' claims that ask for another size now.
@@ -345,7 +354,7 @@ async fn write_members(
     }
     let pool = plan.delete.as_ref().and_then(|deletion| PoolId::of_pod(&cluster.name, &deletion.pod));
     if pool.is_some_and(|pool| written.contains(&pool)) {
-        changes.deleted_pod = delete_pod(applier.calls(), cluster, objects, plan).await?;
+        delete_pod(applier.calls(), cluster, objects, plan, changes).await?;
     }
     Ok(())
 }
@@ -417,26 +426,32 @@ async fn apply_or_keep_service(
 }
 
 /// Deletes the pod in `plan.delete`. If the member is to be cloned again, deletes its volume claim first.
-/// Returns the name of the deleted pod and the reason for the deletion.
 async fn delete_pod(
     calls: &Calls,
     cluster: &ValidatedCluster,
     objects: &ObservedObjects,
     plan: &ClusterPlan,
-) -> Result<Option<(String, String)>, ApplyError> {
-    let Some(deletion) = &plan.delete else { return Ok(None) };
+    changes: &mut Changes,
+) -> Result<(), ApplyError> {
+    let Some(deletion) = &plan.delete else { return Ok(()) };
     if let Some(claim) = &plan.delete_claim {
         let action = "delete the volume claim of a member that is cloned anew";
-        let is_deleted = claim_deletion::delete_claim(calls, cluster, objects, claim, deletion).await;
-        if !is_deleted.map_err(ApplyError::failed_to(action))? {
-            return Ok(None);
+        let outcome = claim_deletion::delete_claim(calls, cluster, objects, claim, deletion).await;
+        match outcome.map_err(ApplyError::failed_to(action))? {
+            ClaimOutcome::Deleted => {}
+            ClaimOutcome::Changed => return Ok(()),
+            ClaimOutcome::Unconfirmed(why) => {
+                changes.unconfirmed = Some(HeldMember { pod: deletion.pod.clone(), why });
+                return Ok(());
+            }
         }
     }
     let pod = objects.pod(&deletion.pod).filter(|pod| pod.metadata.uid.as_ref() == Some(&deletion.uid));
-    let Some(pod) = pod else { return Ok(None) };
+    let Some(pod) = pod else { return Ok(()) };
     let deleted = calls.delete(pod, Deletion::UNCHANGED).await;
     let is_deleted = deleted.map_err(ApplyError::failed_to("delete a pod"))? == Deleted::Accepted;
-    Ok(is_deleted.then(|| (deletion.pod.clone(), deletion.why.clone())))
+    changes.deleted_pod = is_deleted.then(|| (deletion.pod.clone(), deletion.why.clone()));
+    Ok(())
 }
 
 /// Empties each EndpointSlice whose pod is gone or has a new address (K3). A slice that has changed since it

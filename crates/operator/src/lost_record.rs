@@ -193,7 +193,7 @@ pub async fn restore_record(
     }
 }
 
-fn build_member_client(secret: Option<&Secret>) -> Result<MemberClient, String> {
+pub(crate) fn build_member_client(secret: Option<&Secret>) -> Result<MemberClient, String> {
     let part = |key| secret.and_then(|secret| text(secret, key));
     let (Some(bundle), Some(certificate), Some(key)) = (part("ca.crt"), part("tls.crt"), part("tls.key"))
     else {

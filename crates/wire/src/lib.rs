@@ -11,4 +11,4 @@ pub mod proxy;
 pub mod question;
 
 pub use member_client::{ANSWER_TIMEOUT, AskError, MemberClient, MemberClientError};
-pub use question::{LostRecordReply, Question};
+pub use question::{Question, RecordReply};

@@ -1,4 +1,4 @@
-//! The operator's client for asking a member for its copy of the record, after the Lease was deleted. The
+//! The operator's client for asking a member for its copy of the record. The
 //! client accepts an answer only if the server's certificate proves membership of the cluster (K10).
 //!
 //! The client connects to an IP address, without DNS (K5). It uses the member's host name only to verify the
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::frame;
-use crate::question::{LostRecordReply, Question};
+use crate::question::{Question, RecordReply};
 
 /// The timeout for a whole request, from connecting to receiving the answer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,12 +71,7 @@ impl MemberClient {
     ///
     /// # Errors
     /// The member did not answer. The caller can conclude nothing about the member's copy of the record.
-    pub async fn ask(
-        &self,
-        host: &str,
-        at: SocketAddr,
-        question: Question,
-    ) -> Result<LostRecordReply, AskError> {
+    pub async fn ask(&self, host: &str, at: SocketAddr, question: Question) -> Result<RecordReply, AskError> {
         timeout(ANSWER_TIMEOUT, self.connect_and_ask(host, at, question))
             .await
             .unwrap_or(Err(AskError::Timeout))
@@ -87,7 +82,7 @@ impl MemberClient {
         host: &str,
         at: SocketAddr,
         question: Question,
-    ) -> Result<LostRecordReply, AskError> {
+    ) -> Result<RecordReply, AskError> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other);
         let host = host.map_err(AskError::Handshake)?;
         let stream = TcpStream::connect(at).await.map_err(AskError::Connect)?;
@@ -101,7 +96,7 @@ impl MemberClient {
 async fn send_question(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     question: Question,
-) -> io::Result<LostRecordReply> {
+) -> io::Result<RecordReply> {
     stream.write_all(&frame::encode(&question)?).await?;
     stream.flush().await?;
     let mut buffer = Vec::new();

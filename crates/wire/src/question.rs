@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 pub enum Question {
     /// Asks the member for its copy of the record, after the Lease that stored the record was deleted (§2).
     LostRecord,
+    /// Asks for the newest record that the member knows, whatever the Lease holds (K14). From revision 3 on.
+    NewestRecord,
 }
 
 impl Question {
@@ -21,12 +23,12 @@ impl Question {
     }
 }
 
-/// The answer to [`Question::LostRecord`].
+/// The answer to either [`Question`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct LostRecordReply {
-    /// The member's copy of the record. `None` if the member cannot confirm that the Lease is gone. That
-    /// happens if the member still finds the Lease, is writing the Lease, or has a stalled main loop.
+pub struct RecordReply {
+    /// The member's copy of the record. `None` if the member has a stalled main loop. For
+    /// [`Question::LostRecord`], also if the member still finds the Lease or is writing the Lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Kept>,
 }
@@ -49,8 +51,8 @@ mod tests {
         for other in [&br#"{"member":{"name":"pg-0"}}"#[..], br#"{"question":"another"}"#, b"rubbish", b""] {
             assert_eq!(Question::from_frame(other), None);
         }
-        let nothing: LostRecordReply = serde_json::from_slice(br"{}").unwrap();
-        assert_eq!(nothing, LostRecordReply { kept: None });
+        let nothing: RecordReply = serde_json::from_slice(br"{}").unwrap();
+        assert_eq!(nothing, RecordReply { kept: None });
     }
 
     /// Uses the longest valid names, the largest numbers, and more members than a cluster can have.
@@ -94,9 +96,9 @@ mod tests {
             older_life: false,
             sealed_below: None,
         };
-        let answer = LostRecordReply { kept: Some(kept) };
+        let answer = RecordReply { kept: Some(kept) };
         let frame = frame::encode(&answer).unwrap();
         assert!(frame.len() < frame::MAX_FRAME / 2, "{} bytes", frame.len());
-        assert_eq!(serde_json::from_slice::<LostRecordReply>(&frame[4..]).unwrap(), answer);
+        assert_eq!(serde_json::from_slice::<RecordReply>(&frame[4..]).unwrap(), answer);
     }
 }

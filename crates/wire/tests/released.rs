@@ -7,7 +7,7 @@ mod samples;
 
 use samples::{assert_kept, samples, text};
 use wire::proxy::{FromAgent, FromProxy};
-use wire::{LostRecordReply, Question, frame};
+use wire::{Question, RecordReply, frame};
 
 fn framed(message: &str) -> Vec<u8> {
     let length = u32::try_from(message.len()).expect("a short message");
@@ -37,7 +37,7 @@ fn released_questions_are_understood() {
 #[test]
 fn released_answers_are_understood() {
     for sample in samples("answers") {
-        assert_kept::<LostRecordReply>(&sample, &text(&sample));
+        assert_kept::<RecordReply>(&sample, &text(&sample));
     }
 }
 

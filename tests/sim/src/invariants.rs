@@ -168,7 +168,7 @@ impl World {
     }
 
     /// Reports a violation of `rule` if this member's log lacks a WAL record that clients rely on.
-    pub(crate) fn must_hold_all(&mut self, m: usize, rule: &str) {
+    fn must_hold_all(&mut self, m: usize, rule: &str) {
         if self.settings.mode == DurabilityMode::Async {
             return;
         }

@@ -421,9 +421,15 @@ impl Mutation {
         safety(
             "volume-given-up-on-an-old-look",
             "the operator gives up a volume by a record that it read some time ago (K14)",
-            |_, w| w.give_up_rereads = false,
+            |_, w| (w.give_up_rereads, w.give_up_asks_leader) = (false, false),
         )
         .focused(&["joining"]),
+        safety(
+            "volume-given-up-unasked",
+            "the operator gives up a volume by a restored Lease, without asking the leader (K14)",
+            |_, w| w.give_up_asks_leader = false,
+        )
+        .focused(&["node", "record"]),
         safety(
             "rebuild-without-all",
             "a lost record is put back without members that are silent, or whose volume is another one (§2)",

@@ -350,9 +350,9 @@ impl World {
         })
     }
 
-    /// Deletes a volume. This function runs twice: the first run checks that the record still equals `seen`,
-    /// and schedules the second with `seen: None`. The second run deletes the volume claim by its UID. The
-    /// member then starts on another node with an empty volume.
+    /// Deletes a volume. This function runs twice: the first run checks that the record still equals `seen`
+    /// and that its leader knows no newer one. It schedules the second with `seen: None`. The second run
+    /// deletes the volume claim by its UID. The member then starts on another node with an empty volume.
     pub(crate) fn give_up(&mut self, m: usize, incarnation: Incarnation, seen: Option<Rc<Record>>) {
         let same = self.members.get(m).is_some_and(|member| member.promise.incarnation == incarnation);
         if self.api.down || !same || !self.is_node_lost(m) {
@@ -360,24 +360,27 @@ impl World {
         }
         if let Some(seen) = seen {
             let unchanged = self.api.hidden.is_none() && self.api.record == *seen;
-            if unchanged || !self.world_rules.give_up_rereads {
+            let confirmed = !self.world_rules.give_up_asks_leader || self.leader_confirms(&seen);
+            if confirmed && (unchanged || !self.world_rules.give_up_rereads) {
                 let delay = self.operators.as_mut().map_or(0, |all| all.dice.millis(1, 40));
                 self.later(delay, Event::GiveUp { m, incarnation, seen: None });
             }
             return;
         }
         self.say(|| format!("a copy of the operator gives up the volume of pg-{m}"));
-        // The operator cannot tell that a record was restored from a backup, so it may give up a copy that the
-        // newest record counts on. The leader must then still have everything (K14).
-        match self.leader().filter(|_| self.api.newest.is_some()) {
-            Some(leader) => self.must_hold_all(leader, "S6"),
-            None => self.judge_wiped(m),
-        }
+        self.judge_wiped(m);
         if let Some(member) = self.members.get_mut(m) {
             member.node_gone = None;
         }
         self.replace_volume(m);
         self.count_write();
+    }
+
+    /// Any running agent answers, even one that is cut off or frozen. Silence would only make the operator wait.
+    fn leader_confirms(&self, record: &Record) -> bool {
+        let answer =
+            |m: usize| Some(ha::lost_record::known(&self.members.get(m)?.agent()?.memory, &self.view(m)?));
+        (0..self.member_count()).filter_map(answer).any(|known| known.confirm(record).is_ok())
     }
 
     fn count_write(&mut self) {

@@ -77,6 +77,7 @@ impl Driver {
         // If the record has just come back, the answer must be withdrawn before `start_swap` runs. Otherwise
         // the member could write a newer record while the operator still gets the old answer.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, view), now);
+        self.context.channel.set_newest_record_answer(ha::lost_record::known(&self.memory, view), now);
         let address = self.context.config.pod_ip.to_string();
         let details = self.context.parameters.server_details(wanted, &self.context.cluster_config.get());
         let announcement = Announcement::compose(view, decision, &address, now).with_server_details(details);

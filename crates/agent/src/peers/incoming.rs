@@ -13,7 +13,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use wire::{LostRecordReply, Question};
+use wire::{Question, RecordReply};
 
 use super::Shared;
 use super::message::Message;
@@ -102,8 +102,11 @@ async fn send_answer(
     question: Question,
     shared: &Shared,
 ) -> io::Result<()> {
-    let Question::LostRecord = question;
-    let frame = wire::frame::encode(&LostRecordReply { kept: shared.lost_record.fresh(clock::now()) })?;
+    let answer = match question {
+        Question::LostRecord => &shared.lost_record,
+        Question::NewestRecord => &shared.newest_record,
+    };
+    let frame = wire::frame::encode(&RecordReply { kept: answer.fresh(clock::now()) })?;
     timeout(WRITE_TIMEOUT, async {
         to.write_all(&frame).await?;
         to.shutdown().await

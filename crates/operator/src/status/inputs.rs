@@ -103,9 +103,12 @@ impl<'a> StatusInputs<'a> {
         let refused_mode = members.mode_refusal.map(|why| (reasons::PROBE_TOO_SLOW, why.to_owned()));
         Self {
             choices: Some(desired.cluster.choices.clone()),
-            progress: members.progress.clone(),
+            progress: match (&members.progress, applied.replacement_wait()) {
+                (Progress::Replacing(_), Some(why)) => Progress::Replacing(why),
+                (planned, _) => planned.clone(),
+            },
             halted: members.halted.clone(),
-            held: members.plan.held.clone(),
+            held: applied.changes.unconfirmed.clone().or_else(|| members.plan.held.clone()),
             postponed: members.plan.postponed.clone(),
             refusal: applied.refusal.clone().or(refused_template).or(refused_mode),
             superuser: desired.cluster.superuser_over_network(),

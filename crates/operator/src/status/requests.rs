@@ -34,7 +34,10 @@ pub(super) fn all(
     let (cluster, valid) = (&observed.cluster, desired.map(|desired| &desired.cluster));
     let entries = [
         entry::<Switchover, _>(cluster, switchover::decide(observed, valid)),
-        entry::<Reclone, _>(cluster, reclone::decide(observed, valid)),
+        entry::<Reclone, _>(
+            cluster,
+            reclone::decide(observed, valid).map(|it| unless_unconfirmed(it, applied)),
+        ),
         entry::<Promote, _>(cluster, promote::decide(observed, valid)),
         entry::<Restart, _>(cluster, Restart::of(cluster).map(|it| restart(observed, desired, applied, &it))),
         entry::<RotateCa, _>(
@@ -68,6 +71,12 @@ fn entry<R: Request, Step>(
 ) -> Option<(String, RequestStatus)> {
     let Verdict { reason, message, .. } = verdict?;
     Some((R::NAME.to_owned(), RequestStatus::new(R::text(cluster)?, reason, &message)))
+}
+
+/// A request that would replace a volume now waits for as long as the leader does not confirm the record.
+fn unless_unconfirmed<Step>(verdict: Verdict<Step>, applied: &ApplyOutcome) -> Verdict<Step> {
+    let wait = applied.replacement_wait().filter(|_| verdict.step.is_some());
+    wait.map_or(verdict, |why| Verdict::new(Reason::CopyNeeded, why))
 }
 
 fn is_done<R: Request>(cluster: &PostgresCluster) -> bool {

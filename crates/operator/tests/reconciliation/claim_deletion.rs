@@ -1,9 +1,14 @@
 //! A member's volume claim is deleted only if nothing has changed since the decision to delete it (K14, S6).
 
+use std::{net::Ipv4Addr, sync::Arc};
+
+use api::{AgentRevision, names};
+use ha::{Kept, Record};
 use http::Method;
+use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kubernetes::nodes::{NodeLookup, VolumeHost};
 use operator::{
-    apply::claim_deletion::delete_claim,
+    apply::claim_deletion::{ClaimOutcome, delete_claim},
     build::plan::{
         actions::PodDeletion,
         replacement::{Cause, ClaimDeletion},
@@ -11,6 +16,8 @@ use operator::{
     dereference::objects::ObservedObjects,
 };
 use serde_json::{Value, json};
+use tokio::{io::AsyncWriteExt as _, net::TcpListener};
+use wire::{Question, RecordReply};
 
 use crate::{
     common::{accepted, lease, led_by_pg_0, nothing, parse, record},
@@ -74,7 +81,8 @@ async fn try_to_delete_for(cause: Cause, node: NodeLookup, now: ServerState) -> 
     };
     let wanted = ClaimDeletion { name: "pgdata-pg-2".to_owned(), uid: "claim-2".to_owned(), cause };
     let deletion = PodDeletion { pod: "pg-2".to_owned(), uid: "uid-2".to_owned(), why: String::new() };
-    let done = delete_claim(&calls, &accepted(""), &observed, &wanted, &deletion).await.unwrap();
+    let done = delete_claim(&calls, &accepted(""), &observed, &wanted, &deletion).await.unwrap()
+        == ClaimOutcome::Deleted;
     let requests = requests.lock().unwrap();
     let sent = requests.iter().find(|request| request.method() == Method::DELETE);
     (done, sent.map(|request| request.body()["preconditions"].clone()))
@@ -125,5 +133,107 @@ async fn s6_a_reclone_deletes_the_claim_of_a_running_pod_only_if_record_and_pod_
         let now = ServerState { epoch, pod: Some(pod(uid, Some("n1"))), ..ServerState::default() };
         let (done, _) = Box::pin(try_to_delete_for(Cause::Requested, NodeLookup::Unknown, now)).await;
         assert_eq!(done, is_deleted, "epoch {epoch}, pod {uid}");
+    }
+}
+
+/// Plays the agent of `pg-0` on a loopback address. Without a `reply`, it hangs up as an older agent does.
+async fn play_leader(observed: &mut ObservedObjects, reply: Option<RecordReply>) {
+    let now = jiff::Timestamp::now();
+    let authority = pki::Authority::create("pg", now).unwrap();
+    let leaf =
+        authority.issue(&pki::Leaf::peer("peer:shop/pg", pki::names::peer_names("pg", "shop")), now).unwrap();
+    let (bundle, certificate, key) = (authority.certificate_pem(), leaf.certificate_pem(), leaf.key_pem());
+    let data = [("ca.crt", bundle), ("tls.crt", certificate), ("tls.key", key)];
+    let data = data.map(|(name, text)| (name.to_owned(), ByteString(text.into())));
+    observed.certificates.peer = Some(Secret { data: Some(data.into()), ..Secret::default() });
+    let server = pki::peer_server_config(&pki::Bundle::from_pem(bundle).unwrap(), certificate, key).unwrap();
+    let address = Ipv4Addr::new(127, rand::random_range(128..255), rand::random(), rand::random());
+    let listener = TcpListener::bind((address, names::ports::PEER)).await.unwrap();
+    observed.pods = vec![parse(json!({"metadata": {"name": "pg-0", "uid": "uid-0"},
+        "status": {"podIP": address, "podIPs": [{"ip": address}]}}))];
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut stream = tokio_rustls::TlsAcceptor::from(Arc::new(server)).accept(stream).await.unwrap();
+        let mut buffer = Vec::new();
+        let asked = wire::frame::read(&mut stream, &mut buffer).await.unwrap();
+        assert_eq!(Question::from_frame(asked), Some(Question::NewestRecord));
+        if let Some(reply) = reply {
+            stream.write_all(&wire::frame::encode(&reply).unwrap()).await.unwrap();
+            stream.flush().await.unwrap();
+        }
+    });
+}
+
+fn write(generation: u64) -> Value {
+    let mut record = led_by_pg_0(3, &json!([]));
+    record["generation"] = json!(generation);
+    record
+}
+
+/// Tries to delete a bound claim because of write 5 of the record, while the Lease holds the write `in_lease`.
+async fn delete_bound(revision: u32, in_lease: u64, reply: Option<RecordReply>) -> ClaimOutcome {
+    let (calls, requests) = fake_api(move |request| match request.uri().path().rsplit('/').next() {
+        Some("pg") => (200, lease(&write(in_lease))),
+        Some("pg-2") => (200, pod("uid-2", None)),
+        _ => (200, json!({"kind": "Status", "status": "Success", "reason": "", "code": 200})),
+    });
+    let claim = json!({"metadata": {"name": "pgdata-pg-2", "namespace": "shop", "uid": "claim-2",
+        "resourceVersion": "9"}, "spec": {"volumeName": "volume"}, "status": {"phase": "Bound"}});
+    let mut observed = ObservedObjects { record: record(&write(5)), claims: vec![parse(claim)], ..nothing() };
+    play_leader(&mut observed, reply).await;
+    let mut cluster = accepted("");
+    cluster.choices.agent_revision = AgentRevision(revision);
+    let claim =
+        ClaimDeletion { name: "pgdata-pg-2".into(), uid: "claim-2".into(), cause: Cause::Unschedulable };
+    let pod = PodDeletion { pod: "pg-2".to_owned(), uid: "uid-2".to_owned(), why: String::new() };
+    let outcome = delete_claim(&calls, &cluster, &observed, &claim, &pod).await.unwrap();
+    let is_sent = requests.lock().unwrap().iter().any(|request| request.method() == Method::DELETE);
+    assert_eq!(is_sent, outcome == ClaimOutcome::Deleted);
+    outcome
+}
+
+#[tokio::test(start_paused = true)]
+async fn s6_a_volume_is_deleted_only_if_the_leader_confirms_the_record() {
+    // A blocking task keeps the paused clock from advancing, so no answer times out on a slow machine.
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(std::time::Duration::from_secs(60)));
+    let knows = |generation| {
+        let record: Record = parse(write(generation));
+        let leader = record.leader.clone().unwrap();
+        let (member, cluster_uid) = (leader.member(), record.cluster_uid.clone());
+        Kept {
+            member,
+            cluster_uid,
+            record: Some(record),
+            boot: leader.boot,
+            older_life: false,
+            sealed_below: None,
+        }
+    };
+    let says = |kept| Some(RecordReply { kept: Some(kept) });
+    assert_eq!(Box::pin(delete_bound(3, 5, says(knows(5)))).await, ClaimOutcome::Deleted);
+    assert_eq!(
+        Box::pin(delete_bound(2, 5, None)).await,
+        ClaimOutcome::Deleted,
+        "an older agent cannot answer"
+    );
+    assert_eq!(
+        Box::pin(delete_bound(3, 6, says(knows(6)))).await,
+        ClaimOutcome::Changed,
+        "an ordinary write"
+    );
+    for (revision, reply, words) in [
+        (3, says(knows(6)), "restored from a backup"),
+        (2, says(knows(6)), "restored from a backup"),
+        (3, says(knows(4)), "has not read"),
+        (3, says(Kept { boot: ha::Boot(987), ..knows(5) }), "has restarted"),
+        (3, Some(RecordReply { kept: None }), "stalled"),
+        (3, None, "NetworkPolicies let the operator reach port 8009"),
+    ] {
+        let outcome = Box::pin(delete_bound(revision, 5, reply)).await;
+        assert!(
+            matches!(&outcome, ClaimOutcome::Unconfirmed(why) if why.contains(words)),
+            "{words}: {outcome:?}"
+        );
     }
 }

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kube::ResourceExt as _;
 use operator::{
     apply::ApplyOutcome,
-    build::{DesiredMembers, build, network_policy::OperatorPods},
+    build::{DesiredMembers, build, network_policy::OperatorPods, plan::actions::HeldMember},
     dereference::{facts::template_hash, objects::ObservedObjects},
     status::{StatusInputs, compute_status},
     validate::validate,
@@ -33,6 +33,7 @@ struct Fixture {
     objects: ObservedObjects,
     record: Value,
     rotation: Option<String>,
+    unconfirmed: Option<HeldMember>,
 }
 
 fn electorate(standbys: &[u8]) -> Value {
@@ -64,7 +65,7 @@ impl Fixture {
         cluster.annotations_mut().insert(R::ANNOTATION.to_owned(), text.to_owned());
         let mut record = led_by_pg_0(3, &electorate(&[1, 2]));
         record["clusterUid"] = json!(valid.identity);
-        Self { cluster, objects, record, rotation: None }
+        Self { cluster, objects, record, rotation: None, unconfirmed: None }
     }
 
     fn lead(&mut self, ordinal: u8, epoch: u64) {
@@ -88,6 +89,7 @@ impl Fixture {
         let desired = build(&observed, &validation, &operator).unwrap();
         let mut applied = ApplyOutcome::default();
         applied.rotation.state.clone_from(&self.rotation);
+        applied.changes.unconfirmed.clone_from(&self.unconfirmed);
         let status =
             compute_status(&StatusInputs::new(&observed, &validation, Some(&desired), &applied, None));
         let [entry] = status.requests.values().collect::<Vec<_>>().try_into().unwrap();
@@ -202,6 +204,12 @@ fn a_reclone_deletes_its_claim_after_the_member_has_left_and_never_another() {
     it.record["electorates"] = electorate(&[1]);
     it.cluster.status = Some(PostgresClusterStatus::default());
     assert_eq!(it.expect(Reason::InProgress, "").plan.delete, None, "the status must have the entry first");
+    it.unconfirmed = Some(HeldMember { pod: "pg-2".to_owned(), why: "no answer".to_owned() });
+    let waits = "pg-2 keeps its volume for now: no answer";
+    it.expect(Reason::CopyNeeded, waits);
+    let conditions = &it.cluster.status.as_ref().unwrap().conditions;
+    assert!(conditions.iter().any(|it| it.type_ == "Progressing" && it.message == waits), "{conditions:?}");
+    it.unconfirmed = None;
     // The second round is that of an operator which crashed between the two deletions.
     for _ in 0..2 {
         let plan = it.expect(Reason::InProgress, "").plan;

@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
-use wire::{LostRecordReply, Question};
+use wire::{Question, RecordReply};
 
 use crate::fixtures::{healthy_cluster, spec_with_instances};
 use crate::world::{self, OperatorWorld};
@@ -49,7 +49,7 @@ async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
                 let mut buffer = Vec::new();
                 let Ok(asked) = wire::frame::read(&mut stream, &mut buffer).await else { continue };
                 assert_eq!(Question::from_frame(asked), Some(Question::LostRecord));
-                let answer = LostRecordReply { kept: answers.lock().unwrap().get(&name).cloned() };
+                let answer = RecordReply { kept: answers.lock().unwrap().get(&name).cloned() };
                 // The operator may have closed the connection already.
                 let _ = stream.write_all(&wire::frame::encode(&answer).unwrap()).await;
                 let _ = stream.shutdown().await;

@@ -54,6 +54,8 @@ pub struct WorldRules {
     pub give_up_spare_only: bool,
     /// The operator reads the record once more before it discards a volume (K14, S6).
     pub give_up_rereads: bool,
+    /// The operator asks the leader for its record before it discards a volume (K14, S6).
+    pub give_up_asks_leader: bool,
     /// A lost record is restored only after every member has reported its stored copy of the record (§2).
     pub rebuild_with_all: bool,
     /// A member reports its stored copy of the record only if it has itself seen that the record is lost, and
@@ -100,6 +102,7 @@ impl Default for WorldRules {
             route_compare: true,
             give_up_spare_only: true,
             give_up_rereads: true,
+            give_up_asks_leader: true,
             rebuild_with_all: true,
             rebuild_closed: true,
             rebuild_in_place: true,

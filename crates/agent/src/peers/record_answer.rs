@@ -1,4 +1,4 @@
-//! This member's answer when the operator asks what it knows of a lost record (a deleted Lease, §2).
+//! This member's answer when the operator asks what it knows of the record (§2, K14).
 //!
 //! The driver replaces the answer in every iteration. The answer expires soon, because the last answer of a
 //! hanging driver may be out of date.
@@ -12,9 +12,9 @@ use ha::{Instant, Kept};
 const MAX_AGE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(super) struct LostRecordAnswer(Mutex<Option<(Kept, Instant)>>);
+pub(super) struct RecordAnswer(Mutex<Option<(Kept, Instant)>>);
 
-impl LostRecordAnswer {
+impl RecordAnswer {
     pub(super) fn set(&self, kept: Option<Kept>, at: Instant) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = kept.map(|kept| (kept, at));
     }
@@ -41,7 +41,7 @@ mod tests {
             older_life: false,
             sealed_below: None,
         };
-        let (answer, began) = (LostRecordAnswer::default(), Instant(5_000_000_000));
+        let (answer, began) = (RecordAnswer::default(), Instant(5_000_000_000));
         assert_eq!(answer.fresh(began), None);
         answer.set(Some(kept.clone()), began);
         assert_eq!(answer.fresh(began.after(MAX_AGE)), Some(kept.clone()));
