@@ -142,6 +142,7 @@ capabilities! {
     DivergedWal: 3, Awaited, "remove harmless diverged WAL, and show and discard the rest", [];
     Collations: 3, Awaited, "compare the versions of collations", ["update.acceptCollationChangeOf"];
     NewestRecord: 3, Awaited, "confirm the record before a volume is replaced", [];
+    VolumeUsage: 3, Awaited, "report whether its data fits into a smaller volume", [];
     ProxyLimits: 3, Reported, "allow pinned connections beyond a pool, and let clients leave a terminating proxy",
         ["proxy.maxPinned", "proxy.gracePeriod"];
     AcrossZones: 3, Reported, "wait for a standby in another zone", ["durability.acrossZones"];

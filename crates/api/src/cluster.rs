@@ -111,10 +111,6 @@ pub use update::{RefusedImage, Update, UpdateStrategy};
         "!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version"
     )).message("spec.version: the major version of an existing cluster cannot be changed; create a new cluster of the other version"),
     validation = Rule::new(once_in_effect(
-        FixedField::StorageClass,
-        "has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass)"
-    )).message("spec.storage.storageClass: cannot be changed; create a new cluster in the other class"),
-    validation = Rule::new(once_in_effect(
         FixedField::Bootstrap,
         &Init::unchanged_rule()
     )).message("spec.bootstrap.init: was used when the cluster was made and cannot be changed any more, except for sql; use SQL instead")

@@ -203,6 +203,23 @@ impl Request for RotateCa {
     }
 }
 
+/// Replaces the volumes that are larger than the spec says or of another class, once for each new value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplaceVolumes(pub String);
+
+impl Request for ReplaceVolumes {
+    const NAME: &'static str = "replace-volumes";
+    const ANNOTATION: &'static str = labels::REPLACE_VOLUMES;
+
+    fn parse(text: &str) -> Result<Self, RequestError> {
+        Ok(Self(text.to_owned()))
+    }
+
+    fn write(&self) -> String {
+        self.0.clone()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -222,6 +239,7 @@ mod tests {
         let promote = Promote { member: "pg-1".into(), epoch: 7 };
         assert_form(&promote, r#"{"member":"pg-1","epoch":7,"allowDataLoss":true}"#);
         assert_form(&Restart("now".into()), "now");
+        assert_form(&ReplaceVolumes("now".into()), "now");
         assert_form(&RotateCa("now".into()), "now");
     }
 

@@ -58,6 +58,9 @@ pub struct MemberSettings {
     /// because a volume backed by a plain directory reports the whole disk's size. Older operators omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_bytes: Option<u64>,
+    /// Whether members report `usedBytes`. They do so only on demand, because they must add up all files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub report_usage: bool,
     /// When a write is acknowledged.
     #[serde(default)]
     pub durability: DurabilitySettings,

@@ -60,7 +60,7 @@ fn k23_nothing_is_immutable_before_there_is_data() {
     for (path, rule) in &transitions {
         assert!(path.is_empty() && rule.starts_with(ONCE_THERE_IS_DATA), "{path}: {rule}");
     }
-    for field in ["version", "bootstrap", "storage.storageClass"] {
+    for field in ["version", "bootstrap"] {
         let field = format!("oldSelf.spec.{field}");
         assert!(
             transitions.iter().any(|(_, rule)| rule.contains(&field)),

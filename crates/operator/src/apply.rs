@@ -237,6 +237,7 @@ async fn write_objects(
         pools: _,
         templates,
         settings,
+        volumes: _,
     } = members;
     let calls = applier.calls();
     // This comes first, because a policy may refuse every other write to an object that lacks a label.
@@ -345,7 +346,10 @@ async fn write_members(
     members: &DesiredMembers,
     changes: &mut Changes,
 ) -> Result<(), ApplyError> {
-    let DesiredMembers { plan, stateful_set, .. } = members;
+    let DesiredMembers { plan, stateful_set, volumes, .. } = members;
+    for (claim, is_retired) in &volumes.retirements {
+        storage::set_retired(applier.calls(), claim, *is_retired).await?;
+    }
     // The default pool comes last, because a cluster counts as started once that pool has replicas.
     let mut written =
         pools::apply_and_remove(applier, cluster, objects, members, &mut changes.deferred_error).await;

@@ -46,6 +46,7 @@ use network_policy::OperatorPods;
 use objects::DesiredObjects;
 use plan::{ClusterPlan, RequestedSteps, actions::Progress};
 use pools::{DesiredPool, PoolTemplates};
+use requests::replace_volumes::VolumeReplacement;
 
 #[derive(Debug)]
 pub struct DesiredCluster {
@@ -73,6 +74,7 @@ pub struct DesiredMembers {
     /// fields of the spec.
     pub templates: ConfigMap,
     pub settings: MemberSettings,
+    pub volumes: VolumeReplacement,
 }
 
 impl DesiredCluster {
@@ -117,7 +119,9 @@ fn build_members(
     cluster: &ValidatedCluster,
     templates: &PoolTemplates,
 ) -> DesiredMembers {
+    let volumes = VolumeReplacement::decide(observed, cluster);
     let requested = RequestedSteps {
+        new_volume: volumes.verdict.as_ref().and_then(|verdict| verdict.step.clone()),
         reclone: requests::reclone::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
         promote: requests::promote::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
         switchover: requests::switchover::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
@@ -129,13 +133,15 @@ fn build_members(
         halted: templates.halted(),
         stateful_set: templates.default_stateful_set(observed, cluster, &plan),
         pools: templates.desired_pools(observed, cluster, &plan),
-        templates: config_map::templates(cluster, templates.to_data()),
+        templates: volumes.templates(cluster, templates.to_data()),
         // Pass no IP families. They are known only after the Services exist, so `crate::apply` adds them.
         settings: MemberSettings {
+            report_usage: volumes.needs_usage,
             original: original::describe(observed),
             ..config_map::member_settings(cluster, &plan.instructions, &[])
         },
         plan,
+        volumes,
     };
     async_mode::hold_back(observed, &mut members);
     members

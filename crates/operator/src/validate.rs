@@ -106,7 +106,7 @@ fn with_volume_sizes(observed: &ObservedCluster, mut cluster: ValidatedCluster) 
 }
 
 /// Refuses the spec's storage class if a bound claim has a different class, because a volume cannot change
-/// its class. This check is needed only until the cluster has data. From then on, the CRD forbids the change.
+/// its class. Once the cluster has data, a changed class is accepted and applies to new volumes.
 fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     let Some(wanted) = &observed.cluster.spec.storage.storage_class else { return Ok(()) };
     if !observed.facts.uninitialised {

@@ -63,6 +63,8 @@ pub(crate) enum Command {
     Switchover(Switchover),
     /// Replace all pods, one at a time and the leader last.
     Restart(Operation),
+    /// Replace the volumes that are larger than the spec says or of another class, one at a time.
+    ReplaceVolumes(ConfirmedOperation),
     /// Stop all members. Their volumes stay.
     Stop(Operation),
     /// Start a stopped cluster.
@@ -187,6 +189,15 @@ pub(crate) struct Operation {
     pub(crate) cluster: ClusterName,
     #[command(flatten)]
     pub(crate) waiting: Waiting,
+}
+
+#[derive(Args)]
+pub(crate) struct ConfirmedOperation {
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
 }
 
 #[derive(Args)]

@@ -21,6 +21,7 @@ pub(crate) async fn run_command(cli: Cli) -> Result<Outcome> {
         Command::Forward(arguments) => Box::pin(access::forward::listen(connection, &arguments)).await,
         Command::Switchover(arguments) => requests::switch_over(connection, &arguments).await,
         Command::Restart(arguments) => requests::restart(connection, &arguments).await,
+        Command::ReplaceVolumes(arguments) => requests::replace_volumes(connection, &arguments).await,
         Command::Stop(arguments) => stop::stop(connection, &arguments).await,
         Command::Start(arguments) => stop::start(connection, &arguments).await,
         Command::Reclone(arguments) => requests::reclone(connection, &arguments).await,

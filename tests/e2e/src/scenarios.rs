@@ -148,6 +148,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| proxy::comes_and_goes(world)),
     scenario!(long "sessions-pgbench", "pgbench in each query mode through the proxy: three switchovers, then all members replaced", rig: false,
         |world| proxy::run_pgbench(world)),
+    scenario!(long "replace-volumes", "a cluster moves to smaller volumes of another class while pgbench runs through the proxy", rig: true,
+        |world| proxy::volumes::replace(world)),
     scenario!(long "sessions-pools", "no driver's pool sees an error through the proxy while all members are replaced", rig: true,
         |world| proxy::use_pools(world, api::ProxyMode::Session)).needing("image=drivers"),
     scenario!(long "sessions-pooling", "nor does one with transaction pooling", rig: true,

@@ -32,6 +32,9 @@ pub struct MemberNotes {
     /// With `outgrown`: the size of the backup that the member restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_bytes: Option<i64>,
+    /// The bytes on the member's volume, while the operator asks for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<i64>,
     /// A shadow only: whether it is held, and at which moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<api::ReplayStatus>,

@@ -87,6 +87,7 @@ pub(crate) fn leader_status(
                 diverged_wal: findings.map(|findings| findings.diverged_wal.clone()).unwrap_or_default(),
                 outgrown: findings.and_then(|findings| findings.outgrown),
                 restore_bytes: findings.and_then(|findings| findings.restore_bytes),
+                used_bytes: findings.filter(|_| is_heard).and_then(|findings| findings.used_bytes),
                 node: if own {
                     Some(view.node.clone())
                 } else {

@@ -15,6 +15,11 @@ impl SharedFindings {
         self.0.borrow().clone()
     }
 
+    /// Unlike [`Self::update`], this logs no warning.
+    pub(crate) fn set_used_bytes(&self, bytes: Option<u64>) {
+        self.0.send_if_modified(|findings| std::mem::replace(&mut findings.used_bytes, bytes) != bytes);
+    }
+
     pub(crate) fn update(&self, change: impl FnOnce(&mut Findings)) {
         self.0.send_if_modified(|findings| {
             let before = findings.clone();

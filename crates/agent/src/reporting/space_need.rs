@@ -1,4 +1,4 @@
-//! Decides whether the member has outgrown a volume that grows by itself.
+//! Decides whether the member has outgrown a volume that grows by itself, and counts what it stores.
 
 use std::time::Duration;
 
@@ -7,12 +7,13 @@ use tokio::time::Instant;
 
 use crate::server::local_server::LocalServer;
 
-/// How often the sizes of all files are added up, which only a shared file system needs.
+/// How often the sizes of all files are added up, for a shared file system or for the operator.
 const COUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct SpaceNeed {
     counted: Option<(Instant, u64)>,
+    has_count_failed: bool,
 }
 
 impl SpaceNeed {
@@ -33,6 +34,16 @@ impl SpaceNeed {
         is_outgrown.then_some(size_in_effect(size, space.size))
     }
 
+    /// The bytes on the volume, if the operator asks for them and they are known. They are rounded up, so that
+    /// the cluster's status changes less often.
+    pub(super) async fn used_bytes(&mut self, server: &LocalServer) -> Option<u64> {
+        if !server.must_report_usage() {
+            return None;
+        }
+        let bytes = self.count_files(server).await;
+        (!self.has_count_failed).then(|| bytes.next_multiple_of(1 << 20))
+    }
+
     /// After an error, the last result stays.
     async fn count_files(&mut self, server: &LocalServer) -> u64 {
         let known = self.counted.map_or(0, |(_, bytes)| bytes);
@@ -42,6 +53,7 @@ impl SpaceNeed {
         let usage = VolumeUsage::of(&server.layout).await.inspect_err(|error| {
             tracing::warn!(error = telemetry::report(error), "the usage of the volume could not be measured");
         });
+        self.has_count_failed = usage.is_err();
         let bytes = usage.map_or(known, |usage| usage.data + usage.wal + usage.diverged);
         self.counted = Some((Instant::now(), bytes));
         bytes

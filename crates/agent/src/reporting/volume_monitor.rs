@@ -38,6 +38,7 @@ pub(crate) fn start(server: Arc<LocalServer>, findings: SharedFindings) {
                     findings.restore_bytes = restore_bytes;
                 });
             }
+            findings.set_used_bytes(need.used_bytes(&server).await);
             tokio::time::sleep(growing_size.map_or(MEASURE_INTERVAL, |_| GROWTH_INTERVAL)).await;
         }
     });

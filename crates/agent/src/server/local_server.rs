@@ -150,6 +150,10 @@ impl LocalServer {
         self.cluster_config.settings().ok()?.member(&self.config.pod_name)?.storage_bytes
     }
 
+    pub(crate) fn must_report_usage(&self) -> bool {
+        self.cluster_config.settings().is_ok_and(|settings| settings.report_usage)
+    }
+
     pub(crate) fn size_field(&self) -> String {
         self.config.size_field()
     }

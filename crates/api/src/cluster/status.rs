@@ -125,7 +125,7 @@ pub struct PostgresClusterStatus {
     pub correctable: Vec<FixedField>,
 
     /// What has become of each request that an annotation makes, by the annotation's name without
-    /// `matriarch.dev/`: `switchover`, `reclone`, `promote`, `restarted-at` and `rotate-ca`.
+    /// `matriarch.dev/`: `switchover`, `reclone`, `promote`, `replace-volumes`, `restarted-at` and `rotate-ca`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 16))]
     pub requests: BTreeMap<String, RequestStatus>,
@@ -192,7 +192,7 @@ pub struct Pinned {
 pub enum FixedField {
     /// `spec.version`.
     Version,
-    /// `spec.storage.storageClass`.
+    /// `spec.storage.storageClass`, which only earlier releases fixed.
     #[serde(rename = "storage.storageClass")]
     StorageClass,
     /// `spec.bootstrap`.
@@ -323,6 +323,9 @@ pub struct MemberStatus {
     /// With `outgrown`: the size in bytes of the backup that the member restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_bytes: Option<i64>,
+    /// While volumes are being replaced by smaller ones: the bytes of data and WAL on the member's volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<i64>,
     /// Node of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]

@@ -87,6 +87,12 @@ pub const PROMOTE: &str = "matriarch.dev/promote";
 pub const SWITCHOVER: &str = "matriarch.dev/switchover";
 /// Annotation on a PostgresCluster that asks for a new clone. Example: `{"member": "pg-2", "claimUid": "…"}`.
 pub const RECLONE: &str = "matriarch.dev/reclone";
+/// Annotation on a PostgresCluster: when the value changes, the operator replaces the volumes that are larger
+/// than the spec says, or of another class.
+pub const REPLACE_VOLUMES: &str = "matriarch.dev/replace-volumes";
+/// Annotation on a volume claim that is to be replaced. The claim does not grow, and its size does not count for
+/// other volumes.
+pub const RETIRED: &str = "matriarch.dev/retired";
 /// Annotation on a PostgresCluster, in which `kubectl matriarch stop` keeps `spec.instances` for `start`.
 pub const INSTANCES_BEFORE_STOP: &str = "matriarch.dev/instances-before-stop";
 

@@ -100,6 +100,10 @@ pub enum RequestReason {
     TooFewMembers,
     /// The new pods did not come up, or Kubernetes refuses them.
     RolledBack,
+    /// A member's data does not fit into the new volume, or a volume has to grow.
+    TooLittleSpace,
+    /// A volume that would be deleted holds saved diverged WAL.
+    DivergedWal,
     /// A reason of a newer operator.
     #[serde(other)]
     Unknown,
@@ -131,6 +135,8 @@ impl RequestReason {
             | Self::OtherClaim
             | Self::TooFewMembers
             | Self::RolledBack
+            | Self::TooLittleSpace
+            | Self::DivergedWal
             | Self::Unknown => RequestState::Refused,
         }
     }

@@ -1,4 +1,4 @@
-//! Applies a StatefulSet and resizes its volume claims.
+//! Applies a StatefulSet and resizes or retires its volume claims.
 
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 use kube::ResourceExt as _;
@@ -6,8 +6,11 @@ use kubernetes::{Calls, delete::Deletion};
 
 use super::{applier::Applier, common_metadata, error::ApplyError};
 use crate::{
-    build::resize::SizeSource, dereference::claims, ownership::is_owned_by,
-    validate::cluster::ValidatedCluster, writes::merge_patch,
+    build::resize::SizeSource,
+    dereference::claims,
+    ownership::is_owned_by,
+    validate::cluster::ValidatedCluster,
+    writes::{merge_patch, patch_metadata},
 };
 
 /// Kubernetes does not allow changing a claim template. So if the template is outdated, this deletes the
@@ -47,6 +50,16 @@ pub(super) async fn resize_claim(
         SizeSource::Field(field) => ApplyError::Grow { field, claim, present, source },
         SizeSource::AutoGrow => ApplyError::AutoGrow { claim, source },
     })
+}
+
+pub(super) async fn set_retired(
+    calls: &Calls,
+    claim: &PersistentVolumeClaim,
+    is_retired: bool,
+) -> Result<(), ApplyError> {
+    let annotations = serde_json::json!({api::names::labels::RETIRED: is_retired.then_some("true")});
+    let metadata = serde_json::json!({"uid": claim.metadata.uid, "annotations": annotations});
+    patch_metadata(calls, claim, &metadata).await.map_err(ApplyError::failed_to("annotate a volume claim"))
 }
 
 fn claim_template_differs(existing: &StatefulSet, wanted: &StatefulSet) -> bool {

@@ -60,6 +60,7 @@ pub fn member_settings(
             superuser_login: cluster.superuser_login(),
         },
         storage_bytes: Some(cluster.volume_size.as_bytes()),
+        report_usage: false,
         durability: DurabilitySettings {
             mode: spec.durability.mode,
             acks: u32::try_from(spec.durability.acks).unwrap_or(1),

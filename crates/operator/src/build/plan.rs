@@ -38,6 +38,8 @@ use targets::Targets;
 #[derive(Clone, Debug, Default)]
 pub struct RequestedSteps {
     pub reclone: Option<RecloneStep>,
+    /// The reclone that `replace-volumes` has reached.
+    pub new_volume: Option<RecloneStep>,
     pub promote: Option<ForcedPromotion>,
     pub switchover: Option<RequestedSwitchover>,
 }
@@ -73,8 +75,8 @@ pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedS
     let scaling = if runs { scaling::decide_scaling(facts) } else { stop::decide_stop(facts) };
     let is_steady = runs && scaling.progress == Progress::Settled;
     let lost = if is_steady { replacement::decide_replacement(facts) } else { ReplacementStep::None };
-    let reclone = requested.reclone.as_ref();
-    let proposals = disruption::propose(facts, targets, &scaling.progress, &lost, reclone);
+    let reclone = requested.reclone.as_ref().or(requested.new_volume.as_ref());
+    let proposals = disruption::propose(facts, targets, &scaling.progress, &lost, requested);
     let chosen = proposals.first();
     let passive = if runs { passive::decide(facts, targets, reclone) } else { passive::Steps::default() };
 

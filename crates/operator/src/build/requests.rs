@@ -1,4 +1,5 @@
 //! Decides what becomes of the requests that name an epoch or a claim: switchover, reclone and promote.
+//! The request to replace volumes selects its claims itself.
 //!
 //! The epoch or the claim's UID makes sure that a request runs at most once. The status adds one rule: a
 //! refusal is final. Otherwise a forgotten annotation could run weeks later, when its epoch has come or its
@@ -18,6 +19,7 @@ use crate::{
 
 pub mod promote;
 pub mod reclone;
+pub mod replace_volumes;
 pub mod switchover;
 
 /// What becomes of a request, and what the operator does for it now.

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use crate::{
     dereference::{
-        claims::{capacity, fails_to_grow, is_requested_by_operator, request},
+        claims::{capacity, fails_to_grow, is_requested_by_operator, is_retired, request},
         pool_id::PoolId,
     },
     validate::cluster::ValidatedCluster,
@@ -24,6 +24,9 @@ pub(super) fn of_member(
     cluster: &ValidatedCluster,
     claim: &PersistentVolumeClaim,
 ) -> Option<(PersistentVolumeClaim, Size, SizeSource)> {
+    if is_retired(claim) {
+        return None;
+    }
     let id = PoolId::of_claim(&cluster.name, claim).unwrap_or_default();
     let own = match &id {
         PoolId::Default => None,

@@ -1,7 +1,8 @@
 //! Reads the sizes and the state of volume claims.
 
-use api::Size;
+use api::{Size, names::labels};
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
+use kube::ResourceExt as _;
 use kubernetes::FieldManager;
 
 use super::{ObservedCluster, facts::is_bound, pool_id::PoolId};
@@ -15,13 +16,18 @@ impl ObservedCluster {
 
     pub fn new_volume_size_in(&self, pool: &PoolId, least: Size) -> Size {
         let existing = self.objects.claims_of(&self.facts.cluster, pool).filter(|_| self.has_data());
-        existing.filter_map(capacity).fold(least, Size::max)
+        existing.filter(|claim| !is_retired(claim)).filter_map(capacity).fold(least, Size::max)
     }
 }
 
 /// The name of the pod that a member's claim is for.
 pub fn pod_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.metadata.name.as_deref()?.strip_prefix(&api::names::data_claim(""))
+}
+
+/// Whether the claim is to be replaced, so that it neither grows nor counts for the size of others.
+pub fn is_retired(claim: &PersistentVolumeClaim) -> bool {
+    claim.annotations().contains_key(labels::RETIRED)
 }
 
 /// The size that the claim asks for.
@@ -68,9 +74,21 @@ pub fn awaits_empty_volume(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Whether the claim waits for an empty volume of a size or class that `template` no longer asks for.
-pub fn awaits_withdrawn_volume(claim: &PersistentVolumeClaim, template: &PersistentVolumeClaim) -> bool {
+///
+/// A claim does not show whether it got its class by default. So if `template` names none, a class counts as
+/// withdrawn if the pool has volumes among `all`, and none is of that class.
+pub fn awaits_withdrawn_volume(
+    claim: &PersistentVolumeClaim,
+    template: &PersistentVolumeClaim,
+    all: &[PersistentVolumeClaim],
+) -> bool {
     let is_larger = request(claim).zip(request(template)).is_some_and(|(asked, wanted)| asked > wanted);
-    let is_other_class = storage_class(template).is_some_and(|class| storage_class(claim) != Some(class));
+    let of_pool = all.iter().filter(|it| it.labels().get(labels::POOL) == claim.labels().get(labels::POOL));
+    let in_use: Vec<_> = of_pool.filter(|it| is_bound(it)).map(storage_class).collect();
+    let is_other_class = match storage_class(template) {
+        Some(class) => storage_class(claim) != Some(class),
+        None => !in_use.is_empty() && !in_use.contains(&storage_class(claim)),
+    };
     awaits_empty_volume(claim) && (is_larger || is_other_class)
 }
 

@@ -386,7 +386,7 @@ fn claim_facts(observed: &ObservedObjects, pool: &PoolId, pod: &str) -> Option<C
     let withdrawn = match pool {
         PoolId::Default => set
             .and_then(claims::claim_template)
-            .is_some_and(|template| claims::awaits_withdrawn_volume(claim, template)),
+            .is_some_and(|template| claims::awaits_withdrawn_volume(claim, template, &observed.claims)),
         // A pool's class can also be removed, and the claim does not show whether it got its class by default.
         PoolId::Named(_) => claims::awaits_empty_volume(claim),
     };

@@ -319,6 +319,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
                 clear_text_warning(spec),
                 probe_warning(inputs.observed),
                 size_warning(inputs.observed),
+                class_warning(inputs.observed),
                 origin_warning(inputs.observed),
                 pools::class_warning(inputs.observed),
             ]
@@ -352,32 +353,25 @@ fn size_warning(observed: &ObservedCluster) -> Option<String> {
     let (wanted, new) = (observed.cluster.spec.storage.size, observed.new_volume_size());
     let is_larger = |claim| claims::request(claim).min(claims::capacity(claim)) > Some(wanted);
     (new > wanted && observed.objects.claims_of(&observed.facts.cluster, &PoolId::Default).any(is_larger))
-        .then(|| format!("storage.size is {wanted} and volumes do not shrink, so new ones get {new}, too"))
+        .then(|| format!("storage.size is {wanted} and volumes do not shrink, so new ones get {new}, too, until you run kubectl matriarch replace-volumes"))
+}
+
+fn class_warning(observed: &ObservedCluster) -> Option<String> {
+    let wanted = observed.cluster.spec.storage.storage_class.as_ref().filter(|_| observed.has_data())?;
+    let all = observed.objects.claims_of(&observed.facts.cluster, &PoolId::Default);
+    let other = all
+        .filter(|it| !claims::is_retired(it))
+        .filter_map(claims::storage_class)
+        .find(|it| *it != wanted)?;
+    Some(format!("existing volumes keep the class {other} until you run kubectl matriarch replace-volumes"))
 }
 
 /// Warns if the spec differs from the one that made the data, in fields that cannot change the data any more.
 fn origin_warning(observed: &ObservedCluster) -> Option<String> {
-    let spec = &observed.cluster.spec;
-    let Some(origin) = observed.data_origin() else {
-        let wanted = spec.storage.storage_class.as_ref()?;
-        let mut classes = observed
-            .objects
-            .claims_of(&observed.facts.cluster, &PoolId::Default)
-            .filter_map(|it| it.spec.as_ref()?.storage_class_name.as_ref());
-        let other = classes.find(|class| *class != wanted)?;
-        return Some(format!(
-            "existing volumes keep the class {other}, so storage.storageClass applies only to new ones"
-        ));
-    };
-    let differing = [
-        ("bootstrap.init", !origin.bootstrap.init.is_same_but_for_sql(&spec.bootstrap.init)),
-        ("storage.storageClass", origin.storage_class != spec.storage.storage_class),
-    ];
-    let fields: Vec<&str> = differing.into_iter().filter(|(_, differs)| *differs).map(|(it, _)| it).collect();
-    (!fields.is_empty()).then(|| {
+    let init = observed.data_origin()?.bootstrap.init;
+    (!init.is_same_but_for_sql(&observed.cluster.spec.bootstrap.init)).then(|| {
         format!(
-            "the existing volumes were made with another {}, which their annotation {} shows",
-            fields.join(" and "),
+            "the existing volumes were made with another bootstrap.init, which their annotation {} shows",
             api::names::labels::VOLUME_NOTE
         )
     })

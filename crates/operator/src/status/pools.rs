@@ -20,10 +20,10 @@ pub(super) fn find_refusal(observed: &ObservedCluster) -> Option<(&'static str, 
 pub(super) fn class_warning(observed: &ObservedCluster) -> Option<String> {
     observed.cluster.spec.pools.iter().find_map(|pool| {
         let (wanted, id) = (pool.storage.as_ref()?.storage_class.as_ref()?, PoolId::named(&pool.name)?);
-        let bound = observed.objects.claims_of(&observed.facts.cluster, &id).filter(|claim| is_bound(claim));
+        let bound = observed.objects.claims_of(&observed.facts.cluster, &id).filter(|claim| is_bound(claim) && !claims::is_retired(claim));
         let other = bound.filter_map(claims::storage_class).find(|class| *class != wanted)?;
         Some(format!(
-            "the volumes of the pool {} keep the class {other}, so its storageClass applies only to new ones",
+            "the volumes of the pool {} keep the class {other} until you run kubectl matriarch replace-volumes",
             pool.name
         ))
     })

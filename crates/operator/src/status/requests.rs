@@ -6,8 +6,8 @@ use api::{
     PostgresCluster,
     names::labels,
     requests::{
-        Promote, Reclone, Request, RequestReason as Reason, RequestState, RequestStatus, Restart, RotateCa,
-        Switchover,
+        Promote, Reclone, ReplaceVolumes, Request, RequestReason as Reason, RequestState, RequestStatus,
+        Restart, RotateCa, Switchover,
     },
 };
 use kube::ResourceExt as _;
@@ -18,7 +18,7 @@ use crate::{
         DesiredCluster,
         certificates::rotation::ROTATED_FOR,
         plan::actions::Progress,
-        requests::{CREATED_WITH_CLUSTER, Verdict, promote, reclone, switchover},
+        requests::{CREATED_WITH_CLUSTER, Verdict, promote, reclone, replace_volumes, switchover},
     },
     dereference::ObservedCluster,
 };
@@ -39,6 +39,7 @@ pub(super) fn all(
             reclone::decide(observed, valid).map(|it| unless_unconfirmed(it, applied)),
         ),
         entry::<Promote, _>(cluster, promote::decide(observed, valid)),
+        entry::<ReplaceVolumes, _>(cluster, volume_replacement(observed, desired, applied)),
         entry::<Restart, _>(cluster, Restart::of(cluster).map(|it| restart(observed, desired, applied, &it))),
         entry::<RotateCa, _>(
             cluster,
@@ -61,7 +62,11 @@ pub(super) fn all(
 pub(super) fn of_new_cluster(cluster: &PostgresCluster) -> Entries {
     let message = format!("{CREATED_WITH_CLUSTER}; remove it");
     let refusal = || Some(Verdict::<()>::new(Reason::CreatedWithCluster, &message));
-    let entries = [entry::<Switchover, _>(cluster, refusal()), entry::<Reclone, _>(cluster, refusal())];
+    let entries = [
+        entry::<Switchover, _>(cluster, refusal()),
+        entry::<Reclone, _>(cluster, refusal()),
+        entry::<ReplaceVolumes, _>(cluster, refusal()),
+    ];
     entries.into_iter().flatten().collect()
 }
 
@@ -116,6 +121,24 @@ fn restart(
             "the pods are replaced one at a time; the conditions Progressing and Degraded have details",
         ),
     }
+}
+
+fn volume_replacement(
+    observed: &ObservedCluster,
+    desired: Option<&DesiredCluster>,
+    applied: &ApplyOutcome,
+) -> Option<Verdict<reclone::RecloneStep>> {
+    let Some(desired) = desired else { return Some(replace_volumes::blocked(observed)) };
+    let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
+    let verdict = members.volumes.verdict.clone()?;
+    let is_queued = verdict.step.as_ref().is_some_and(|step| !observed.facts.is_passive(&step.member));
+    Some(match &members.plan.progress {
+        Progress::Scaling(what) if is_queued => Verdict::new(Reason::Scaling, what),
+        Progress::Rolling(what) | Progress::Restarting(what) if is_queued => {
+            Verdict::new(Reason::MemberNotReady, format!("another change goes first: {what}"))
+        }
+        _ => unless_unconfirmed(verdict, applied),
+    })
 }
 
 fn rotation(

@@ -17,10 +17,6 @@ pub(super) fn find_correctable(observed: &ObservedCluster, earlier: &EarlierChoi
     let in_effect = [
         (FixedField::Version, is_version),
         (
-            FixedField::StorageClass,
-            origin.as_ref().is_some_and(|it| it.storage_class == wanted.storage_class),
-        ),
-        (
             FixedField::Bootstrap,
             origin.as_ref().is_some_and(|it| it.bootstrap.init.is_same_but_for_sql(&wanted.bootstrap.init)),
         ),

@@ -11,7 +11,7 @@ use super::pool::ValidatedPool;
 use crate::dereference::{
     ObservedCluster,
     choices::Choices,
-    claims::{capacity, pod_of},
+    claims::{capacity, is_retired, pod_of},
     pool_id::PoolId,
 };
 
@@ -48,7 +48,8 @@ impl Growth {
                 claims.filter_map(|claim| Some((pod_of(claim)?.to_owned(), capacity(claim)?))).collect();
             let grown = stored.get(id.name()).map(|grown| limit.min(*grown));
             let of_default_pool = growth.requests.get(&PoolId::Default).copied();
-            let others = capacities.values().copied().chain(grown).chain(of_default_pool);
+            let staying = observed.objects.claims_of(cluster, id).filter(|claim| !is_retired(claim));
+            let others = staying.filter_map(capacity).chain(grown).chain(of_default_pool);
             let current = others.fold(storage.size, Size::max).min(limit);
             let has_outgrown_it = |member: &&MemberStatus| {
                 PoolId::of_pod(cluster, &member.name).as_ref() == Some(id)

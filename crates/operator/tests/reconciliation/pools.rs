@@ -25,6 +25,7 @@ mod life_cycle;
 mod liveness;
 mod objects;
 mod refusals;
+mod replace_volumes;
 mod roll_out;
 mod shadows;
 

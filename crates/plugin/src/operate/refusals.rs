@@ -1,6 +1,6 @@
 //! Words refusals for a user of the plugin. The operator's messages advise those who write annotations by hand.
 
-use api::requests::{Promote, Request, RequestReason};
+use api::requests::{Promote, Reclone, Request, RequestReason};
 
 /// `None` where the operator's own message serves.
 pub(super) fn reword<R: Request>(reason: RequestReason) -> Option<&'static str> {
@@ -25,7 +25,7 @@ pub(super) fn reword<R: Request>(reason: RequestReason) -> Option<&'static str> 
         RequestReason::OtherClaim => {
             "the member's volume claim was replaced meanwhile; repeat the command to delete the current one"
         }
-        RequestReason::TooFewMembers => {
+        RequestReason::TooFewMembers if R::NAME == Reclone::NAME => {
             "without that member, too few standbys would have a copy of the data; raise spec.instances and repeat the command, or delete its claim and its pod yourself"
         }
         _ => return None,

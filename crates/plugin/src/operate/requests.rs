@@ -1,8 +1,8 @@
-//! `switchover`, `restart`, `reclone` and `promote`: the operations that an annotation asks for.
+//! `switchover`, `restart`, `reclone`, `replace-volumes` and `promote`: the operations that an annotation asks for.
 
 use anyhow::{Context, Result, bail, ensure};
 use api::conditions::types;
-use api::requests::{Promote, Reclone, Request, RequestState, Restart, Switchover};
+use api::requests::{Promote, Reclone, ReplaceVolumes, Request, RequestState, Restart, Switchover};
 use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -59,6 +59,27 @@ pub(crate) async fn reclone(connection: &Connection, arguments: &cli::MemberOper
     let request = Reclone { member: member.clone(), claim_uid: claim.uid().context("the claim has no UID")? };
     let done = |_: &PostgresCluster| Progress::Done(format!("{member} has a new copy of the data"));
     run_request(&cluster, "the reclone", &request, arguments.waiting, done).await
+}
+
+pub(crate) async fn replace_volumes(
+    connection: &Connection,
+    arguments: &cli::ConfirmedOperation,
+) -> Result<Outcome> {
+    let cluster = connection.cluster(&arguments.operation.cluster).await?;
+    current_epoch(&cluster.object)?;
+    if !arguments.yes {
+        let name = cluster.object.name_any();
+        let warning = format!(
+            "This deletes each volume of {name} in {} that is larger than the spec says or of another class. One member at a time clones the data anew.",
+            cluster.namespace()
+        );
+        terminal::confirm(&warning, &name)?;
+    }
+    let request = ReplaceVolumes(format!("{:.3}", jiff::Timestamp::now()));
+    let done = |it: &PostgresCluster| {
+        ReplaceVolumes::status(it).map_or(Progress::Unseen, |status| when_ready(it, status.message.clone()))
+    };
+    run_request(&cluster, "the replacement of volumes", &request, arguments.operation.waiting, done).await
 }
 
 pub(crate) async fn promote(connection: &Connection, arguments: &cli::MemberOperation) -> Result<Outcome> {

@@ -97,10 +97,6 @@ fn within_spec((spec, words): Case) -> Case {
 /// Returns spec patches that must be refused for an existing three-member cluster of the default version.
 fn bad_spec_changes() -> Vec<Case> {
     vec![
-        (
-            json!({"storage": {"storageClass": "other"}}),
-            &["storage.storageClass", "create a new cluster in the other class"],
-        ),
         (json!({"bootstrap": {"init": {"database": "other"}}}), &["bootstrap", "use SQL instead"]),
         (
             json!({"instances": 1, "durability": {"acks": 2}, "failover": {"fence": "0s"}}),

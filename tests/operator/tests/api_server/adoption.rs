@@ -72,7 +72,7 @@ async fn a_manifest_that_differs_from_the_volumes_can_be_corrected() {
     world.wait_for_condition("pg", "SpecValid", "False", &["this cluster is 18"]).await;
 
     world.edit("pg", json!({"version": 18})).await;
-    world.wait_for_condition("pg", "SpecValid", "True", &["bootstrap.init and storage.storageClass"]).await;
+    world.wait_for_condition("pg", "SpecValid", "True", &["another bootstrap.init"]).await;
     world.edit("pg", json!({"storage": {"storageClass": null}, "bootstrap": null})).await;
     assert_eq!(world.wait_until_healthy("pg").await.status.unwrap().correctable, []);
     assert_refused(&world, json!({"bootstrap": {"init": {"owner": "other"}}}), "spec.bootstrap").await;

@@ -91,7 +91,6 @@ async fn everything_may_be_corrected_until_there_is_data() {
         (json!({"version": 17}), "spec.version"),
         (json!({"bootstrap": {"init": {"locale": "C.UTF-8"}}}), "spec.bootstrap"),
         (json!({"bootstrap": {"init": {"localeProvider": "icu"}}}), "spec.bootstrap"),
-        (json!({"storage": {"storageClass": "other"}}), "spec.storage.storageClass"),
     ] {
         assert_refused(&world, edit, refusal).await;
     }

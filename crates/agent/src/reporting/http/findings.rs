@@ -31,6 +31,9 @@ pub struct Findings {
     /// With `outgrown`: the size of the backup that the member restores.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_bytes: Option<u64>,
+    /// The bytes on the volume, while the operator asks for them.
+    #[serde(skip)]
+    pub used_bytes: Option<u64>,
     /// A message for each of the user's queries, or files of queries, that fails. The plugin's `status` shows them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_queries: Vec<String>,
@@ -54,6 +57,7 @@ impl Findings {
             problem_code: problem.as_ref().map(|problem| problem.code),
             problem: problem.map(|problem| problem.text),
             passwords_differ: self.passwords_differ.clone(),
+            used_bytes: self.used_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
             outgrown: self.outgrown.and_then(|bytes| i64::try_from(bytes).ok()),
             restore_bytes: self.restore_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
             ..MemberNotes::default()

@@ -6,6 +6,7 @@
 use api::names;
 
 use super::{
+    RequestedSteps,
     actions::{HeldMember, PodDeletion, Progress},
     replacement::{self, Replacement, ReplacementStep},
     restart::{self, RestartStep},
@@ -39,20 +40,25 @@ pub(super) fn propose(
     targets: &Targets,
     scaling: &Progress,
     lost: &ReplacementStep,
-    reclone: Option<&RecloneStep>,
+    requested: &RequestedSteps,
 ) -> Vec<Disruption> {
     let is_scaling = *scaling != Progress::Settled;
     let in_order = [
         (facts.instances == 0).then(|| Disruption::Wait(scaling.clone())),
         replacement::replace_uncorrected_claim(facts).filter(|_| !is_scaling).map(Disruption::Replace),
         lost.replacement().cloned().map(Disruption::Replace),
-        reclone.filter(|step| !facts.is_passive(&step.member)).cloned().map(Disruption::Reclone),
+        propose_reclone(facts, requested.reclone.as_ref()),
         propose_repair(facts, targets),
         is_scaling.then(|| Disruption::Wait(scaling.clone())),
         propose_roll_out(facts, targets),
         propose_restart(facts),
+        propose_reclone(facts, requested.new_volume.as_ref()),
     ];
     in_order.into_iter().flatten().collect()
+}
+
+fn propose_reclone(facts: &ClusterFacts, step: Option<&RecloneStep>) -> Option<Disruption> {
+    step.filter(|step| !facts.is_passive(&step.member)).cloned().map(Disruption::Reclone)
 }
 
 fn propose_repair(facts: &ClusterFacts, targets: &Targets) -> Option<Disruption> {

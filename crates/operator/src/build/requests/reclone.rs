@@ -77,7 +77,7 @@ fn judge(
         );
         return Verdict::new(Reason::IsLeader, message);
     }
-    let lacking = (needed_standbys(facts) as usize + 2).saturating_sub(facts.wanted_electable().len());
+    let lacking = lacking_members(facts);
     if valid.is_some() && lacking > 0 && !facts.is_passive(member) {
         let message = format!(
             "without {member}, too few standbys would have a copy of the data; raise spec.instances to {}, then {ASK_AGAIN}; or delete the claim {name} and the pod yourself",
@@ -86,6 +86,11 @@ fn judge(
         return Verdict::new(Reason::TooFewMembers, message);
     }
     Verdict::held_up(valid).unwrap_or_else(|| give_up_copy(facts, request, is_noted))
+}
+
+/// How many members that can lead must be added before one of them can give up its copy.
+pub(super) fn lacking_members(facts: &ClusterFacts) -> usize {
+    (needed_standbys(facts) as usize + 2).saturating_sub(facts.wanted_electable().len())
 }
 
 /// How many other standbys must be in the electorate before the member leaves it. With `whenShort: continue`,
@@ -126,7 +131,7 @@ fn await_clone(facts: &ClusterFacts, member: &str) -> Verdict<RecloneStep> {
     }
 }
 
-fn give_up_copy(facts: &ClusterFacts, request: &Reclone, is_noted: bool) -> Verdict<RecloneStep> {
+pub(super) fn give_up_copy(facts: &ClusterFacts, request: &Reclone, is_noted: bool) -> Verdict<RecloneStep> {
     let member = &request.member;
     let name = names::data_claim(member);
     let step = |delete| RecloneStep { member: member.clone(), delete };

@@ -1,0 +1,122 @@
+//! Finds what refuses or delays the replacement of volumes. The checks run before every step.
+
+use api::{Capability, MemberStatus, names::labels, requests::RequestReason as Reason};
+
+use super::selection::OldVolume;
+use crate::{
+    build::requests::{
+        Verdict,
+        reclone::{RecloneStep, lacking_members},
+    },
+    dereference::{ObservedCluster, claims, facts::ClusterFacts},
+    validate::cluster::ValidatedCluster,
+};
+
+/// The rest of a new volume is for the WAL that arrives during the clone, and keeps `autoGrow` from starting.
+const MAX_PERCENT_USED: u64 = 60;
+
+/// `Err` is the verdict on a request that cannot go on.
+pub(super) type Checked<T = ()> = Result<T, Box<Verdict<RecloneStep>>>;
+
+pub(super) fn stop<T>(reason: Reason, message: impl Into<String>) -> Checked<T> {
+    Err(Box::new(Verdict::new(reason, message)))
+}
+
+fn reports(observed: &ObservedCluster) -> impl Iterator<Item = &MemberStatus> {
+    observed.cluster.status.iter().flat_map(|status| &status.members)
+}
+
+fn used_bytes(observed: &ObservedCluster, pod: &str) -> Option<u64> {
+    u64::try_from(reports(observed).find(|it| it.name == pod)?.used_bytes?).ok()
+}
+
+pub(super) fn check_refusals(
+    observed: &ObservedCluster,
+    cluster: &ValidatedCluster,
+    volume: &OldVolume<'_>,
+) -> Checked {
+    let (facts, pod, size) = (&observed.facts, &volume.pod, volume.pool.storage.size);
+    let lacking = lacking_members(facts);
+    if lacking > 0 && !facts.is_passive(pod) {
+        let instances = facts.instances as usize + lacking;
+        return stop(
+            Reason::TooFewMembers,
+            format!(
+                "while a member is cloned, too few standbys would have a copy of the data; raise spec.instances to {instances} for the time, and ask again"
+            ),
+        );
+    }
+    if let Some(full) = reports(observed).find(|it| it.outgrown.is_some()) {
+        return stop(
+            Reason::TooLittleSpace,
+            format!(
+                "the volume of {} is 80 % full and has to grow; raise storage.size, remove storage.autoGrow if the volume cannot grow, and ask again",
+                full.name
+            ),
+        );
+    }
+    if reports(observed).any(|it| it.name == *pod && !it.diverged_wal.is_empty()) {
+        return stop(
+            Reason::DivergedWal,
+            format!(
+                "the volume of {pod} holds diverged WAL, which would be lost; examine and delete it as the cluster's conditions say, and ask again"
+            ),
+        );
+    }
+    if !volume.shrinks() {
+        return Ok(());
+    }
+    if !cluster.members_support(Capability::VolumeUsage) {
+        return stop(
+            Reason::AgentTooOld,
+            format!(
+                "some agents are too old to report whether their data fits; replace them with a new value of the annotation {}, and ask again",
+                labels::RESTARTED_AT
+            ),
+        );
+    }
+    match used_bytes(observed, pod) {
+        Some(used) if used.saturating_mul(100) > size.as_bytes().saturating_mul(MAX_PERCENT_USED) => {
+            let used = used.div_ceil(1 << 20);
+            let least = (used * 100).div_ceil(MAX_PERCENT_USED);
+            stop(
+                Reason::TooLittleSpace,
+                format!(
+                    "{pod} has {used}Mi of data and WAL, which is more than {MAX_PERCENT_USED} % of {size}; raise its storage.size to at least {least}Mi or free some space, and ask again"
+                ),
+            )
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn check_usage_known(observed: &ObservedCluster, volume: &OldVolume<'_>) -> Checked {
+    let pod = &volume.pod;
+    if volume.shrinks() && used_bytes(observed, pod).is_none() {
+        return stop(Reason::MemberNotReady, format!("{pod} has not reported yet how much space it uses"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_ready(facts: &ClusterFacts, pod: &str, has_new_claim: bool) -> Checked {
+    if facts.member(pod).is_some_and(|it| it.ready && !it.terminating && it.claim.is_some()) {
+        return Ok(());
+    }
+    match facts.obstacle(pod) {
+        Some(obstacle) => stop(Reason::MemberNotReady, format!("{pod} does not start: {}", obstacle.why())),
+        None if has_new_claim => stop(Reason::InProgress, format!("{pod} clones the data to a new volume")),
+        None => stop(Reason::MemberNotReady, format!("{pod} is not ready")),
+    }
+}
+
+/// Waits until the claim's successor would get the new size and class.
+pub(super) fn check_template(observed: &ObservedCluster, volume: &OldVolume<'_>) -> Checked {
+    let pool = &volume.pool;
+    let set =
+        observed.objects.stateful_set_of(&pool.id).filter(|set| set.metadata.deletion_timestamp.is_none());
+    let is_new = set.and_then(claims::claim_template).is_some_and(|template| {
+        claims::request(template) == Some(pool.volume_size)
+            && claims::storage_class(template) == pool.storage.storage_class.as_ref()
+    });
+    if is_new { Ok(()) } else { stop(Reason::InProgress, "the StatefulSet gets the new claim template") }
+}
