@@ -27,7 +27,7 @@ pub(crate) async fn records(cluster: &TestCluster) -> Result<()> {
 
     ensure!(log_in(cluster, AWKWARD).await.is_err());
     ensure!(find(cluster, "user", AWKWARD).await?["severity"] == "FATAL");
-    let long = async |n: usize| {
+    let send_long = async |n: usize| {
         let start = format!("CREATE TABLE long{n} ()");
         log_in(cluster, "app")
             .await?
@@ -36,7 +36,7 @@ pub(crate) async fn records(cluster: &TestCluster) -> Result<()> {
         ensure!(find_of_client(cluster, "message", &start).await?["truncated"] == true);
         Ok(())
     };
-    futures::future::try_join_all((0..3).map(long)).await?;
+    futures::future::try_join_all((0..3).map(send_long)).await?;
     let is_invented =
         |it: &Value| it["logger"] == "postgres" && it["pid"].as_u64().is_none_or(|pid| pid == 1);
     ensure!(!read_log(cluster).iter().any(is_invented), "a client's text has become a record");

@@ -52,7 +52,7 @@ impl RecordSplitter {
         match self.position {
             BetweenStrings => self.string_start = self.partial.len(),
             InString => {
-                self.is_skipping = byte != b'"' && self.partial.len() - self.string_start > MAX_STRING
+                self.is_skipping = byte != b'"' && self.partial.len() - self.string_start > MAX_STRING;
             }
             AfterBackslash | InDigits(_) => {}
         }
