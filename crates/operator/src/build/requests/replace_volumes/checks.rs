@@ -59,7 +59,7 @@ pub(super) fn check_refusals(
         return stop(
             Reason::DivergedWal,
             format!(
-                "the volume of {pod} holds diverged WAL, which would be lost; examine and delete it as the cluster's conditions say, and ask again"
+                "the volume of {pod} holds diverged WAL, which would be lost; examine and discard it with kubectl matriarch diverged-wal {pod}, and ask again"
             ),
         );
     }
