@@ -16,7 +16,7 @@ pub(crate) mod collations;
 pub(crate) mod context;
 mod promises;
 mod record_checks;
-mod repair;
+pub(crate) mod repair;
 pub(crate) mod replication;
 pub(crate) mod shadow;
 mod start;

@@ -296,14 +296,8 @@ async fn write_objects(
     *are_settings_written = true;
     applier.apply(cluster, templates).await?;
     applier.apply(cluster, disruption_budget).await?;
-    network_policy::apply_or_delete(
-        applier,
-        cluster,
-        &observed.objects.pods,
-        stateful_set,
-        network_policy.as_ref(),
-    )
-    .await?;
+    let pods = &observed.objects.pods;
+    network_policy::apply_or_delete(applier, cluster, pods, stateful_set, network_policy.as_ref()).await?;
 
     if let Some(repository) = repository
         && let Err(error) = Box::pin(repository::apply(applier, cluster, repository)).await

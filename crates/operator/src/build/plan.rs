@@ -78,7 +78,8 @@ pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedS
     let reclone = requested.reclone.as_ref().or(requested.new_volume.as_ref());
     let proposals = disruption::propose(facts, targets, &scaling.progress, &lost, requested);
     let chosen = proposals.first();
-    let passive = if runs { passive::decide(facts, targets, reclone) } else { passive::Steps::default() };
+    let passive =
+        if runs { passive::decide(facts, targets, reclone) } else { passive::PassivePlan::default() };
 
     // The chosen step comes first, so that the members that can lead never wait for a passive one.
     let steps = || chosen.into_iter().chain(&passive.steps);

@@ -26,14 +26,14 @@ use crate::dereference::{
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct Steps {
+pub(super) struct PassivePlan {
     pub steps: Vec<Disruption>,
     pub held: Option<HeldMember>,
     /// Why a shadow that is held does not match the spec.
     pub postponed: Option<String>,
 }
 
-pub(super) fn decide(facts: &ClusterFacts, targets: &Targets, reclone: Option<&RecloneStep>) -> Steps {
+pub(super) fn decide(facts: &ClusterFacts, targets: &Targets, reclone: Option<&RecloneStep>) -> PassivePlan {
     let lost = replacement::decide_among(facts, facts.wanted_passive());
     let mut steps = Vec::from_iter(lost.replacement().cloned().map(Disruption::Replace));
     for pool in facts.passive_pools() {
@@ -50,7 +50,7 @@ pub(super) fn decide(facts: &ClusterFacts, targets: &Targets, reclone: Option<&R
             labels::replay_annotation(member.pool.name())
         )
     });
-    Steps { steps, held: lost.held(), postponed }
+    PassivePlan { steps, held: lost.held(), postponed }
 }
 
 /// The wanted members that have a pod, starting with the highest ordinal.
