@@ -25,7 +25,8 @@ tests:
     interval: 1m
     input_series:
       - {series: matriarch_operator_leading, values: 1x60}
-      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Ready",status="False",reason="NoMaster"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Ready",status="False",reason="NoMaster"}', values: 1 stale}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Ready",status="Unknown",reason="RecordLost"}', values: _ 1x60}
     promql_expr_test:
       - expr: *firing
         eval_time: 30s

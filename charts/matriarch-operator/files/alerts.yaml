@@ -4,11 +4,11 @@ groups:
     rules:
       - alert: MatriarchNoLeader
         expr: >-
-          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status="False", reason=~"NoMaster|RoutePending|RecordLost|CannotInitialise"})
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status!="True", reason=~"NoMaster|RoutePending|RecordLost|CannotInitialise|Unknown"})
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} accepts no writes"
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} is not known to accept writes"
           runbook_url: docs/alerts.md#matriarchnoleader
       - alert: MatriarchCommitsWait
         expr: >-

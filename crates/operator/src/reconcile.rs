@@ -30,6 +30,7 @@ mod checks;
 mod context;
 mod election_pause;
 mod error;
+mod leader_probe;
 
 use checks::{check_deletion, check_election, check_record};
 pub use context::ReconcileContext;
@@ -70,7 +71,11 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
     let validation = validate(&observed, &context.defaults);
     let desired = build(&observed, &validation, &context.operator_pods);
     let applied = Box::pin(apply(&context.applier, &observed, desired.as_ref())).await;
-    let results = StatusInputs::new(&observed, &validation, desired.as_ref(), &applied, lost_record);
+    let leader_answers = Box::pin(leader_probe::probe_if_in_doubt(&observed)).await;
+    let results = StatusInputs {
+        leader_answers,
+        ..StatusInputs::new(&observed, &validation, desired.as_ref(), &applied, lost_record)
+    };
     report_status(calls, &context.events, &results, &applied).await.map_err(Error::Status)?;
 
     schedule_next(&results, applied)
@@ -89,6 +94,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     let is_changing = results.progress != Progress::Settled
         || applied.rotation != RotationProgress::default()
         || !applied.changes.removed_selectors.is_empty()
+        || results.leader_answers.is_some()
         || results.is_proxy_unsettled()
         || replay.iter().any(|refusal| matches!(refusal, ReplayRefusal::Future { .. }))
         || !results.observed.facts.missing_in_any_pool().is_empty();

@@ -181,13 +181,20 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
         return Phase::Updating;
     }
     let Some(record) = objects.known_record() else {
-        return if objects.is_new_cluster() { Phase::Initialising } else { Phase::NoMaster };
+        return match inputs.routed_member() {
+            _ if objects.is_new_cluster() => Phase::Initialising,
+            Some(_) => Phase::Degraded,
+            None => Phase::NoMaster,
+        };
     };
     if record.phase == ha::Phase::Uninitialised || record.leader.is_none() {
         return Phase::Initialising;
     }
     if record.handover.is_some() {
         return Phase::SwitchingOver;
+    }
+    if inputs.leader_doubt().is_some() {
+        return Phase::Degraded;
     }
     if !inputs.observed.facts.writable {
         return if facts.members.is_empty() { Phase::Stopped } else { Phase::FailingOver };

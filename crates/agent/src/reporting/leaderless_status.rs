@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{MemberStatus, PostgresClusterStatus};
+use api::{MemberStatus, PostgresClusterStatus, ProblemCode};
 use ha::{Announcement, Condition, Instant, MemberName, RecordView, View};
 use kubernetes::Calls;
 
@@ -26,7 +26,7 @@ pub(crate) type ProblemsByMember = BTreeMap<String, ReportedProblem>;
 pub(crate) struct ReportedProblem {
     /// Why the member does not serve.
     problem: Option<String>,
-    problem_code: Option<api::ProblemCode>,
+    problem_code: Option<ProblemCode>,
     progress: Option<String>,
     parameters_refused: Option<String>,
     parameters_refused_code: Option<api::RefusalCode>,
@@ -88,7 +88,7 @@ impl LeaderlessStatus {
         if (now.since(since) < WRITE_DELAY && !never_led) || !first {
             return None;
         }
-        let problems: ProblemsByMember = present()
+        let mut problems: ProblemsByMember = present()
             .map(|peer| &peer.announcement)
             .chain([announced])
             .map(|announced| {
@@ -100,6 +100,18 @@ impl LeaderlessStatus {
             })
             .filter(|(_, problem)| *problem != ReportedProblem::default())
             .collect();
+        // Kubernetes needs most of a minute to notice a lost node. This makes the operator look for itself.
+        if let RecordView::Known { record, .. } = &view.record
+            && let Some(leader) = record.leader.as_ref().filter(|it| it.name != *own)
+            && present().all(|peer| peer.announcement.member.name != leader.name)
+        {
+            let missed = ReportedProblem {
+                problem: Some(format!("{own} does not hear its agent")),
+                problem_code: Some(ProblemCode::NotHeard),
+                ..ReportedProblem::default()
+            };
+            problems.insert(leader.name.0.clone(), missed);
+        }
         (problems != self.written).then_some(problems)
     }
 
@@ -137,8 +149,18 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
         last_failover,
         ..
     } = stored;
+    let misses_leader = problems.values().any(|it| it.problem_code == Some(ProblemCode::NotHeard));
     for member in &mut members {
-        problems.remove(&member.name).unwrap_or_default().write_to(member);
+        let problem = problems.remove(&member.name);
+        // This member may be the one that is cut off, and the leader would not repeat what it has reported.
+        let stays = match member.problem_code {
+            Some(ProblemCode::CommitsWait) => misses_leader,
+            Some(ProblemCode::NotHeard) => misses_leader && problem.is_none(),
+            _ => false,
+        };
+        if !stays {
+            problem.unwrap_or_default().write_to(member);
+        }
     }
     for (name, problem) in problems {
         let mut member = MemberStatus { name, ..MemberStatus::default() };
@@ -207,6 +229,20 @@ mod tests {
         let mut other = heard(&[(0, Condition::Stopped)], seconds(33));
         other.member = fixtures::id(1);
         assert_eq!(due(&mut leaderless, 33, &other, "c"), None, "pg-0 writes");
+    }
+
+    #[test]
+    fn a_missed_leader_is_reported_unless_that_would_hide_its_waiting_commits() {
+        let (view, mut leaderless) = (heard(&[], seconds(0)), LeaderlessStatus::default());
+        let mut due = |second| leaderless.due((&view, &own(&view)), &BTreeMap::new(), seconds(second));
+        assert_eq!(due(0), None);
+        let problems = due(15).unwrap();
+        for problem_code in [None, Some(ProblemCode::CommitsWait)] {
+            let members = vec![MemberStatus { name: "pg-1".into(), problem_code, ..MemberStatus::default() }];
+            let status =
+                with_problems(PostgresClusterStatus { members, ..Default::default() }, problems.clone());
+            assert_eq!(status.members[0].problem_code, problem_code.or(Some(ProblemCode::NotHeard)));
+        }
     }
 
     #[test]

@@ -72,17 +72,21 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
 }
 
 fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
-    let no = |reason, message: String| WantedCondition::new(types::READY, false, reason, message);
+    let lost = |message: String| match inputs.routed_member() {
+        Some(pod) => WantedCondition::unknown(
+            types::READY,
+            reasons::RECORD_LOST,
+            format!("{pod} may still accept writes, but {message}"),
+        ),
+        None => WantedCondition::new(types::READY, false, reasons::RECORD_LOST, message),
+    };
     match &inputs.observed.objects.record {
         RecordRead::Missing if inputs.observed.objects.is_new_cluster() => first_primary(inputs),
         RecordRead::Missing | RecordRead::Awaited(_) => {
             let why = inputs.lost_record.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-            no(
-                reasons::RECORD_LOST,
-                format!(
-                    "the record (Lease) is gone while volumes exist; nothing is initialised or elected until it is restored from what all members keep{why}; see docs/failover.md#a-lost-record"
-                ),
-            )
+            lost(format!(
+                "the record (Lease) is gone while volumes exist; nothing is initialised or elected until it is restored from what all members keep{why}; see docs/failover.md#a-lost-record"
+            ))
         }
         RecordRead::Tampered { why } => {
             let cluster = &inputs.observed.cluster;
@@ -91,7 +95,7 @@ fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
             let message = format!(
                 "the record (Lease) is not usable: {why}; it was edited, or restored by a tool such as Velero; run `kubectl delete lease {lease} -n {namespace}`, and the operator restores it from the members; in a copy of a cluster, first give each backup repository another prefix; see docs/backup.md#copies-and-snapshots-of-a-cluster"
             );
-            no(reasons::RECORD_LOST, message)
+            lost(message)
         }
         RecordRead::Unknown { .. } => {
             WantedCondition::unknown(types::READY, reasons::UNKNOWN, "the record (Lease) could not be read")
@@ -105,6 +109,9 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     let (facts, name, epoch) = (&inputs.observed.facts, &leader.name, record.epoch);
     if let Some(message) = inputs.commit_stall() {
         return WantedCondition::new(types::READY, false, reasons::COMMITS_WAIT, message);
+    }
+    if let Some(message) = inputs.leader_doubt() {
+        return WantedCondition::unknown(types::READY, reasons::UNKNOWN, message);
     }
     if facts.writable {
         let message = format!("{name} accepts writes in epoch {epoch}");

@@ -56,6 +56,7 @@ pub(super) async fn send_events(
         (types::SPEC_VALID, "False"),
         (types::ROLL_OUT_HALTED, "True"),
         (types::READY, "False"),
+        (types::READY, "Unknown"),
         (types::STORAGE_LOW, "True"),
         (types::RESTORED, "Unknown"),
         (types::RESTORE_SKIPPED, "True"),

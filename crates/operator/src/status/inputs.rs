@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::{FixedField, MemberStatus, conditions::reasons, requests::RequestStatus};
+use kubernetes::endpoint_slices::{IpFamily, slice_name};
 
 use crate::{
     apply::{ApplyError, ApplyOutcome},
@@ -11,7 +12,7 @@ use crate::{
         DesiredCluster,
         plan::actions::{HeldMember, Progress},
     },
-    dereference::{ObservedCluster, choices::Choices},
+    dereference::{ObservedCluster, choices::Choices, facts::MemberFacts},
     validate::{Validation, image_update::ImageReport, refusal::SpecRefusal},
 };
 
@@ -30,6 +31,8 @@ pub struct StatusInputs<'a> {
     pub refusal: Option<(&'static str, String)>,
     /// Why a lost record was not restored.
     pub lost_record: Option<String>,
+    /// Whether the leader's agent answers the operator; `None` if it was not asked.
+    pub leader_answers: Option<bool>,
     pub image: ImageReport,
     /// Reason and message for the condition `SuperuserOverNetwork`. Set if the superuser can log in over the
     /// network although the spec does not ask for that.
@@ -58,6 +61,7 @@ impl<'a> StatusInputs<'a> {
             postponed: None,
             refusal: None,
             lost_record: None,
+            leader_answers: None,
             image: ImageReport::default(),
             superuser: None,
             rotation: None,
@@ -122,6 +126,42 @@ impl<'a> StatusInputs<'a> {
     /// The members' entries in the current status, which the agents write.
     pub(super) fn reported_members(&self) -> &'a [MemberStatus] {
         self.observed.cluster.status.as_ref().map_or(&[], |status| &status.members)
+    }
+
+    /// Whether the write Service leads to this member's pod.
+    fn is_routed(&self, member: &MemberFacts) -> bool {
+        let ObservedCluster { cluster, objects, facts, .. } = self.observed;
+        let service = cluster.spec.services.write_name(&facts.cluster);
+        [IpFamily::V4, IpFamily::V6]
+            .into_iter()
+            .filter_map(|family| objects.slices.get(&slice_name(&service, family)))
+            .any(|slice| slice.endpoints.iter().any(|(uid, _)| uid.as_ref() == Some(&member.uid)))
+    }
+
+    /// The ready member that the write Service leads to. A leader goes on serving without its record.
+    pub(super) fn routed_member(&self) -> Option<&String> {
+        self.observed
+            .facts
+            .members
+            .iter()
+            .find(|(_, it)| it.ready && self.is_routed(it))
+            .map(|(name, _)| name)
+    }
+
+    /// Says how Kubernetes and the operator's own probe disagree about the leader, if they do.
+    pub(super) fn leader_doubt(&self) -> Option<String> {
+        let facts = &self.observed.facts;
+        let (name, member) = facts.members.get_key_value(facts.leader.as_ref()?)?;
+        let why = match self.leader_answers? {
+            false if facts.writable => {
+                "a member misses it and the operator cannot reach it, but Kubernetes still calls its pod ready"
+            }
+            true if !member.ready && self.is_routed(member) => {
+                "its agent answers, but Kubernetes no longer calls its pod ready"
+            }
+            _ => return None,
+        };
+        Some(format!("it is unknown whether {name} accepts writes: {why}; try a write, and check its node"))
     }
 
     /// The current leader's report that commits wait for standbys.

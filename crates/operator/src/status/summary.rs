@@ -23,7 +23,8 @@ pub(super) fn summarise(
 /// Flux may roll back or uninstall a stalled release, so whatever can pass by itself is only `Reconciling`.
 fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'static str> {
     let is_tampered = matches!(inputs.observed.objects.record, RecordRead::Tampered { .. });
-    match (condition.type_.as_str(), condition.status?, condition.reason.as_str()) {
+    let status = condition.status.or((condition.type_ == types::READY).then_some(false))?;
+    match (condition.type_.as_str(), status, condition.reason.as_str()) {
         (_, _, reasons::STOPPED | reasons::PAUSED | reasons::DRAINING | reasons::REPLAY_REFUSED) => None,
         (types::SPEC_VALID, false, reasons::PARAMETERS_REFUSED)
             if !are_current_parameters_refused(inputs) =>

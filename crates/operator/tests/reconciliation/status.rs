@@ -153,6 +153,26 @@ fn ready_means_that_the_route_of_this_epoch_leads_to_this_pod() {
     assert_condition(&status, "Ready", "False", "NoMaster");
 }
 
+#[test]
+fn writes_are_unknown_while_kubernetes_and_the_probe_disagree_about_the_leader() {
+    for (is_ready, answers, value, reason, phase) in [
+        (true, true, "True", "Writable", Phase::Healthy),
+        (true, false, "Unknown", "Unknown", Phase::Degraded),
+        (false, true, "Unknown", "Unknown", Phase::Degraded),
+        (false, false, "False", "RoutePending", Phase::FailingOver),
+    ] {
+        let mut objects = healthy();
+        objects.pods[0] = member_pod(0, is_ready);
+        let observed = observe(&cluster(MINIMAL), &objects);
+        let status = compute_status(&StatusInputs {
+            leader_answers: Some(answers),
+            ..StatusInputs::of_observed(&observed)
+        });
+        assert_condition(&status, "Ready", value, reason);
+        assert_eq!(status.phase, Some(phase));
+    }
+}
+
 fn status_with_problem(member: &str, epoch: u64, code: &str) -> PostgresClusterStatus {
     let members = json!([{"name": member, "problem": "it is so", "problemCode": code}]);
     let status = parse(json!({"epoch": epoch, "members": members}));
@@ -194,6 +214,9 @@ fn a_missing_standby_degrades_the_cluster() {
 fn a_copied_lease_is_reported_with_its_remedy() {
     let copied = ObservedObjects { record: RecordRead::Tampered { why: "another UID".into() }, ..healthy() };
     let status = status_of(&cluster(MINIMAL), &copied);
+    assert_condition(&status, "Ready", "Unknown", "RecordLost");
+    assert_eq!((status.phase, &*summary(&status)), (Some(Phase::Degraded), "Stalled RecordLost"));
+    let status = status_of(&cluster(MINIMAL), &ObservedObjects { slices: BTreeMap::new(), ..copied });
     let message = assert_condition(&status, "Ready", "False", "RecordLost");
     assert!(message.contains("kubectl delete lease pg -n ") && message.contains("prefix"), "{message}");
     assert_eq!(summary(&status), "Stalled RecordLost");

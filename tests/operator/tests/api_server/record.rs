@@ -22,8 +22,8 @@ async fn a_lost_record_is_reported_and_never_created_anew() {
     let (world, operator, agents) = healthy_cluster("lost", spec_with_instances(2)).await;
     drop(agents);
     world.delete(&world::LEASE, "pg").await;
-    world.wait_for_condition("pg", "Ready", "False", &["RecordLost", "volumes exist"]).await;
-    assert_eq!(world.status("pg").await.phase, Some(api::Phase::NoMaster));
+    world.wait_for_condition("pg", "Ready", "Unknown", &["RecordLost", "volumes exist"]).await;
+    assert_eq!(world.status("pg").await.phase, Some(api::Phase::Degraded));
     world.assert_record_stays_missing("pg", OBSERVATION_TIME).await;
 
     // A new operator does not create the record either, even when only the volumes are left.
@@ -47,7 +47,7 @@ async fn an_edited_record_is_reported_and_left_alone() {
     drop(agents);
     let was = world.get(&world::LEASE, "pg").await.unwrap();
     world.merge(&world::LEASE, "pg", &json!({"metadata": {"annotations": {RECORD_ANNOTATION: "{}"}}})).await;
-    world.wait_for_condition("pg", "Ready", "False", &["RecordLost", "not usable"]).await;
+    world.wait_for_condition("pg", "Ready", "Unknown", &["RecordLost", "not usable"]).await;
     let record = was["metadata"]["annotations"][RECORD_ANNOTATION].clone();
     let undo = json!({"metadata": {"annotations": {RECORD_ANNOTATION: record}}});
     world.merge(&world::LEASE, "pg", &undo).await;
