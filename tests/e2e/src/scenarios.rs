@@ -196,6 +196,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| failover::run_fault(world, Fault::DeleteOperatorDown)),
     scenario!(long "operator-down", "kill -9 of the primary's postmaster while the operator is scaled to 0", rig: false,
         |world| control::operator_down(world)),
+    scenario!(long "silent-node", "the leader's kubelet frozen: writes go on, and the status does not deny it", rig: true,
+        |world| control::kubelet_frozen(world)),
     scenario!("api-stopped", "20 s without the API server: writes go on, no role changes", rig: true,
         |world| control::api_stopped(world, 20)),
     scenario!(long "api-stopped-long", "60 s without the API server: writes go on, no role changes", rig: true,

@@ -44,6 +44,27 @@ pub(crate) async fn api_stopped(world: &E2eWorld, seconds: u64) -> Result<()> {
     without_api(world, &cluster, Duration::from_secs(seconds)).await
 }
 
+/// This scenario fails if the status reports a failover once Kubernetes gives up the node of a working leader.
+pub(crate) async fn kubelet_frozen(world: &E2eWorld) -> Result<()> {
+    let cluster = world.new_cluster().await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let client = failover::start_bystander(world, &cluster, &before).await?;
+    Fault::KubeletFrozen.inject(world, &cluster, before.leader_pod()?).await?;
+    let message = wait::until("Ready is Unknown", HEAL_TIMEOUT, async || {
+        let seen = cluster.snapshot(world).await?;
+        let mut conditions = seen.status().into_iter().flat_map(|it| &it.conditions);
+        let ready = conditions.find(|it| it.type_ == "Ready" && it.status == "Unknown");
+        Ok(ready.map(|it| it.message.clone()).ok_or_else(|| seen.to_string()))
+    })
+    .await?;
+    world.say(message);
+    client.wait_until_resumed(world, now()).await?;
+    faults::end_all(world).await?;
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
+    after.ensure_no_failover_since(&before)?;
+    client.finish(world, &cluster).await
+}
+
 /// Stops the API server for a while. Fails if writes stop or a failover happens.
 pub(super) async fn without_api(world: &E2eWorld, cluster: &Cluster, away: Duration) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
