@@ -1691,8 +1691,8 @@ spec:
                           type: object
                         size:
                           description: |-
-                            Size of each volume. Volumes grow if the storage class allows volume expansion. A smaller size shrinks
-                            nothing, and a new volume is at least as large as the largest existing one.
+                            Size of each volume. Volumes grow if the storage class allows volume expansion. A smaller size takes
+                            effect with `kubectl matriarch replace-volumes`. Until then, a new volume is as large as the largest one.
                           maxLength: 24
                           minLength: 1
                           type: string
@@ -1700,7 +1700,9 @@ spec:
                           - message: 'storage.size: write a size of 256Mi or more, such as 10Gi'
                             rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
                         storageClass:
-                          description: Storage class of the volumes. When left out, the Kubernetes cluster's default storage class is used.
+                          description: |-
+                            Storage class of the volumes. When left out, the Kubernetes cluster's default storage class is used.
+                            A change applies to new volumes; `kubectl matriarch replace-volumes` replaces the others.
                           maxLength: 253
                           minLength: 1
                           pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
@@ -3485,8 +3487,8 @@ spec:
                     type: object
                   size:
                     description: |-
-                      Size of each volume. Volumes grow if the storage class allows volume expansion. A smaller size shrinks
-                      nothing, and a new volume is at least as large as the largest existing one.
+                      Size of each volume. Volumes grow if the storage class allows volume expansion. A smaller size takes
+                      effect with `kubectl matriarch replace-volumes`. Until then, a new volume is as large as the largest one.
                     maxLength: 24
                     minLength: 1
                     type: string
@@ -3494,7 +3496,9 @@ spec:
                     - message: 'storage.size: write a size of 256Mi or more, such as 10Gi'
                       rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
                   storageClass:
-                    description: Storage class of the volumes. When left out, the Kubernetes cluster's default storage class is used.
+                    description: |-
+                      Storage class of the volumes. When left out, the Kubernetes cluster's default storage class is used.
+                      A change applies to new volumes; `kubectl matriarch replace-volumes` replaces the others.
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
@@ -4145,6 +4149,10 @@ spec:
                       description: Timeline that the member is on.
                       format: int64
                       type: integer
+                    usedBytes:
+                      description: 'While volumes are being replaced by smaller ones: the bytes of data and WAL on the member''s volume.'
+                      format: int64
+                      type: integer
                     version:
                       description: Version of PostgreSQL.
                       maxLength: 64
@@ -4258,7 +4266,7 @@ spec:
                   type: object
                 description: |-
                   What has become of each request that an annotation makes, by the annotation's name without
-                  `matriarch.dev/`: `switchover`, `reclone`, `promote`, `restarted-at` and `rotate-ca`.
+                  `matriarch.dev/`: `switchover`, `reclone`, `promote`, `replace-volumes`, `restarted-at` and `rotate-ca`.
                 maxProperties: 16
                 type: object
               restoreDrill:
@@ -4423,8 +4431,6 @@ spec:
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.pools) || !has(oldSelf.spec.pools) || self.spec.pools.all(pool, oldSelf.spec.pools.all(old, old.name != pool.name || old.role == pool.role)))'
         - message: 'spec.version: the major version of an existing cluster cannot be changed; create a new cluster of the other version'
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version) || (has(self.status.correctable) && ''version'' in self.status.correctable)'
-        - message: 'spec.storage.storageClass: cannot be changed; create a new cluster in the other class'
-          rule: '!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass)) || (has(self.status.correctable) && ''storage.storageClass'' in self.status.correctable)'
         - message: 'spec.bootstrap.init: was used when the cluster was made and cannot be changed any more, except for sql; use SQL instead'
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (self.spec.bootstrap.init.database == oldSelf.spec.bootstrap.init.database && self.spec.bootstrap.init.owner == oldSelf.spec.bootstrap.init.owner && self.spec.bootstrap.init.encoding == oldSelf.spec.bootstrap.init.encoding && self.spec.bootstrap.init.locale == oldSelf.spec.bootstrap.init.locale && self.spec.bootstrap.init.dataChecksums == oldSelf.spec.bootstrap.init.dataChecksums && self.spec.bootstrap.init.walSegmentSize == oldSelf.spec.bootstrap.init.walSegmentSize && (has(self.spec.bootstrap.init.localeProvider) ? has(oldSelf.spec.bootstrap.init.localeProvider) && self.spec.bootstrap.init.localeProvider == oldSelf.spec.bootstrap.init.localeProvider : !has(oldSelf.spec.bootstrap.init.localeProvider)) && (has(self.spec.bootstrap.init.icuLocale) ? has(oldSelf.spec.bootstrap.init.icuLocale) && self.spec.bootstrap.init.icuLocale == oldSelf.spec.bootstrap.init.icuLocale : !has(oldSelf.spec.bootstrap.init.icuLocale)) && (has(self.spec.bootstrap.init.builtinLocale) ? has(oldSelf.spec.bootstrap.init.builtinLocale) && self.spec.bootstrap.init.builtinLocale == oldSelf.spec.bootstrap.init.builtinLocale : !has(oldSelf.spec.bootstrap.init.builtinLocale))) || (has(self.status.correctable) && ''bootstrap'' in self.status.correctable)'
     served: true
