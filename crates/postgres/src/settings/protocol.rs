@@ -164,9 +164,9 @@ impl Protocol {
             ("password_encryption", fixed("scram-sha-256")),
             ("hba_file", self.layout.data().join("pg_hba.conf").to_string_lossy().into_owned()),
             ("ident_file", self.layout.data().join("pg_ident.conf").to_string_lossy().into_owned()),
-            // The agent parses the log (see `log_line.rs`). The supervisor overrides the first two.
+            // The agent parses the log (see `log_line.rs`). The supervisor overrides the destination. It also
+            // turns `logging_collector` on: another value here would wait for a restart for ever.
             ("log_destination", fixed("stderr")),
-            ("logging_collector", fixed("off")),
             ("log_line_prefix", fixed(LINE_PREFIX)),
             ("log_timezone", fixed("UTC")),
             ("lc_messages", fixed("C")),
