@@ -21,8 +21,6 @@ use crate::world::E2eWorld;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// An operator that has not renewed its Lease for this long is away.
 const RENEWAL_OVERDUE: SignedDuration = SignedDuration::from_secs(15);
-/// With such a load average, every login of a client may time out although the leader accepts writes.
-const OVERLOAD_PER_CORE: usize = 6;
 
 #[derive(Default)]
 pub(crate) struct StatusJudge {
@@ -86,12 +84,6 @@ impl JudgingClient {
             return Ok(());
         }
         match &seen {
-            Observation::PromiseWithoutWrites(status) if is_machine_overloaded() == Some(true) => {
-                world
-                    .say(format!("{pod}: no write for {LIMIT:?} on an overloaded machine, despite {status}"));
-                self.streak = Streak::default();
-                Ok(())
-            }
             Observation::PromiseWithoutWrites(status) => {
                 anyhow::bail!("no write was acknowledged for {LIMIT:?}, but the status says {status}")
             }
@@ -129,11 +121,6 @@ impl JudgingClient {
         self.acknowledged = Some(count);
         Ok(before.map_or(Observation::Unknown, |before| Observation::of(&status, count != before)))
     }
-}
-
-fn is_machine_overloaded() -> Option<bool> {
-    let load: usize = std::fs::read_to_string("/proc/loadavg").ok()?.split('.').next()?.parse().ok()?;
-    Some(load >= OVERLOAD_PER_CORE * std::thread::available_parallelism().ok()?.get())
 }
 
 /// The Lease also shows an operator that a fault has taken along with its node.
