@@ -24,7 +24,7 @@ pub(crate) async fn load(archiving: &Archiving) {
             }
         }
         Err(error) => {
-            tracing::warn!(error = format!("{error:#}"), "cannot read the end of the restorable window")
+            tracing::warn!(error = format!("{error:#}"), "cannot read the end of the restorable window");
         }
     }
 }
