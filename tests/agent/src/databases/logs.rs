@@ -51,6 +51,9 @@ pub(crate) async fn records(cluster: &TestCluster) -> Result<()> {
     find(cluster, "message", "log_error_verbosity").await?;
     ensure!(client.batch_execute("INSERT INTO t VALUES (2), (2)").await.is_err());
     ensure!(find_of_client(cluster, "statement", "(2), (2)").await?["detail"].is_null());
+    let reloaded = Session::open(&cluster.member("pg-0").layout, WAIT_TIMEOUT).await?;
+    let pending = postgres::parameters::pending_restart(&reloaded).await?;
+    ensure!(pending.is_empty(), "a reload asks for a restart: {pending:?}");
 
     cluster.member("pg-0").terminate();
     find(cluster, "message", "the supervisor ends").await?;
