@@ -143,7 +143,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario!(long "monitoring-metrics", "the members' metrics beside postgres_exporter's, and their cost with 100 databases", rig: true,
         |world| metrics::compare(world)).needing("prometheus release"),
     scenario!(long "monitoring-queries", "the manual's query gives metrics, while wrong ones beside it are reported", rig: false,
-        |world| user_queries::run(world)).side_by_side(),
+        |world| user_queries::run(world)),
     scenario!("proxy", "a session proxy comes and goes; its sessions outlive a switchover and a killed primary", rig: false,
         |world| proxy::comes_and_goes(world)),
     scenario!(long "sessions-pgbench", "pgbench in each query mode through the proxy: three switchovers, then all members replaced", rig: false,

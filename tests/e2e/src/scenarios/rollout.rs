@@ -103,6 +103,7 @@ pub(crate) async fn unready_side_car(world: &E2eWorld) -> Result<()> {
     let shipper = json!({
         "name": "shipper", "image": first.leader_pod()?.image,
         "command": ["sh", "-c", "trap exit TERM; while sleep 1; do :; done"],
+        "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
         "readinessProbe": {"periodSeconds": 2, "timeoutSeconds": 10, "exec": {"command": ["test", "!", "-e", "/dev/shm/down"]}},
     });
     let before = replace_pods(json!({"spec": {"containers": [shipper]}}), &first).await?;

@@ -59,8 +59,11 @@ async fn create(world: &E2eWorld, mode: ProxyMode) -> Result<Cluster> {
 
 async fn change_primaries(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let bench = Workbench::start(world, cluster, None).await?;
+    // The proxy does not carry a session that has called `create_parent`, as the page says.
+    let migration = bench.open_session(&bench.uri(PROXIED).await?).await?;
+    migration.run(&block("create_parent")?.replace("@hourly", "1 seconds")).await?;
+    migration.close().await?;
     let writer = bench.open_session(&bench.uri(PROXIED).await?).await?;
-    writer.run(&block("create_parent")?.replace("@hourly", "1 seconds")).await?;
     writer.run(PLACES).await?;
     writer.run(SEARCHES).await?;
     let reader = bench.open_session(&bench.uri(PROXIED_READS).await?).await?;
@@ -89,7 +92,7 @@ async fn use_extensions(writer: &Session<'_>, reader: &Session<'_>, round: u8) -
     writer.run(&format!("UPDATE partman.part_config SET premake = {days};")).await?;
     writer.run("INSERT INTO events VALUES (now());").await?;
     let exists = format!(
-        "SELECT table_exists FROM partman.show_partition_name('public.events', (now() + '{} days')::text);",
+        "SELECT to_regclass('events_p' || to_char(now() + '{} days', 'YYYYMMDD')) IS NOT NULL;",
         days - 2
     );
     wait_for_answer(writer, &exists, "t").await?;
