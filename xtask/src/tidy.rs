@@ -98,7 +98,7 @@ pub(crate) const HOUSE_RULES: [HouseRule; 10] = [
     ("a main.rs of at most 40 lines", long_mains),
     ("every module says what it is for", undocumented),
     ("names without Manager, Helper or Utils", vague_names),
-    ("at most 15 modules in a folder of the agent", agent_parts::crowded_folders),
+    ("at most 15 modules in a folder of the crates agent and postgres", agent_parts::crowded_folders),
     ("only the agent's loop and acts take its whole context", agent_parts::context_outside_acts),
     ("every link leads somewhere", links::broken),
 ];

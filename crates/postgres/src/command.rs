@@ -3,8 +3,14 @@
 pub mod basebackup;
 pub mod checksums;
 pub mod controldata;
+pub(crate) mod deadline;
+pub mod environment;
 pub mod initdb;
+pub mod process_work;
+pub(crate) mod procfs;
+pub mod program;
 pub mod rewind;
+pub mod stall;
 pub mod waldump;
 
 /// The progress of a program that copies a data directory.

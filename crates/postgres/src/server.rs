@@ -3,22 +3,30 @@
 //!
 //! In a pod, the supervisor runs the start command. The tests are in `tests/servers/lifecycle.rs`.
 
+pub mod checkpoint;
 pub mod commit_status;
 mod connection_probe;
+pub mod log_line;
 pub mod orphans;
 mod prober;
+pub mod quoting;
+pub mod rejecting_standby;
+pub mod replication_connection;
+pub mod session;
+pub mod statistics;
+pub mod subtransactions;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::binaries::Binaries;
+use crate::command::environment;
 use crate::command::rewind;
-use crate::durable::{self, DurableError};
-use crate::environment;
-use crate::layout::Layout;
-use crate::session::{Session, SqlError};
+use crate::files::binaries::Binaries;
+use crate::files::durable::{self, DurableError};
+use crate::files::layout::Layout;
+use crate::server::session::{Session, SqlError};
 use crate::steps::{self, StepKind};
 
 pub use connection_probe::{

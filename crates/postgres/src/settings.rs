@@ -4,19 +4,23 @@
 //! `postgresql.auto.conf`, and users cannot set them. PostgreSQL reads that file last, so its values take
 //! precedence (§2). No value can inject an extra line into a file. More tests: `tests/servers/settings.rs`.
 
+pub mod conninfo;
 mod hba;
 mod initdb_choices;
+pub mod parameters;
 mod protocol;
 mod refused;
+pub mod reload;
 mod standby_names;
 mod user;
+pub mod version_differences;
 mod wal_retention;
 
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::durable::{self, DurableError};
-use crate::layout::Layout;
+use crate::files::durable::{self, DurableError};
+use crate::files::layout::Layout;
 
 pub(crate) use initdb_choices::keep as keep_initdb_choices;
 

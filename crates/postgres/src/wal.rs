@@ -4,6 +4,11 @@
 //! (P23). So this module computes the end. A result that is too low could lose an acknowledged commit. Tested
 //! on real servers by `tests/servers/seal.rs`.
 
+pub mod archiver;
+pub mod diverged_wal;
+pub mod timeline_history;
+pub mod wal_files;
+
 use ha::{Lsn, Timeline};
 
 /// The size of a WAL page. Every packaged PostgreSQL uses 8 KiB, and our control file parser checks the size.

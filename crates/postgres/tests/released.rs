@@ -8,8 +8,8 @@ use ha::Promise;
 use postgres::{
     Layout,
     command::rewind,
-    diverged_wal::{self, KeptContents},
-    durable_file::DurableFile,
+    files::durable_file::DurableFile,
+    wal::diverged_wal::{self, KeptContents},
 };
 use samples::{assert_kept, samples, text};
 

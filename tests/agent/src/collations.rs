@@ -43,7 +43,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
 async fn expect_refusal(cluster: &TestCluster, member: &LocalMember) -> Result<()> {
     member.kill();
     // The running agent may already have noticed the made-up version.
-    postgres::durable::remove(&note(member))?;
+    postgres::files::durable::remove(&note(member))?;
     member.start_with(&[(NEW_IMAGE_VARIABLE, "new".to_owned())]);
     until("the refusal", || {
         let refused = &cluster.status()["lastRefusedImage"];

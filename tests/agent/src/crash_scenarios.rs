@@ -10,7 +10,7 @@ use api::names::ports;
 use ha::Record;
 use postgres::Session;
 use postgres::command::rewind::is_dirty;
-use postgres::session::ConnectError;
+use postgres::server::session::ConnectError;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -367,7 +367,7 @@ pub(crate) async fn advance_restartpoint(
 ) -> anyhow::Result<()> {
     let leader = Session::open(&cluster.member(leader).layout, STATEMENT_TIMEOUT).await?;
     leader.batch("write a checkpoint", "CHECKPOINT").await?;
-    let written = postgres::promote::flush_position(&leader).await?.to_string();
+    let written = postgres::failover::promote::flush_position(&leader).await?.to_string();
     let standby = Session::open(&cluster.member(standby).layout, STATEMENT_TIMEOUT).await?;
     let replayed = "SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
     let start = Instant::now();

@@ -12,7 +12,7 @@ use api::databases::{
 };
 use api::names;
 use postgres::Session;
-use postgres::scram::Verifier;
+use postgres::catalog::scram::Verifier;
 use serde_json::{Value, json};
 
 use crate::objects::{self, CLUSTER};

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use postgres::checkpoint::{checkpoint, has_much_to_write};
-use postgres::stall::Sample;
+use postgres::command::stall::Sample;
+use postgres::server::checkpoint::{checkpoint, has_much_to_write};
 use postgres::{Layout, Session};
 use serde_json::json;
 

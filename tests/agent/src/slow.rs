@@ -89,7 +89,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
                  CREATE TABLE public.pages (x text);
                  INSERT INTO public.pages SELECT repeat('x', 1000) FROM generate_series(1, 20000)";
     session.batch("write much", write).await?;
-    let written = postgres::promote::flush_position(&session).await?;
+    let written = postgres::failover::promote::flush_position(&session).await?;
     until("all of it on the standby", async || {
         let replayed = "SELECT pg_last_wal_replay_lsn()::text";
         let session = Session::open(&standby.layout, STATEMENT_TIMEOUT).await.ok()?;

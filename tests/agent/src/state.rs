@@ -8,7 +8,7 @@ use ha::{Incarnation, Promise, Record, RecordView};
 use kubernetes::endpoint_slices::SliceState;
 use kubernetes::record::RecordRead;
 use postgres::command::rewind::is_dirty;
-use postgres::durable_file::DurableFile;
+use postgres::files::durable_file::DurableFile;
 use postgres::{Layout, Session};
 use serde_json::{Value, json};
 

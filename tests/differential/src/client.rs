@@ -39,7 +39,7 @@ pub(crate) async fn connect(
     notice: impl Fn(&str) + Send + 'static,
 ) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
     let mut config = tokio_postgres::Config::new();
-    config.host_path(run).port(postgres::layout::PORT).user("postgres").application_name(name);
+    config.host_path(run).port(postgres::files::layout::PORT).user("postgres").application_name(name);
     let (client, mut connection) = config.connect(NoTls).await?;
     tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use postgres::replication_connection::ReplicationConnection;
+use postgres::server::replication_connection::ReplicationConnection;
 use sim::servers::{Doing, Outcome, ServerObservation};
 use tokio_postgres::Row;
 

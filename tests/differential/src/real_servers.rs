@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use ha::{Incarnation, Names, Timeline};
 use postgres::Binaries;
-use postgres::timeline_history::planted_files;
+use postgres::wal::timeline_history::planted_files;
 use rustix::process::Signal;
 
 use crate::client::TransactionClient;

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use ha::Position;
 use postgres::command::waldump::WalReader;
+use postgres::failover::seal::find_end_of_wal;
 use postgres::replication::conflicts::Suspects::AllSessions;
-use postgres::replication_connection::ReplicationConnection;
-use postgres::seal::find_end_of_wal;
+use postgres::server::replication_connection::ReplicationConnection;
 use postgres::wal::SegmentSize;
 use postgres::{Binaries, Layout, Session};
 use rustix::process::{Pid, Signal, kill_process};
@@ -63,7 +63,7 @@ impl RealServer {
         let (volume, run) = (root.join(format!("v{m}")), root.join(format!("r{m}")));
         std::fs::create_dir(&volume).context("making a volume")?;
         std::fs::create_dir(&run).context("making a socket's directory")?;
-        let layout = Layout::new(volume).with_socket(run, postgres::layout::PORT);
+        let layout = Layout::new(volume).with_socket(run, postgres::files::layout::PORT);
         copy_directory(template, &layout.data())?;
         layout.prepare().context("preparing a directory")?;
         Ok(Self {

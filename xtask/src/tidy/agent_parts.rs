@@ -12,7 +12,7 @@ const MAX_MODULES: usize = 15;
 
 pub(super) fn crowded_folders(tree: &Path) -> Result<Vec<String>> {
     let mut modules = BTreeMap::<_, usize>::new();
-    for mut file in sources(&tree.join(AGENT))? {
+    for mut file in [sources(&tree.join(AGENT))?, sources(&tree.join("crates/postgres/src"))?].concat() {
         if !["lib.rs", "main.rs", "tests.rs"].iter().any(|name| file.ends_with(name)) {
             file.pop();
             *modules.entry(file).or_default() += 1;

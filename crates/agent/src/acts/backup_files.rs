@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use backup::{BackupInfo, PgBackRest};
-use postgres::durable;
-use postgres::stall::{Sample, run_unless_stalled};
+use postgres::command::stall::{Sample, run_unless_stalled};
+use postgres::files::durable;
 use tokio::time::Instant;
 
 use crate::acts::act_progress::ActProgress;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use postgres::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
+use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
 use tokio::time::Instant;
 
 use crate::acts::context::Context;

@@ -13,9 +13,9 @@ use anyhow::{Context as _, bail};
 use api::RefusedImage;
 use ha::StopMode;
 use postgres::Layout;
-use postgres::collations::{CollationSurvey, CollationVersions};
-use postgres::durable;
-use postgres::durable_file::DurableFile;
+use postgres::catalog::collations::{CollationSurvey, CollationVersions};
+use postgres::files::durable;
+use postgres::files::durable_file::DurableFile;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;

@@ -10,10 +10,10 @@ use api::settings::PostgresSettings;
 use api::{MemberSettings, SuperuserLogin};
 use ha::{Bootstrap, Incarnation, MemberId, Names, Upstream};
 use kubernetes::Calls;
-use postgres::binaries::Binaries;
-use postgres::process_work::ProcessWork;
+use postgres::command::process_work::ProcessWork;
+use postgres::command::stall::Sample;
+use postgres::files::binaries::Binaries;
 use postgres::settings::{GateState, Hba, Protocol, ServerSettings};
-use postgres::stall::Sample;
 
 use super::act_progress::ActProgress;
 use super::bootstrap::init_attempt::FailedAttempt;
@@ -156,13 +156,16 @@ impl Context {
     }
 
     /// Returns the connection parameters for an upstream, including the client certificate.
-    pub(crate) fn upstream(&self, upstream: &Upstream) -> anyhow::Result<postgres::conninfo::UpstreamServer> {
+    pub(crate) fn upstream(
+        &self,
+        upstream: &Upstream,
+    ) -> anyhow::Result<postgres::settings::conninfo::UpstreamServer> {
         let address: IpAddr = upstream
             .address
             .parse()
             .with_context(|| format!("{} has no usable address: {:?}", upstream.member, upstream.address))?;
         let foreign_name = self.cluster_config.get().foreign_server_name;
-        Ok(postgres::conninfo::UpstreamServer {
+        Ok(postgres::settings::conninfo::UpstreamServer {
             address,
             server_name: foreign_name.unwrap_or_else(|| self.config.host_of(&upstream.member.name)),
             port: api::names::ports::POSTGRES,

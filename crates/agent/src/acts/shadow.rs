@@ -16,7 +16,7 @@ use anyhow::{Context as _, bail, ensure};
 use api::PoolRole;
 use ha::{Instant, Lsn, Position, Upstream};
 use jiff::Timestamp;
-use postgres::durable;
+use postgres::files::durable;
 use postgres::replication::spool::release::ReleasePoint;
 use postgres::replication::spool::search::Search;
 use postgres::replication::spool::{self, Spool};

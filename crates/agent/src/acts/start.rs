@@ -11,12 +11,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use ha::{Bootstrap, FenceToken, Gate, Names};
 use postgres::Session;
-use postgres::binaries::Binaries;
 use postgres::command::controldata::ControlData;
-use postgres::session::ConnectError;
+use postgres::command::stall::{poll_interval, run_unless_stalled};
+use postgres::failover::standby_mode::{prepare_primary_start, prepare_standby_start};
+use postgres::files::binaries::Binaries;
+use postgres::server::session::ConnectError;
 use postgres::settings::{GateState, ServerTls, floors};
-use postgres::stall::{poll_interval, run_unless_stalled};
-use postgres::standby_mode::{prepare_primary_start, prepare_standby_start};
 
 use super::collations::{self, check_new_image};
 use super::promises::{keep_won_record, promise_to_follow};
@@ -199,7 +199,7 @@ pub(super) async fn launch_with_parameters(
     parameters: &[String],
 ) -> anyhow::Result<()> {
     let layout = context.server.layout.clone();
-    postgres::durable::run_in_order(move || postgres::server::remove_stale_files(&layout)).await??;
+    postgres::files::durable::run_in_order(move || postgres::server::remove_stale_files(&layout)).await??;
     let command = postgres::server::StartCommand::new(binaries, &context.server.layout)?;
     let text =
         |text: OsString| text.into_string().map_err(|text| anyhow::anyhow!("not text: {}", text.display()));

@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use api::DurabilityMode;
 use ha::{Instant, StopMode};
-use postgres::promote::{flush_position, in_recovery};
+use postgres::command::stall::{poll_interval, run_unless_stalled};
+use postgres::failover::promote::{flush_position, in_recovery};
 use postgres::replication::standbys::{WalsenderRow, walsenders};
 use postgres::server::checkpointer_pid;
-use postgres::stall::{poll_interval, run_unless_stalled};
-use postgres::{Session, archiver};
+use postgres::{Session, wal::archiver};
 
 use crate::acts::context::Context;
 use crate::backups::FinalPush;

@@ -15,7 +15,7 @@ use backup::Installation;
 use ha::{Announcement, Bootstrap, Condition, MemberName, View};
 use jiff::Timestamp;
 use postgres::Layout;
-use postgres::durable_file::DurableFile;
+use postgres::files::durable_file::DurableFile;
 use postgres::settings::ArchiveMode;
 use tokio::sync::watch;
 

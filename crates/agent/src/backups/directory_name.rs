@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use backup::{DirectoryName, PgBackRest, RestoredFrom};
-use postgres::{Layout, durable};
+use postgres::{Layout, files::durable};
 use serde::{Deserialize, Serialize};
 
 use crate::backups::BackupContext;

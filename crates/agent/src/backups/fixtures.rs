@@ -3,8 +3,8 @@
 use backup::{BackupInfo, BackupKind, LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps};
 use ha::{Epoch, Lsn, Record, Timeline};
 use jiff::Timestamp;
-use postgres::timeline_history::{Fork, History};
 use postgres::wal::SegmentSize;
+use postgres::wal::timeline_history::{Fork, History};
 
 use super::wal::own_wal::OwnWal;
 

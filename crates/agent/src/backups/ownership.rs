@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use backup::{BackupInfo, Info, PgBackRest};
 use ha::{Epoch, Lsn, Record, Timeline};
-use postgres::archiver::insert_position;
-use postgres::timeline_history::{self, History};
+use postgres::wal::archiver::insert_position;
+use postgres::wal::timeline_history::{self, History};
 
 use super::wal::own_wal::OwnWal;
 use crate::backups::BackupContext;

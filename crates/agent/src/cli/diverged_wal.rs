@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use api::diverged_wal::DivergedDirectory;
-use postgres::diverged_wal::summary::Summary;
-use postgres::diverged_wal::{self, KeptDirectory};
+use postgres::wal::diverged_wal::summary::Summary;
+use postgres::wal::diverged_wal::{self, KeptDirectory};
 use postgres::{Binaries, Layout};
 
 use crate::configuration::agent_config::AgentConfig;

@@ -14,7 +14,7 @@ use ha::{Promise, Record};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use postgres::Layout;
-use postgres::durable_file::DurableFile;
+use postgres::files::durable_file::DurableFile;
 
 use crate::configuration::agent_config::AgentConfig;
 

@@ -1,7 +1,7 @@
 //! The agent's entry point. Connects to the supervisor, opens the HTTP and peer ports, and runs the driver.
 //!
 //! The agent runs on a single thread, because it waits nearly all the time and its file system calls are
-//! short. Calls that may take long run on other threads (`postgres::durable`).
+//! short. Calls that may take long run on other threads (`postgres::files::durable`).
 
 use anyhow::Context;
 use kubernetes::client::Origin;

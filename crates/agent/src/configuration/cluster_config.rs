@@ -20,7 +20,7 @@ use api::backups::BackupRequest;
 use api::{MemberSettings, names};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kubernetes::watch::{Lookup, Watch};
-use postgres::durable;
+use postgres::files::durable;
 use tokio::sync::watch;
 
 use super::hba_secret::HbaSecretContents;

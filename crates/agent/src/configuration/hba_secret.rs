@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use api::settings::PostgresSettings;
 use k8s_openapi::ByteString;
-use postgres::durable;
+use postgres::files::durable;
 use postgres::settings::{HbaLine, HbaLineError, Reference};
 
 /// The path of the spec field, for the error message about a refused `pg_hba.conf` line.

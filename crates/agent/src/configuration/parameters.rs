@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use api::RefusalCode;
 use api::settings::{MemberSettings, PostgresSettings};
-use postgres::log_line::without_prefix;
-pub(crate) use postgres::parameters::ValidationExtent;
-use postgres::parameters::validate;
-use postgres::reload::FileErrors;
+use postgres::server::log_line::without_prefix;
+pub(crate) use postgres::settings::parameters::ValidationExtent;
+use postgres::settings::parameters::validate;
+use postgres::settings::reload::FileErrors;
 use postgres::settings::{HbaLine, UserParameters, WalRetention};
 use postgres::{Binaries, Layout};
 

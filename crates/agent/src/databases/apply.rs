@@ -5,7 +5,7 @@
 //! ConfigMap, so that the agent notices a change.
 //!
 //! This maintenance task has the lowest priority and waits until the gate is open, so it delays no client.
-//! The task is safe to cancel at any await: the next attempt completes the work (see `postgres::databases`).
+//! The task is safe to cancel at any await: the next attempt completes the work (see `postgres::catalog::databases`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use api::databases::{Applied, FORMAT, Mark, Namespaces, WantedDatabase, WantedOb
 use api::{LocaleProvider, Scalar, names};
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
-use postgres::databases::{
+use postgres::catalog::databases::{
     Access, Claim, CollationProvider, DatabaseContents, DatabaseOptions, DatabaseSpec, DatabasesError,
     Extension, Grant, Locale, Parameters, PasswordSpec, RoleOptions, RoleSpec, Tenant, drop_database,
     drop_role, ensure_contents, ensure_database, ensure_database_options, ensure_role, record_namespaces,
     revoke_mistaken_grants,
 };
-use postgres::scram::Verifier;
+use postgres::catalog::scram::Verifier;
 use postgres::settings::SUPERUSER;
 use postgres::{Layout, Session};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha::{Condition, Decision, Instant, View};
 use kubernetes::pods::PodFacts;
-use postgres::checkpoint::CheckpointError;
+use postgres::server::checkpoint::CheckpointError;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -147,7 +147,7 @@ mod tests {
     use std::pin::pin;
 
     use ha::{Gate, Peer};
-    use postgres::stall::Stalled;
+    use postgres::command::stall::Stalled;
 
     use super::*;
     use crate::fixtures;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::{Context as _, ensure};
 use ha::{Incarnation, Promise};
 use postgres::Layout;
-use postgres::durable_file::DurableFile;
+use postgres::files::durable_file::DurableFile;
 use tokio::sync::watch;
 
 /// The promise on disk, cached in memory. The cache changes only after the file has changed.

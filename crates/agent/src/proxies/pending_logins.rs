@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ha::Instant;
-use postgres::roles::proxied_login::PendingLogin;
+use postgres::catalog::roles::proxied_login::PendingLogin;
 use session::scram::ClientFinal;
 use wire::proxy::{Key, LoginFacts, Reply};
 

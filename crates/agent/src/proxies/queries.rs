@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use postgres::Session;
-use postgres::roles::proxied_login::{Attempt, LoginError, Logins, Refusal};
+use postgres::catalog::roles::proxied_login::{Attempt, LoginError, Logins, Refusal};
 use postgres::server::{primary_start_time, standby_start_time};
 use tokio::sync::{Mutex, broadcast};
 use wire::proxy::{Reply, Request, Run};

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ha::Instant;
-use postgres::roles::proxied_login::Refusal;
+use postgres::catalog::roles::proxied_login::Refusal;
 use wire::proxy::Reply;
 
 use crate::clock;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use postgres::server::commit_status::{CommitInspector, CommitStatus};
 use postgres::server::primary_start_time;
-use postgres::timeline_history::History;
+use postgres::wal::timeline_history::History;
 use session::Rules;
 use session::verdict::{self, LaterRun, Verdict, XactStatus};
 use tokio::sync::Mutex;

@@ -1,7 +1,7 @@
 //! Updates the findings: warnings about this member, such as lowered durability or a full volume.
 
 use postgres::Layout;
-use postgres::diverged_wal::{self, KeptContents};
+use postgres::wal::diverged_wal::{self, KeptContents};
 use tokio::sync::watch;
 
 use crate::reporting::http::{DivergedWal, Findings};

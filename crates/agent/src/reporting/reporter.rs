@@ -2,7 +2,7 @@
 
 use api::{BackupStatus, MemberSettings};
 use ha::{Announcement, Decision, Instant, View};
-use postgres::volume::VolumeSpace;
+use postgres::files::volume::VolumeSpace;
 
 use super::event_sender::EventSender;
 use super::events::ReportedEvents;

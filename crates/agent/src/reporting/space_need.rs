@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use postgres::volume::{VolumeSpace, VolumeUsage};
+use postgres::files::volume::{VolumeSpace, VolumeUsage};
 use tokio::time::Instant;
 
 use crate::server::local_server::LocalServer;

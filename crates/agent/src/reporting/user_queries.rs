@@ -14,9 +14,9 @@ use api::MemberSettings;
 use ha::Gate;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubernetes::watch::{Lookup, Watch};
-use postgres::statistics::Statistics;
-use postgres::statistics::user_query::{Metric, Target};
-use postgres::{Layout, Session, roles};
+use postgres::server::statistics::Statistics;
+use postgres::server::statistics::user_query::{Metric, Target};
+use postgres::{Layout, Session, catalog::roles};
 use tokio::time::Instant;
 
 use self::definitions::Definition;

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use postgres::volume::{VolumeSpace, VolumeUsage};
+use postgres::files::volume::{VolumeSpace, VolumeUsage};
 
 use super::findings::SharedFindings;
 use super::space_need::SpaceNeed;

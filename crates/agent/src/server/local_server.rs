@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ha::Bootstrap;
 use postgres::Layout;
-use postgres::binaries::{Binaries, BinariesError, Major, SUPPORTED};
 use postgres::command::controldata::{self, ControlData};
-use postgres::session::ConnectError;
+use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED};
+use postgres::server::session::ConnectError;
 use postgres::wal::SegmentSize;
 use tokio::sync::Notify;
 

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use postgres::Layout;
-use postgres::durable::DurableError;
-use postgres::volume::{VolumeSpace, wal_bytes};
+use postgres::files::durable::DurableError;
+use postgres::files::volume::{VolumeSpace, wal_bytes};
 
 /// The sizes, in bytes, from which the agent derives its limits on how much WAL PostgreSQL keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! A promotion takes the first higher timeline without a history file, so it skips planted ones (I11, P11).
 
 use ha::{Position, Timeline};
-use postgres::timeline_history::planted_files;
+use postgres::wal::timeline_history::planted_files;
 
 use crate::server::local_server::LocalServer;
 
@@ -18,7 +18,7 @@ pub(crate) async fn plant_history(
     let planned = planted_files::plan(&wal, end.timeline, timeline)?;
     let listed = planned.clone();
     server.promise.update(move |promise| promise.planted = listed).await?;
-    Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
+    Ok(postgres::files::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
 /// Keeps the planted history files for good after a promotion to the timeline `chosen`, because standbys need
@@ -30,7 +30,7 @@ pub(crate) async fn forget_planted_history(server: &LocalServer, chosen: Timelin
     let planted = server.promise.get().planted;
     if !planted.is_empty() && planted.iter().all(|it| *it < chosen) {
         let wal = server.layout.wal();
-        postgres::durable::run_in_order(move || planted_files::keep_segment(&wal, &planted)).await??;
+        postgres::files::durable::run_in_order(move || planted_files::keep_segment(&wal, &planted)).await??;
         server.promise.update(|promise| promise.planted = Vec::new()).await?;
     }
     Ok(())
@@ -44,7 +44,7 @@ pub(crate) async fn remove_planted_history(server: &LocalServer) -> anyhow::Resu
     let settle =
         if control.reached() <= *highest { planted_files::remove } else { planted_files::keep_segment };
     let wal = server.layout.wal();
-    postgres::durable::run_in_order(move || settle(&wal, &planted)).await??;
+    postgres::files::durable::run_in_order(move || settle(&wal, &planted)).await??;
     server.promise.update(|promise| promise.planted = Vec::new()).await?;
     Ok(())
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha::{Gate, Incarnation, Instant, Lsn, Postgres, Standby, Walsender};
-use postgres::promote::{fence_xid, write_first_record};
+use postgres::failover::promote::{fence_xid, write_first_record};
 use postgres::replication::conflicts::is_replay_blocked;
 use postgres::server::{Observation, ObservedPrimary, ObservedStandby, Prober};
-use postgres::wal_files;
+use postgres::wal::wal_files;
 use tokio::sync::watch;
 
 use crate::clock;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use postgres::process_work::ProcessWork;
+use postgres::command::process_work::ProcessWork;
 use postgres::server::Observation;
 
 use crate::reporting::event_sender::EventSender;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ha::{Instant, Position, Standby};
 use postgres::command::controldata::ControlData;
 use postgres::command::waldump::WalReader;
-use postgres::rejecting_standby;
+use postgres::server::rejecting_standby;
 
 use crate::clock;
 use crate::server::local_server::LocalServer;

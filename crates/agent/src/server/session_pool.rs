@@ -8,7 +8,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use postgres::session::ConnectError;
+use postgres::server::session::ConnectError;
 use postgres::{Layout, Session};
 
 /// Timeout for connecting and for each statement, on both the client and the server.

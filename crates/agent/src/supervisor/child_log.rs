@@ -18,7 +18,7 @@ use super::start_errors::StartErrors;
 pub(super) enum LogSource {
     /// Lines of JSON, which are forwarded unchanged.
     Agent,
-    /// Lines with the prefix of [`postgres::log_line::LINE_PREFIX`], until the [`Collector`] takes over.
+    /// Lines with the prefix of [`postgres::server::log_line::LINE_PREFIX`], until the [`Collector`] takes over.
     Postgres,
 }
 
@@ -130,7 +130,7 @@ impl ChildLog {
     }
 
     fn postgres_line(&mut self, line: &str, output: &mut Output) {
-        let parsed = postgres::log_line::parse(line);
+        let parsed = postgres::server::log_line::parse(line);
         self.start_errors.observe(&parsed);
         if !self.message.as_mut().is_some_and(|message| message.append(&parsed)) {
             self.end_message(output);

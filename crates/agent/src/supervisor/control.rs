@@ -20,7 +20,7 @@ pub const MAX_PACKET: usize = 64 * 1024;
 
 /// The command that starts PostgreSQL. It carries no environment variables, because they might not fit into a
 /// packet. The supervisor derives PostgreSQL's variables from its own environment
-/// ([`postgres::environment::server_environment`]).
+/// ([`postgres::command::environment::server_environment`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PostmasterCommand {

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ha::Instant;
-use postgres::environment::server_environment;
+use postgres::command::environment::server_environment;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::child_log::ChildLog;

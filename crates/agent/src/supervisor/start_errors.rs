@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use postgres::log_line::LogLine;
+use postgres::server::log_line::LogLine;
 
 /// Only the last lines are kept, because they name the cause of the failure.
 const MAX_LINES: usize = 6;
@@ -39,7 +39,7 @@ impl StartErrors {
             }
             // Lines without our `log_line_prefix` come from the dynamic linker, or from PostgreSQL before it
             // has read its configuration.
-            LogLine::Other(text) => self.keep(postgres::log_line::without_prefix(text)),
+            LogLine::Other(text) => self.keep(postgres::server::log_line::without_prefix(text)),
             LogLine::Continuation(_) => {}
         }
     }
@@ -83,7 +83,7 @@ mod tests {
         let mut errors = StartErrors::default();
         errors.begin();
         for line in lines {
-            errors.observe(&postgres::log_line::parse(line));
+            errors.observe(&postgres::server::log_line::parse(line));
         }
         errors.text()
     }

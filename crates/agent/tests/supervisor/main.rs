@@ -331,7 +331,7 @@ fn a_late_collector_still_delivers_why_the_start_failed() {
     fs::remove_file(&rules).unwrap();
     rustix::fs::mkfifoat(rustix::fs::CWD, &rules, rustix::fs::Mode::RWXU).unwrap();
     let args = format!("-D {} -k {} -clisten_addresses=", pgdata.display(), keep.path().display());
-    let args = format!("{args} -clog_line_prefix={}", postgres::log_line::LINE_PREFIX);
+    let args = format!("{args} -clog_line_prefix={}", postgres::server::log_line::LINE_PREFIX);
     let env = vec![("ARGS", args), ("PROGRAM", program.display().to_string())];
     let pod =
         SupervisedPod::start(PodOptions { scene: "steady", env, dir: Some(keep), ..PodOptions::default() });

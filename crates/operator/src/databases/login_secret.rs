@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use api::{PostgresRole, conditions::reasons, databases::SecretTemplate, names, names::labels};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt as _;
-use postgres::scram::Verifier;
+use postgres::catalog::scram::Verifier;
 
 use super::{databases_secret::digest_of, resource::ResourceRefusal};
 use crate::build::secrets::{ClusterAddress, Login, is_optional_key, password_of, random_password, text};

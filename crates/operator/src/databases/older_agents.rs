@@ -11,7 +11,7 @@ use api::{
     names::labels,
 };
 use kube::ResourceExt as _;
-use postgres::databases::{ALL_ROLES, RoleField, RoleReference, Verdict};
+use postgres::catalog::databases::{ALL_ROLES, RoleField, RoleReference, Verdict};
 
 use super::resource::{Resource, ResourceRefusal, report_on};
 

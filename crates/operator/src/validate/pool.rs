@@ -6,7 +6,7 @@ use api::{
     Pool, PoolRole, PostgresClusterSpec, Resources, Scheduling, Size, Storage, names,
     parameters::{self, MINIMUMS},
 };
-use postgres::{Major, version_differences::default_locks_per_transaction};
+use postgres::{Major, settings::version_differences::default_locks_per_transaction};
 
 use super::{cluster::ValidatedCluster, memory, refusal::SpecRefusal};
 use crate::dereference::pool_id::PoolId;

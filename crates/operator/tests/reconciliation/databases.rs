@@ -20,7 +20,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kube::runtime::controller::Action;
 use kubernetes::events::EventRecorder;
 use operator::databases::{DatabasesContext, reconcile_resources};
-use postgres::scram::Verifier;
+use postgres::catalog::scram::Verifier;
 use serde_json::{Value, json};
 
 /// The operator has no rights in this namespace.

@@ -12,13 +12,13 @@ use std::time::Duration;
 use ha::Incarnation;
 
 use super::CopyProgress;
-use crate::binaries::Binaries;
-use crate::conninfo::{ConnectionPurpose, UpstreamServer};
-use crate::durable::{self, DurableError};
-use crate::layout::Layout;
-use crate::process_work::ProcessWork;
-use crate::program::{PgProgram, ProgramError};
-use crate::stall::Sample;
+use crate::command::process_work::ProcessWork;
+use crate::command::program::{PgProgram, ProgramError};
+use crate::command::stall::Sample;
+use crate::files::binaries::Binaries;
+use crate::files::durable::{self, DurableError};
+use crate::files::layout::Layout;
+use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
 
 /// Multiplies the `patience` of [`fetch_clone`] until the first byte arrives. The source server first writes
 /// a checkpoint and estimates the size of the backup, and shows no progress during that time.
@@ -99,7 +99,7 @@ pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
         return Err(CloneError::Exists);
     }
     durable::run_off_thread(&fresh.clone(), move || {
-        crate::layout::private_directory(&fresh)?;
+        crate::files::layout::private_directory(&fresh)?;
         durable::rename(&fresh, &target)
     })
     .await?;

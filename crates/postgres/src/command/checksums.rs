@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::binaries::Binaries;
-use crate::program::{PgProgram, ProgramError};
-use crate::stall::Sample;
+use crate::command::program::{PgProgram, ProgramError};
+use crate::command::stall::Sample;
+use crate::files::binaries::Binaries;
 
 /// Fails if a page is damaged, with an error that names the files and blocks. Also fails if `pg_checksums`
 /// makes no progress within `patience`. Calls `progress(bytes_read, bytes_total)` as the check advances.

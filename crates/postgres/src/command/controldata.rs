@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use ha::{Lsn, Position, Timeline};
 
-use crate::binaries::Binaries;
-use crate::program::{PgProgram, ProgramError};
+use crate::command::program::{PgProgram, ProgramError};
+use crate::files::binaries::Binaries;
 use crate::wal::{PAGE, SegmentSize};
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use crate::binaries::Binaries;
-use crate::durable::{self, DurableError};
-use crate::layout::Layout;
-use crate::program::{PgProgram, ProgramError};
+use crate::command::program::{PgProgram, ProgramError};
+use crate::files::binaries::Binaries;
+use crate::files::durable::{self, DurableError};
+use crate::files::layout::Layout;
 use crate::settings::{self, SUPERUSER};
 
 /// The collation provider. A provider whose own locale is `None` derives it from [`Initdb::locale`].

@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 use super::CopyProgress;
 use super::controldata::{self, ClusterState, ControlDataError};
 use super::waldump::{WalReadError, WalReader};
-use crate::binaries::Binaries;
-use crate::conninfo::{ConnectionPurpose, UpstreamServer};
-use crate::durable::{self, DurableError};
-use crate::durable_file::{DurableFile, DurableFileError};
-use crate::layout::Layout;
-use crate::program::{PgProgram, ProgramError};
-use crate::rejecting_standby::end_after;
+use crate::command::program::{PgProgram, ProgramError};
+use crate::command::stall::Sample;
+use crate::files::binaries::Binaries;
+use crate::files::durable::{self, DurableError};
+use crate::files::durable_file::{DurableFile, DurableFileError};
+use crate::files::layout::Layout;
+use crate::files::tablespaces;
+use crate::server::rejecting_standby::end_after;
 use crate::settings::SUPERUSER;
-use crate::stall::Sample;
-use crate::tablespaces;
+use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
@@ -233,7 +233,7 @@ mod tests {
         layout.prepare().unwrap();
         std::fs::create_dir(layout.data()).unwrap();
         let bin = tempfile::tempdir().unwrap();
-        for name in crate::binaries::PROGRAMS {
+        for name in crate::files::binaries::PROGRAMS {
             let script = match *name {
                 "postgres" => "#!/bin/sh\necho 'postgres (PostgreSQL) 17.1'\n".to_owned(),
                 _ => format!("#!/bin/sh\n{commands}\nexit 1\n"),
@@ -243,8 +243,11 @@ mod tests {
             std::fs::set_permissions(bin.path().join(name), mode).unwrap();
         }
         let binaries = Binaries::at(bin.path()).unwrap();
-        let tls =
-            crate::conninfo::ClientTls { certificate: "c".into(), key: "k".into(), authority: "a".into() };
+        let tls = crate::settings::conninfo::ClientTls {
+            certificate: "c".into(),
+            key: "k".into(),
+            authority: "a".into(),
+        };
         let upstream =
             UpstreamServer { address: "127.0.0.1".parse().unwrap(), server_name: "x".into(), port: 1, tls };
         let timeout = Duration::from_secs(5);

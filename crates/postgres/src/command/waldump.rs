@@ -14,9 +14,9 @@ use ha::{Lsn, Position, Timeline};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::controldata::{ClusterState, ControlData};
-use crate::binaries::Binaries;
-use crate::program::{PgProgram, ProgramError};
-use crate::stall::Sample;
+use crate::command::program::{PgProgram, ProgramError};
+use crate::command::stall::Sample;
+use crate::files::binaries::Binaries;
 use crate::wal::SegmentSize;
 
 /// `pg_waldump` starts to read this many bytes before the wanted WAL record. The program can then validate

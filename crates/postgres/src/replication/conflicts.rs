@@ -3,7 +3,7 @@
 //! Lowering `max_standby_streaming_delay` would not help, because the startup process reads no new settings
 //! while it waits (P13). Tested by `tests/agent/src/pools/reporting.rs`.
 
-use crate::session::{Session, SqlError};
+use crate::server::session::{Session, SqlError};
 
 /// Which sessions to end, because PostgreSQL does not show the one that replay waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

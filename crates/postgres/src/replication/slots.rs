@@ -12,7 +12,7 @@ use ha::{Incarnation, Lsn};
 use tokio_postgres::error::SqlState;
 
 use super::standbys::member_of;
-use crate::session::{Session, SqlError, column, lsn_column};
+use crate::server::session::{Session, SqlError, column, lsn_column};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slot {

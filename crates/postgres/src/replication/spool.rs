@@ -22,14 +22,14 @@ use std::path::{Path, PathBuf};
 use ha::{Lsn, Position, Timeline};
 use jiff::Timestamp;
 
-use crate::binaries::Binaries;
 use crate::command::controldata::ControlData;
 use crate::command::waldump::{WalReadError, WalReader};
-use crate::durable::{self, DurableError};
-use crate::durable_file::DurableFileError;
-use crate::layout::{Layout, private_directory};
-use crate::timeline_history::{History, HistoryError};
+use crate::files::binaries::Binaries;
+use crate::files::durable::{self, DurableError};
+use crate::files::durable_file::DurableFileError;
+use crate::files::layout::{Layout, private_directory};
 use crate::wal::SegmentSize;
+use crate::wal::timeline_history::{History, HistoryError};
 use release::ReleasePoint;
 
 /// `pg_receivewal` appends this to the name of a segment until the segment is complete.

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use ha::Names;
 
-use crate::deadline::Deadline;
-use crate::layout::Layout;
-use crate::reload::{ReloadError, reload};
-use crate::session::{ConnectError, Session, SessionOptions, SqlError, column};
+use crate::command::deadline::Deadline;
+use crate::files::layout::Layout;
+use crate::server::session::{ConnectError, Session, SessionOptions, SqlError, column};
+use crate::settings::reload::{ReloadError, reload};
 use crate::settings::{ServerSettings, ServerSettingsError};
 
 /// Why the new `synchronous_standby_names` may not be in effect.

@@ -6,7 +6,7 @@
 
 use ha::{Incarnation, Lsn};
 
-use crate::session::{Session, SqlError, column, lsn_column};
+use crate::server::session::{Session, SqlError, column, lsn_column};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalsenderRow {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio_postgres::error::SqlState;
 
-use crate::layout::Layout;
-use crate::session::{ConnectError, Session, SessionOptions, SqlError};
+use crate::files::layout::Layout;
+use crate::server::session::{ConnectError, Session, SessionOptions, SqlError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitStatus {

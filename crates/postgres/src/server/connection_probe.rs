@@ -13,7 +13,7 @@ use rustix::process::Pid;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::layout::Layout;
+use crate::files::layout::Layout;
 
 /// An `SSLRequest`: its length 8 and its code 80877103.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];

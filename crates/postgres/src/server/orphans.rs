@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::session::{Session, SqlError};
+use crate::server::session::{Session, SqlError};
 
 /// Returns how many of `pids` were ended. The address and the age rule out a process id that was given out again.
 pub async fn end(session: &Session, pids: &[i32], client: IpAddr, age: Duration) -> Result<usize, SqlError> {

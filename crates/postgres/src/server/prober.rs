@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use ha::{Lsn, Timeline};
 
-use crate::layout::Layout;
-use crate::promote::timeline_of_wal_file;
+use crate::failover::promote::timeline_of_wal_file;
+use crate::files::layout::Layout;
 use crate::replication::standbys::{WalsenderRow, walsenders};
-use crate::replication_connection::{ReplicationConnection, ReplicationConnectionError};
-use crate::session::{ConnectError, Session, SqlError, column, lsn_column};
+use crate::server::replication_connection::{ReplicationConnection, ReplicationConnectionError};
+use crate::server::session::{ConnectError, Session, SqlError, column, lsn_column};
 
 /// The state of the server at one moment.
 #[derive(Debug, Clone, PartialEq)]

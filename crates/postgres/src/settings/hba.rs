@@ -97,7 +97,7 @@ pub struct Hba {
     /// The user's lines, which are rendered after the agent's lines.
     pub user_lines: Vec<HbaLine>,
     /// `(database, role)`: the role may log in to that database over the Unix socket while the gate is
-    /// closed. The agent uses this login to run the user's SQL checks after a restore ([`crate::checks`]).
+    /// closed. The agent uses this login to run the user's SQL checks after a restore ([`crate::verification::checks`]).
     pub checked: Option<(String, String)>,
 }
 

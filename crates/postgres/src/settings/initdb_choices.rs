@@ -10,7 +10,7 @@
 
 use std::path::Path;
 
-use crate::durable::{self, DurableError};
+use crate::files::durable::{self, DurableError};
 
 const FILE: &str = "initdb.conf";
 

@@ -12,11 +12,11 @@ use ha::{Incarnation, Names};
 
 use super::standby_names::{UnknownNames, render_names};
 use super::{ServerSettingsError, line};
-use crate::binaries::Major;
 use crate::command::controldata::ControlData;
-use crate::conninfo::{ConnectionPurpose, UpstreamServer};
-use crate::layout::Layout;
-use crate::log_line::LINE_PREFIX;
+use crate::files::binaries::Major;
+use crate::files::layout::Layout;
+use crate::server::log_line::LINE_PREFIX;
+use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum WalLevel {
@@ -186,10 +186,10 @@ impl Protocol {
             }
             None => lines.push(("ssl", fixed("off"))),
         }
-        if crate::version_differences::alter_system_can_be_refused(self.major) {
+        if crate::settings::version_differences::alter_system_can_be_refused(self.major) {
             lines.push(("allow_alter_system", fixed("off")));
         }
-        if crate::version_differences::stop_can_leave_standbys_behind(self.major) {
+        if crate::settings::version_differences::stop_can_leave_standbys_behind(self.major) {
             lines.push(("wal_sender_shutdown_timeout", fixed("-1")));
         }
         if self.passive {
@@ -231,7 +231,9 @@ pub fn floors(
 ) -> BTreeMap<String, u64> {
     let built_in = |name: &str| match name {
         "max_connections" => 100,
-        "max_locks_per_transaction" => crate::version_differences::default_locks_per_transaction(major),
+        "max_locks_per_transaction" => {
+            crate::settings::version_differences::default_locks_per_transaction(major)
+        }
         "max_worker_processes" => 8,
         "max_wal_senders" => 10,
         _ => 0,
@@ -251,7 +253,7 @@ pub fn floors(
 mod tests {
     use super::super::SettingError;
     use super::*;
-    use crate::conninfo::ClientTls;
+    use crate::settings::conninfo::ClientTls;
 
     fn protocol() -> Protocol {
         Protocol::new(Major(17), Layout::new("/v"), Incarnation(1), "pg")
@@ -312,7 +314,7 @@ mod tests {
 
     #[test]
     fn everything_we_set_is_refused_from_users() {
-        let newest = Protocol { major: *crate::binaries::SUPPORTED.end(), ..protocol() };
+        let newest = Protocol { major: *crate::files::binaries::SUPPORTED.end(), ..protocol() };
         for (key, _) in newest.lines().unwrap() {
             let owned = super::super::refused(key, "x").is_some();
             assert!(owned || key == "wal_receiver_status_interval", "{key}");

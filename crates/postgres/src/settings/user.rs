@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::refused::{ParameterRefusal, refused};
 use super::wal_retention::WalRetention;
 use super::{SettingError, check_key, line};
-use crate::binaries::Major;
+use crate::files::binaries::Major;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UserParameters {
@@ -107,7 +107,9 @@ impl UserParameters {
         // Logical slots do not survive a failover, so they are off by default. Before PostgreSQL 19,
         // `wal_level = replica` is enough to prevent them. From 19 on, the list of output plugins must be
         // empty. An empty list does not disable `REPACK (CONCURRENTLY)`, although that command decodes WAL.
-        if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
+        if crate::settings::version_differences::decodes_at_level_replica(major)
+            && self.get(PLUGINS).is_none()
+        {
             line(&mut out, PLUGINS, "")?;
         }
         for (key, value) in self.effective() {

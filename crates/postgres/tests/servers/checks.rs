@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use postgres::amcheck::{Amcheck, list_databases};
-use postgres::checks::{CheckError, CheckSession};
 use postgres::settings::GateState;
+use postgres::verification::amcheck::{Amcheck, list_databases};
+use postgres::verification::checks::{CheckError, CheckSession};
 
 use crate::common::{PgLab, PgMember, TIMEOUT, TestQueries, each_major};
 

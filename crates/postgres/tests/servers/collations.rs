@@ -1,7 +1,7 @@
 //! Tests the comparison of collation versions. Edits of the catalog stand in for data from another image.
 
-use postgres::amcheck::Amcheck;
-use postgres::collations::CollationSurvey;
+use postgres::catalog::collations::CollationSurvey;
+use postgres::verification::amcheck::Amcheck;
 
 use crate::common::{PgMember, TestQueries, each_major};
 

@@ -10,12 +10,12 @@ use std::task::Poll;
 
 use ha::{Lsn, Names, Position, Timeline};
 use postgres::command::rewind::{RewindError, is_dirty, rewind};
-use postgres::durable_file::DurableFile;
+use postgres::files::durable_file::DurableFile;
 use postgres::replication::conflicts::Suspects::AllSessions;
 use postgres::server::{Observation, StartCommand, remove_stale_files};
 use postgres::steps::{self, StepKind};
-use postgres::timeline_history::{History, file_name, planted_files};
-use postgres::{diverged_wal, reload, seal, standby_mode};
+use postgres::wal::timeline_history::{History, file_name, planted_files};
+use postgres::{failover::seal, failover::standby_mode, settings::reload, wal::diverged_wal};
 
 use crate::common::{
     COPY_TIMEOUT, INSERT, PgLab, PgMember, TIMEOUT, copy_below, each_major, promote, wait_until_unused,
@@ -102,7 +102,8 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
         seal::stop_receiving(&two.layout, &session, &two.settings, AllSessions, TIMEOUT).await.unwrap();
         two.settings.protocol.upstream = None;
         let reader = two.reader().await;
-        let mut connection = postgres::replication_connection::ReplicationConnection::new(&two.layout);
+        let mut connection =
+            postgres::server::replication_connection::ReplicationConnection::new(&two.layout);
         let work = seal::find_end_of_wal(
             &two.layout,
             &session,

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use ha::{Names, Timeline};
 use postgres::Session;
-use postgres::databases::{
+use postgres::catalog::databases::{
     Access, Claim, DatabaseContents, DatabaseOptions, DatabaseSpec, DatabasesError, Extension, Grant,
     PasswordSpec, RoleOptions, RoleSpec, drop_database, drop_role, ensure_contents, ensure_database,
     ensure_role,
 };
-use postgres::scram::Verifier;
+use postgres::catalog::scram::Verifier;
 use rustix::process::Signal;
 
 use crate::common::{

@@ -3,11 +3,11 @@
 use std::os::unix::fs::FileExt as _;
 
 use ha::{Lsn, Position, Timeline};
+use postgres::command::program::PgProgram;
 use postgres::command::rewind::Rewound;
-use postgres::diverged_wal::summary::{Doubt, Summary};
-use postgres::diverged_wal::{self, KeptContents, KeptDirectory, Manifest};
-use postgres::program::PgProgram;
-use postgres::timeline_history::History;
+use postgres::wal::diverged_wal::summary::{Doubt, Summary};
+use postgres::wal::diverged_wal::{self, KeptContents, KeptDirectory, Manifest};
+use postgres::wal::timeline_history::History;
 
 use crate::common::{PgMember, TIMEOUT, each_major, user_parameters};
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use postgres::passwords::Account;
+use postgres::catalog::passwords::Account;
 use postgres::settings::{GateState, HbaLine, Reference};
-use postgres::{Major, gate};
+use postgres::{Major, failover::gate};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{PgMember, TIMEOUT, TestQueries, connect, each_major, user_parameters};
@@ -22,7 +22,7 @@ fn startup_packet(parameters: &[u8]) -> Vec<u8> {
 each_major!(p21_sessions_of_a_standby_end_before_it_could_let_them_write, async |lab| {
     let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
+    postgres::catalog::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
     let mut two = PgMember::standby_of(&mut one, 2).await;
     // Closing the gate must work even if process titles do not show which clients are authenticating.
     two.configure(user_parameters(&[("update_process_title", "off")], &[])).await;
@@ -90,7 +90,7 @@ async fn login(member: &PgMember, role: &str, password: Option<&str>) -> Result<
 each_major!(no_user_line_admits_the_superuser_without_its_password, async |lab| {
     let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
+    postgres::catalog::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
     session.sql("CREATE ROLE app LOGIN").await;
     for line in [
         "host all all 127.0.0.0/8 trust",
@@ -114,7 +114,7 @@ each_major!(no_user_line_admits_the_superuser_without_its_password, async |lab| 
 each_major!(a_superuser_that_is_kept_off_the_network_logs_in_through_the_socket, async |lab| {
     let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
+    postgres::catalog::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
     session.sql("CREATE ROLE app LOGIN").await;
     for line in ["host all all 127.0.0.0/8 trust", "host all postgres 127.0.0.1/32 scram-sha-256"] {
         one.settings.hba.user_lines = vec![HbaLine::new(line).unwrap()];

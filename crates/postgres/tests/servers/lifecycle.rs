@@ -6,8 +6,8 @@ use ha::{Position, Timeline};
 use postgres::command::rewind::{self, Rewound};
 use postgres::replication::{slots, standbys};
 use postgres::server::{Observation, ProbeResult, is_process_stopped, probe_connection};
-use postgres::timeline_history::{History, planted_files};
-use postgres::{Session, promote};
+use postgres::wal::timeline_history::{History, planted_files};
+use postgres::{Session, failover::promote};
 use rustix::process::Signal;
 
 use crate::common::{

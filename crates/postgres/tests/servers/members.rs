@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use ha::Incarnation;
+use postgres::catalog::roles;
 use postgres::replication::slots;
-use postgres::roles;
 
 use crate::common::{PgMember, TestQueries, each_major};
 

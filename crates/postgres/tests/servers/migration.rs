@@ -8,8 +8,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use ha::Names;
-use postgres::databases::{RoleSpec, ensure_role};
-use postgres::passwords::{self, Account};
+use postgres::catalog::databases::{RoleSpec, ensure_role};
+use postgres::catalog::passwords::{self, Account};
 
 use crate::common::{COPY_TIMEOUT, PgLab, PgMember, TestQueries, any_of, each_major};
 use crate::stock::Stock;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use postgres::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
-use postgres::stall::Sample;
+use postgres::command::stall::Sample;
+use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
 use rustix::process::Signal;
 
 use crate::common::{

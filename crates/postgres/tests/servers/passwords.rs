@@ -2,9 +2,9 @@
 
 use ha::Timeline;
 use postgres::Session;
-use postgres::passwords::{Account, Difference, StoredPassword, apply};
-use postgres::roles::{Application, ensure_application};
-use postgres::scram::Verifier;
+use postgres::catalog::passwords::{Account, Difference, StoredPassword, apply};
+use postgres::catalog::roles::{Application, ensure_application};
+use postgres::catalog::scram::Verifier;
 
 use crate::common::{PgMember, ShutdownMode, TestQueries, each_major, promote};
 

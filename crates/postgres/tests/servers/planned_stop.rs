@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use postgres::command::controldata::ClusterState;
 use postgres::replication::standbys::walsenders;
 use postgres::settings::ArchiveMode;
-use postgres::{Session, archiver, server};
+use postgres::{Session, server, wal::archiver};
 use rustix::process::Signal;
 
 use crate::common::{

@@ -8,7 +8,7 @@ use ha::{Position, Timeline};
 use postgres::command::controldata::ClusterState;
 use postgres::server::Observation;
 use postgres::settings::ArchiveMode;
-use postgres::timeline_history::{file_name, planted_files};
+use postgres::wal::timeline_history::{file_name, planted_files};
 
 use crate::common::{PgLab, PgMember, ShutdownMode, each_major, wait_until};
 

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use postgres::Session;
+use postgres::catalog::roles::proxied_login::{Attempt, LoginError, Logins, Refusal};
 use postgres::command::controldata::read_mock_nonce;
-use postgres::roles::proxied_login::{Attempt, LoginError, Logins, Refusal};
 use postgres::settings::HbaLine;
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::message::frontend;
@@ -67,7 +67,7 @@ impl Comparison {
 
     async fn set_lines(&mut self, lines: &[&str]) {
         self.member.settings.hba.user_lines = lines.iter().map(|line| HbaLine::new(line).unwrap()).collect();
-        postgres::gate::open(&self.member.layout, &self.session, &self.member.settings, TIMEOUT)
+        postgres::failover::gate::open(&self.member.layout, &self.session, &self.member.settings, TIMEOUT)
             .await
             .unwrap();
     }

@@ -4,9 +4,9 @@
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
-use postgres::rejecting_standby::{PromotionRequest, find_end_of_files, has_walreceiver};
 use postgres::server::Observation;
-use postgres::subtransactions::find_overflowed;
+use postgres::server::rejecting_standby::{PromotionRequest, find_end_of_files, has_walreceiver};
+use postgres::server::subtransactions::find_overflowed;
 
 use crate::common::{PgMember, ShutdownMode, TIMEOUT, each_major, wait_until};
 

@@ -1,10 +1,10 @@
 //! Tests what a restore finds out about the databases in its data.
 
 use ha::Timeline;
-use postgres::dropped_database::{WalSearch, list_invalid};
-use postgres::promote::{flush_position, switch_segment};
-use postgres::restored::{has_application, list_applications};
-use postgres::roles::Application;
+use postgres::catalog::roles::Application;
+use postgres::failover::promote::{flush_position, switch_segment};
+use postgres::verification::dropped_database::{WalSearch, list_invalid};
+use postgres::verification::restored::{has_application, list_applications};
 
 use crate::common::{PgMember, TestQueries, each_major};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use postgres::roles::{self, Application, RolesError};
+use postgres::catalog::roles::{self, Application, RolesError};
 
 use crate::common::{PgMember, TestQueries, connect, each_major};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use postgres::script::{Contents, RunError, Script, ScriptSession};
+use postgres::catalog::script::{Contents, RunError, Script, ScriptSession};
 use rustix::process::Signal;
 
 use crate::common::{

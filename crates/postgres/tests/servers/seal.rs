@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ha::Timeline;
+use postgres::failover::seal;
 use postgres::replication::conflicts::Suspects::AllSessions;
-use postgres::seal;
 use postgres::server::Observation;
 use rustix::process::Signal;
 

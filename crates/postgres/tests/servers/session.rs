@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use postgres::Session;
-use postgres::databases::{Claim, PasswordSpec, RoleOptions, RoleSpec, ensure_role};
-use postgres::passwords::{Account, apply};
-use postgres::scram::Verifier;
+use postgres::catalog::databases::{Claim, PasswordSpec, RoleOptions, RoleSpec, ensure_role};
+use postgres::catalog::passwords::{Account, apply};
+use postgres::catalog::scram::Verifier;
 
 use crate::common::{PgMember, TestQueries, each_major, wait_until};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use postgres::log_line::{LogLine, parse};
-use postgres::parameters::ValidationExtent;
-use postgres::{parameters, reload};
+use postgres::server::log_line::{LogLine, parse};
+use postgres::settings::parameters::ValidationExtent;
+use postgres::{settings::parameters, settings::reload};
 
 use crate::common::{PgMember, TIMEOUT, TestQueries, each_major, user_parameters};
 

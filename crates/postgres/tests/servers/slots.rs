@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use ha::{Incarnation, Timeline};
 use postgres::Session;
+use postgres::files::volume::wal_bytes;
 use postgres::replication::slots::{Slot, drop_lost_slots, ensure_slots, slots};
-use postgres::replication_connection::{ReplicationConnectionError, release_xmin};
+use postgres::server::replication_connection::{ReplicationConnectionError, release_xmin};
 use postgres::settings::{UserParameters, WalRetention};
-use postgres::volume::wal_bytes;
 
 use crate::common::{PgMember, ShutdownMode, TIMEOUT, TestQueries, each_major, user_parameters, wait_until};
 
@@ -45,7 +45,7 @@ each_major!(wal_stays_within_its_limit_while_a_standby_is_away, async |lab| {
     let retention = WalRetention::of_volume(VOLUME, VOLUME, one.control().await.segment);
     one.configure(small_server_with(&[]).with_retention(retention)).await;
     let session = one.session().await;
-    assert_eq!(postgres::parameters::pending_restart(&session).await.unwrap(), BTreeSet::new());
+    assert_eq!(postgres::settings::parameters::pending_restart(&session).await.unwrap(), BTreeSet::new());
 
     let away = Incarnation(0x9);
     one.admit(away).await;
@@ -131,7 +131,7 @@ each_major!(nobody_makes_a_logical_slot_unless_a_plugin_is_allowed, async |lab| 
                             WHERE slot_type = 'logical' AND invalidation_reason IS NULL";
     let (mut one, mut two) = PgMember::pair(&lab).await;
     one.session().await.rows("decode", MAKE, &[]).await.expect_err("a failover would lose it");
-    if !postgres::version_differences::decodes_at_level_replica(lab.binaries.major()) {
+    if !postgres::settings::version_differences::decodes_at_level_replica(lab.binaries.major()) {
         return;
     }
     for member in [&mut one, &mut two] {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use postgres::checkpoint::{CheckpointError, checkpoint};
 use postgres::command::basebackup::CloneError;
-use postgres::process_work::ProcessWork;
-use postgres::program::ProgramError;
+use postgres::command::process_work::ProcessWork;
+use postgres::command::program::ProgramError;
+use postgres::command::stall::{Sample, run_unless_stalled};
 use postgres::replication::standbys::{WalsenderRow, walsenders};
 use postgres::server::Observation;
-use postgres::stall::{Sample, run_unless_stalled};
+use postgres::server::checkpoint::{CheckpointError, checkpoint};
 use rustix::process::Signal;
 use throttle::Throttle;
 use tokio::sync::oneshot;

@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime};
 
 use ha::{Lsn, Position, Timeline};
 use jiff::Timestamp;
+use postgres::catalog::roles;
 use postgres::command::initdb::Initdb;
 use postgres::replication::spool::receiver::Receiver;
 use postgres::replication::spool::search::{Rest, Search};
 use postgres::replication::spool::{Spool, replay};
-use postgres::roles;
-use postgres::timeline_history::{History, file_name, planted_files};
+use postgres::wal::timeline_history::{History, file_name, planted_files};
 
 use crate::common::{
     COPY_TIMEOUT, INSERT, PgLab, PgMember, TestQueries, each_major, user_parameters, wait_until,

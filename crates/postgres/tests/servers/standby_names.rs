@@ -6,7 +6,7 @@ use std::time::Duration;
 use ha::Names;
 use postgres::replication::standby_names::{NamesError, apply_standby_names, prove_commits_wait};
 use postgres::replication::standbys;
-use postgres::session::SqlError;
+use postgres::server::session::SqlError;
 use rustix::process::Signal;
 
 use crate::common::{INSERT, PgMember, TIMEOUT, TestQueries, any_of, each_major, send_signal};

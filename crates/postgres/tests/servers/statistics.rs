@@ -1,8 +1,8 @@
 //! Tests the statistics for `/metrics` on a primary and on its standby.
 
-use postgres::roles::ensure_monitor_role;
-use postgres::statistics::user_query::{Metric, Reading, Target, UserQuery};
-use postgres::statistics::{Series, Statistics};
+use postgres::catalog::roles::ensure_monitor_role;
+use postgres::server::statistics::user_query::{Metric, Reading, Target, UserQuery};
+use postgres::server::statistics::{Series, Statistics};
 
 use crate::common::{PgMember, TestQueries, each_major, wait_until};
 

@@ -1,8 +1,8 @@
 //! Tests that `CREATE TABLESPACE` is refused, because it would crash standbys. The exception is a cluster
 //! that already has a tablespace.
 
-use postgres::session::SqlError;
-use postgres::tablespaces;
+use postgres::files::tablespaces;
+use postgres::server::session::SqlError;
 
 use crate::common::{PgMember, ShutdownMode, TestQueries, each_major};
 

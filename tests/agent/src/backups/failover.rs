@@ -53,7 +53,7 @@ pub(super) async fn window_begins_after_a_hole(cluster: &BackedUpCluster) -> any
     cluster.kill_all();
     for member in &cluster.members {
         // Only the repository may tell about the gap.
-        postgres::durable::remove(&member.layout.state_directory().join("archive-gaps.json"))?;
+        postgres::files::durable::remove(&member.layout.state_directory().join("archive-gaps.json"))?;
         member.start();
     }
     let restarted = cluster.wait_for_backups(2).await?;

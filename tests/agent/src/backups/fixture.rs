@@ -133,7 +133,7 @@ impl BackedUpCluster {
 
 /// Replaces the directory `to` with a copy of `from`.
 pub(super) fn copy_directory(from: &Path, to: &Path) -> anyhow::Result<()> {
-    postgres::durable::remove_tree(to)?;
+    postgres::files::durable::remove_tree(to)?;
     std::fs::create_dir_all(to.parent().context("the root has no parent")?)?;
     let status = Command::new("cp").args(["-R", "--preserve=mode,timestamps"]).args([from, to]).status()?;
     ensure!(status.success(), "cannot copy {}", from.display());

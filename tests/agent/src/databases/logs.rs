@@ -52,7 +52,7 @@ pub(crate) async fn records(cluster: &TestCluster) -> Result<()> {
     ensure!(client.batch_execute("INSERT INTO t VALUES (2), (2)").await.is_err());
     ensure!(find_of_client(cluster, "statement", "(2), (2)").await?["detail"].is_null());
     let reloaded = Session::open(&cluster.member("pg-0").layout, WAIT_TIMEOUT).await?;
-    let pending = postgres::parameters::pending_restart(&reloaded).await?;
+    let pending = postgres::settings::parameters::pending_restart(&reloaded).await?;
     ensure!(pending.is_empty(), "a reload asks for a restart: {pending:?}");
 
     cluster.member("pg-0").terminate();
@@ -87,7 +87,7 @@ pub(crate) async fn tools(cluster: &TestCluster) -> Result<()> {
     let log = member.log(true);
     ensure!(!log.contains("hunter2") && !log.contains("SCRAM-SHA-256$"), "a password is in the log");
     let is_own = |it: &Value| {
-        it["application_name"] == postgres::session::APPLICATION_NAME && it["sqlstate"] == "00000"
+        it["application_name"] == postgres::server::session::APPLICATION_NAME && it["sqlstate"] == "00000"
     };
     let own = read_log(cluster).into_iter().find(is_own);
     ensure!(own.is_none(), "a statement of the agent is logged: {own:?}");

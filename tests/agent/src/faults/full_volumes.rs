@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use libtest_mimic::Trial;
 use postgres::Session;
-use postgres::volume::VolumeSpace;
+use postgres::files::volume::VolumeSpace;
 use rustix::mount::{MountFlags, mount, mount_remount};
 
 use crate::crash_scenarios::remove_wal;

@@ -1,13 +1,13 @@
 //! Runs `spec.bootstrap.restore.checks`: SQL conditions that restored data must meet before clients connect.
 //!
 //! The checks run during PostgreSQL's first start, while the gate is closed. Their session logs in as the
-//! database's owner (see `postgres::checks`).
+//! database's owner (see `postgres::verification::checks`).
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use postgres::checks::CheckSession;
-use postgres::process_work::ProcessWork;
+use postgres::command::process_work::ProcessWork;
+use postgres::verification::checks::CheckSession;
 
 use super::init_sql::wait_until_outdated;
 use crate::acts::bootstrap::init_attempt::InitAttempt;

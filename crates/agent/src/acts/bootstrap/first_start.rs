@@ -7,9 +7,9 @@
 
 use anyhow::{bail, ensure};
 use ha::{Names, StopMode};
-use postgres::binaries::Binaries;
-use postgres::reload::{FileErrors, find_errors};
+use postgres::files::binaries::Binaries;
 use postgres::settings::GateState;
+use postgres::settings::reload::{FileErrors, find_errors};
 
 use super::{checks, init_sql, provision, restore};
 use crate::acts::bootstrap::init_attempt::{InitAttempt, InitSql};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::MemberSettings;
 use ha::Instant;
-use postgres::script::Script;
+use postgres::catalog::script::Script;
 
 use crate::configuration::hba_secret::HbaSecretContents;
 
@@ -101,7 +101,7 @@ impl FailedAttempt {
 
 #[cfg(test)]
 mod tests {
-    use postgres::script::Contents;
+    use postgres::catalog::script::Contents;
 
     use super::*;
     use crate::fixtures;

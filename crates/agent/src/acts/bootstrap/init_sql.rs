@@ -13,9 +13,9 @@ use api::{ObjectKey, SqlFile};
 use ha::Phase;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use postgres::process_work::ProcessWork;
-use postgres::script::{Contents, Script, ScriptSession};
-use postgres::tablespaces;
+use postgres::catalog::script::{Contents, Script, ScriptSession};
+use postgres::command::process_work::ProcessWork;
+use postgres::files::tablespaces;
 use tokio::sync::watch;
 
 use crate::acts::bootstrap::init_attempt::{InitAttempt, InitSql};

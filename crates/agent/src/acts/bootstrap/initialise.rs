@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use api::{Init, MemberSettings, SqlFile, names};
 use ha::{Bootstrap, MemberId, Phase, Record};
-use postgres::binaries::Binaries;
 use postgres::command::initdb::{Initdb, LocaleProvider};
-use postgres::durable;
+use postgres::files::binaries::Binaries;
+use postgres::files::durable;
 
 use super::first_start::{self, NewData};
 use super::{init_sql, restore};

@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ha::Gate;
 use postgres::Session;
-use postgres::passwords::{Account, StoredPassword, apply};
-use postgres::promote::flush_position;
-use postgres::roles::{Application, ensure_application, ensure_member_group};
+use postgres::catalog::passwords::{Account, StoredPassword, apply};
+use postgres::catalog::roles::{Application, ensure_application, ensure_member_group};
+use postgres::failover::promote::flush_position;
 
 use crate::acts::context::Context;
 use crate::configuration::cluster_config::PasswordSecrets;

@@ -25,10 +25,10 @@ use backup::{Info, RestoredFrom};
 use ha::{Condition, Phase, StopMode};
 use jiff::Timestamp;
 use kubernetes::{Calls, FieldManager};
-use postgres::binaries::Binaries;
-use postgres::collations::CollationSurvey;
-use postgres::dropped_database::list_invalid;
-use postgres::durable;
+use postgres::catalog::collations::CollationSurvey;
+use postgres::files::binaries::Binaries;
+use postgres::files::durable;
+use postgres::verification::dropped_database::list_invalid;
 
 use super::init_sql::wait_until_unwanted;
 use crate::acts::backup_files::BackupCopy;

@@ -7,7 +7,7 @@ use api::settings::ClusterIdentity;
 use api::{PostgresClusterStatus, RefusedImage};
 use ha::Gate;
 use kubernetes::FieldManager;
-use postgres::collations::CollationSurvey;
+use postgres::catalog::collations::CollationSurvey;
 
 use super::{CollationNote, refusal};
 use crate::acts::context::Context;

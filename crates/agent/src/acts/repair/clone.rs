@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use ha::{Boot, Bootstrap, MemberId, Promise, Record, Upstream};
-use postgres::archiver;
 use postgres::command::basebackup::{
     CloneError, fetch_clone, install_clone, remove_replaced, remove_replaced_tables, set_data_aside,
 };
 use postgres::command::controldata;
+use postgres::wal::archiver;
 
 use super::clone_from_backup::find_source;
 use crate::acts::context::Context;
@@ -119,7 +119,8 @@ async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::
         remove_replaced(&context.server.layout).await?;
     }
     let layout = context.server.layout.clone();
-    postgres::durable::run_in_order(move || postgres::command::rewind::marker(&layout).remove()).await??;
+    postgres::files::durable::run_in_order(move || postgres::command::rewind::marker(&layout).remove())
+        .await??;
     Ok(())
 }
 

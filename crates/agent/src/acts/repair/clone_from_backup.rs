@@ -10,9 +10,9 @@ use anyhow::{Context as _, ensure};
 use backup::{BackupInfo, PgBackRest};
 use ha::{Lsn, Record, Timeline, Upstream};
 use postgres::command::controldata;
-use postgres::durable;
-use postgres::timeline_history::{self, History};
+use postgres::files::durable;
 use postgres::wal::SegmentSize;
+use postgres::wal::timeline_history::{self, History};
 
 use super::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::acts::backup_files::BackupCopy;

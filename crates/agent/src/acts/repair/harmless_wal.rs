@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use postgres::diverged_wal::summary::Summary;
-use postgres::diverged_wal::{self, KeptDirectory};
+use postgres::wal::diverged_wal::summary::Summary;
+use postgres::wal::diverged_wal::{self, KeptDirectory};
 
 use crate::reporting::findings::SharedFindings;
 use crate::server::local_server::LocalServer;

@@ -18,7 +18,7 @@ use anyhow::{Context as _, ensure};
 use ha::{Record, Upstream};
 use postgres::command::rewind::{RewindError, Rewound};
 use postgres::command::{self, CopyProgress};
-use postgres::{Binaries, diverged_wal};
+use postgres::{Binaries, wal::diverged_wal};
 
 use super::fork_point::fork_point;
 use super::harmless_wal::remove_if_harmless;
@@ -59,7 +59,7 @@ pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
         Rewound::NotRequired => tracing::info!("no rewind was needed"),
     }
     // The directory must start as a standby, whatever files were copied from the source.
-    postgres::standby_mode::prepare_standby_start(&context.server.layout).await?;
+    postgres::failover::standby_mode::prepare_standby_start(&context.server.layout).await?;
     context
         .promise
         .update(move |promise| {

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use ha::{Epoch, Instant, Record, View};
 use postgres::Layout;
-use postgres::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
-use postgres::stall::Sample;
+use postgres::command::stall::Sample;
+use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

@@ -34,8 +34,13 @@ pub(crate) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Re
     tokio::time::sleep(VERIFY_DELAY).await;
     match context.server.session().await {
         Ok(session) => {
-            postgres::standby_mode::follow_upstream(&context.server.layout, &session, &settings, SQL_TIMEOUT)
-                .await?;
+            postgres::failover::standby_mode::follow_upstream(
+                &context.server.layout,
+                &session,
+                &settings,
+                SQL_TIMEOUT,
+            )
+            .await?;
         }
         // Not a failure: the standby may need WAL from the new upstream before it accepts connections.
         Err(error) => {

@@ -39,7 +39,7 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
     }
-    postgres::tablespaces::refuse(&context.server.layout).await?;
+    postgres::files::tablespaces::refuse(&context.server.layout).await?;
     let mut opening = Opening { context, proxies_wait: Some(context.proxies.begin_opening()) };
     // From here on clients may connect.
     context.server.facts.update(|facts| facts.gate = Gate::Open);
@@ -70,7 +70,7 @@ impl Drop for Opening<'_> {
 pub(crate) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     check_new_image(context).await?;
     let session = context.server.session().await?;
-    ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
+    ensure!(postgres::failover::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server.facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
     // `closed_by_this_agent` tells a promotion that there are no client sessions to terminate. So clear it
@@ -80,7 +80,7 @@ pub(crate) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     // `facts.gate` still says `Closed`, so upkeep tries again. The gate may already be open in the meantime.
     // That is safe, because a promotion closes the gate whatever `facts.gate` says.
     context.server.facts.update(|facts| facts.closed_by_this_agent = false);
-    postgres::gate::open(&context.server.layout, &session, &settings, SQL_TIMEOUT).await?;
+    postgres::failover::gate::open(&context.server.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server.facts.update(|facts| facts.gate = Gate::Open);
     Ok(())
 }
@@ -94,7 +94,7 @@ pub(crate) async fn close_for_switchover(context: &Context) -> anyhow::Result<()
     let facts = context.server.facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Closed)?;
     let guard = ReconfigureOnDrop(context);
-    postgres::gate::close(&context.server.layout, &session, &settings, SQL_TIMEOUT).await?;
+    postgres::failover::gate::close(&context.server.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server.facts.update(|facts| (facts.gate, facts.closed_by_this_agent) = (Gate::Closed, true));
     std::mem::forget(guard);
     Ok(())
@@ -122,5 +122,5 @@ async fn reload_with_open_gate(
     opening.proxies_wait = None;
     tokio::time::sleep(VERIFY_DELAY).await;
     let session = context.server.session().await?;
-    Ok(postgres::gate::open(&context.server.layout, &session, settings, SQL_TIMEOUT).await?)
+    Ok(postgres::failover::gate::open(&context.server.layout, &session, settings, SQL_TIMEOUT).await?)
 }

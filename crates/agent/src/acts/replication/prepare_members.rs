@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ha::{Incarnation, MemberId};
-use postgres::gate::admit_members;
+use postgres::catalog::roles::{ensure_member_group, ensure_member_roles};
+use postgres::failover::gate::admit_members;
 use postgres::replication::slots::ensure_slots;
-use postgres::roles::{ensure_member_group, ensure_member_roles};
 
 use crate::acts::context::Context;
 

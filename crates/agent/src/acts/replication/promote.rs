@@ -15,10 +15,10 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use ha::{FenceToken, Gate, Incarnation, Instant, Names, Position, Timeline};
 use postgres::Session;
+use postgres::catalog::roles::member_roles;
 use postgres::command::waldump::WalReader;
-use postgres::promote::PromoteError;
+use postgres::failover::promote::PromoteError;
 use postgres::replication::slots::slots;
-use postgres::roles::member_roles;
 use postgres::settings::{GateState, ServerSettings};
 
 use super::rejecting_standby;
@@ -74,14 +74,14 @@ pub(crate) async fn promote(
     );
     let prepared = clock::now();
     let promoting = async {
-        postgres::promote::request_promotion(&session).await?;
+        postgres::failover::promote::request_promotion(&session).await?;
         let (promoted, replayed, provisioned, prepared_members) = tokio::join!(
-            postgres::promote::wait_until_promoted(
+            postgres::failover::promote::wait_until_promoted(
                 &session,
                 timeline,
                 context.sample_server_work("promoting", STALL_TIMEOUT)
             ),
-            postgres::promote::has_replayed(&session, end.lsn),
+            postgres::failover::promote::has_replayed(&session, end.lsn),
             crate::acts::bootstrap::provision::is_provisioned(context, &session),
             find_prepared_members(&session, &settings.hba.members),
         );
@@ -139,9 +139,10 @@ async fn close_gate(context: &Context, session: &Session, settings: &ServerSetti
     settings.write_protocol(&context.server.layout).await?;
     if already_closed {
         // No client has connected since the gate was closed, so no session needs to be terminated.
-        postgres::gate::keep_closed(&context.server.layout, session, settings, GATE_TIMEOUT).await?;
+        postgres::failover::gate::keep_closed(&context.server.layout, session, settings, GATE_TIMEOUT)
+            .await?;
     } else {
-        postgres::gate::close(&context.server.layout, session, settings, GATE_TIMEOUT).await?;
+        postgres::failover::gate::close(&context.server.layout, session, settings, GATE_TIMEOUT).await?;
         context.server.facts.update(|facts| facts.gate = Gate::Closed);
     }
     Ok(())

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use ha::{Epoch, FenceToken, Gate, Names, Position};
+use postgres::command::stall::run_unless_stalled;
 use postgres::command::waldump::WalReader;
-use postgres::promote::in_recovery;
-use postgres::rejecting_standby::{PromotionRequest, find_end_of_files, has_walreceiver};
+use postgres::failover::promote::in_recovery;
 use postgres::server::has_processed_requests;
-use postgres::session::ConnectError;
+use postgres::server::rejecting_standby::{PromotionRequest, find_end_of_files, has_walreceiver};
+use postgres::server::session::ConnectError;
 use postgres::settings::GateState;
-use postgres::stall::run_unless_stalled;
 
 use super::standby_names;
 use crate::acts::context::Context;
@@ -116,10 +116,10 @@ async fn promote_by_signal(context: &Context) -> anyhow::Result<()> {
 /// Verifies the timeline, the closed gate and `synchronous_standby_names` before any client is served.
 async fn verify_promotion(context: &Context, fence: &FenceToken, names: &Names) -> anyhow::Result<()> {
     let session = context.server.session().await?;
-    let found = postgres::promote::written_timeline(&session).await?;
+    let found = postgres::failover::promote::written_timeline(&session).await?;
     ensure!(found == fence.timeline(), "promoted to timeline {found} instead of {}", fence.timeline());
     let settings = context.configuration(None, names, GateState::Closed)?;
-    postgres::gate::close(&context.server.layout, &session, &settings, RESPONSE_TIMEOUT).await?;
+    postgres::failover::gate::close(&context.server.layout, &session, &settings, RESPONSE_TIMEOUT).await?;
     standby_names::verify_at_start(context, names).await?;
     context.server.facts.update(|facts| facts.end = None);
     context.server.probe_now.notify_one();

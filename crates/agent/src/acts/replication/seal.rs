@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::ensure;
 use ha::{Epoch, Position};
 use postgres::command::waldump::WalReader;
+use postgres::failover::seal::{SealError, find_end_of_wal, stop_receiving};
 use postgres::replication::conflicts::Suspects;
-use postgres::replication_connection::ReplicationConnection;
-use postgres::seal::{SealError, find_end_of_wal, stop_receiving};
+use postgres::server::replication_connection::ReplicationConnection;
 use postgres::settings::GateState;
 
 use super::rejecting_standby;

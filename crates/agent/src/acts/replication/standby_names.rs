@@ -51,8 +51,8 @@ pub(crate) async fn verify_at_start(context: &Context, names: &Names) -> anyhow:
     apply_names(context, &Names::Unknown, names).await?;
     // The gate opens only when a quorum has flushed a WAL record that was written after this start. After a
     // clean stop, PostgreSQL starts without writing any WAL, so write a WAL record here (I13).
-    let first = postgres::promote::write_first_record(&session).await?;
-    let fence = postgres::promote::fence_xid(&session).await?;
+    let first = postgres::failover::promote::write_first_record(&session).await?;
+    let fence = postgres::failover::promote::fence_xid(&session).await?;
     context.server.facts.update(|facts| {
         facts.first_record = Some(first);
         facts.fence_xid = Some(fence);

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha::Upstream;
+use postgres::files::volume::VolumeSpace;
 use postgres::replication::spool::Spool;
 use postgres::replication::spool::receiver::Receiver;
-use postgres::volume::VolumeSpace;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use postgres::Session;
-use postgres::parameters::pending_restart;
-use postgres::promote::in_recovery;
-use postgres::reload::{ReloadError, reload};
+use postgres::failover::promote::in_recovery;
+use postgres::settings::parameters::pending_restart;
+use postgres::settings::reload::{ReloadError, reload};
 use postgres::settings::{GateState, floors};
 
 use crate::acts::context::Context;

@@ -11,11 +11,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ha::{Announcement, Condition, Names};
 use postgres::Session;
-use postgres::parameters::{in_use, lowered_synchronous_commit};
-use postgres::promote::in_recovery;
-use postgres::reload::reload;
+use postgres::failover::promote::in_recovery;
+use postgres::server::subtransactions::find_overflowed;
+use postgres::settings::parameters::{in_use, lowered_synchronous_commit};
+use postgres::settings::reload::reload;
 use postgres::settings::render_names;
-use postgres::subtransactions::find_overflowed;
 
 use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;

@@ -7,8 +7,8 @@
 //! member's replay then pauses until it restarts (P19).
 
 use ha::{RecordView, Standby, View};
-use postgres::parameters::in_use;
 use postgres::replication::conflicts::{Suspects, end_blocking_sessions};
+use postgres::settings::parameters::in_use;
 
 use super::Upkeep;
 use crate::acts::context::Context;

@@ -1,6 +1,6 @@
 //! Applies changed password Secrets on the leader, and reports passwords that were changed by SQL.
 //!
-//! `postgres::passwords` explains how the two kinds of change are distinguished. The agent opens the gate
+//! `postgres::catalog::passwords` explains how the two kinds of change are distinguished. The agent opens the gate
 //! before it applies the Secrets, so that clients need not wait. Messages must never contain a password.
 
 use std::sync::PoisonError;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use api::names;
 use postgres::Session;
-use postgres::passwords::{Account, Difference, StoredPassword, apply};
+use postgres::catalog::passwords::{Account, Difference, StoredPassword, apply};
 
 use crate::acts::context::Context;
 use crate::configuration::cluster_config::PasswordSecrets;

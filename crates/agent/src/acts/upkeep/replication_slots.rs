@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use ha::Incarnation;
 use postgres::Session;
-use postgres::promote::in_recovery;
+use postgres::catalog::roles::drop_roles_except;
+use postgres::failover::promote::in_recovery;
 use postgres::replication::slots::{
     Dropped, advance_slot, drop_lost_slots, drop_slots_except, ensure_slots, slots,
 };
 use postgres::replication::standbys::{end_walsender, walsenders};
-use postgres::replication_connection::release_xmin;
-use postgres::roles::drop_roles_except;
+use postgres::server::replication_connection::release_xmin;
 
 use super::removed_members;
 use crate::acts::context::Context;

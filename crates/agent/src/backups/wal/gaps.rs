@@ -10,9 +10,9 @@ use std::time::Duration;
 use api::{ArchiveGap, GapCause};
 use backup::{BackupInfo, Info, PgBackRest};
 use ha::Lsn;
-use postgres::durable::run_in_order;
-use postgres::timeline_history::History;
+use postgres::files::durable::run_in_order;
 use postgres::wal::SegmentSize;
+use postgres::wal::timeline_history::History;
 
 use super::own_wal::OwnWal;
 use crate::backups::archive_state::destination::Destination;

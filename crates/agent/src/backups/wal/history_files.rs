@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use backup::{Info, PgBackRest};
 use ha::Timeline;
 use postgres::Layout;
-use postgres::timeline_history::file_name;
+use postgres::wal::timeline_history::file_name;
 
 use super::own_wal::OwnWal;
 

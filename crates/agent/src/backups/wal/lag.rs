@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use postgres::archiver::{waiting_files, waiting_since};
+use postgres::wal::archiver::{waiting_files, waiting_since};
 
 use crate::backups::archive_state::destination::Destination;
 use crate::server::local_server::LocalServer;

@@ -1,8 +1,8 @@
 //! The segments of the leader's history, which are those that a restore to its timeline reads.
 
 use ha::{Record, Timeline};
-use postgres::timeline_history::History;
 use postgres::wal::SegmentSize;
+use postgres::wal::timeline_history::History;
 
 use crate::server::local_server::LocalServer;
 

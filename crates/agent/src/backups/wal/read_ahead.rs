@@ -85,7 +85,7 @@ impl ReadAhead {
 impl Drop for ReadAhead {
     fn drop(&mut self) {
         self.fetches.reset();
-        if let Err(error) = postgres::durable::remove_tree(&self.directory) {
+        if let Err(error) = postgres::files::durable::remove_tree(&self.directory) {
             tracing::warn!(%error, "WAL that was fetched ahead could not be removed");
         }
     }

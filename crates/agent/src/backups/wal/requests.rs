@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::GapCause;
-use postgres::archiver::waiting_files;
+use postgres::wal::archiver::waiting_files;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::MissedTickBehavior;

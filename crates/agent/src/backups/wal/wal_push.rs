@@ -21,7 +21,7 @@ use backup::{Error, Info, PgBackRest};
 use ha::{Lsn, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use postgres::archiver::{is_marked_archived, waiting_files, waiting_since};
+use postgres::wal::archiver::{is_marked_archived, waiting_files, waiting_since};
 use postgres::wal::zero_padding;
 use tokio::time::Instant;
 
@@ -166,7 +166,7 @@ impl<'a> Pusher<'a> {
         let last = info.last_segment().and_then(|last| wal.last_archived(last, &record));
         // An aborted push may have left its copy behind.
         let copies = self.directory_of_copies();
-        tokio::task::spawn_blocking(move || postgres::durable::remove_tree(&copies)).await??;
+        tokio::task::spawn_blocking(move || postgres::files::durable::remove_tree(&copies)).await??;
         if let Some(last) = last {
             self.fill_holes(&repository, &info, wal, last).await?;
         }

@@ -11,7 +11,7 @@ use ha::{Lsn, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use postgres::Session;
-use postgres::promote::switch_segment;
+use postgres::failover::promote::switch_segment;
 use tokio::sync::watch;
 
 use crate::backups::BackupContext;

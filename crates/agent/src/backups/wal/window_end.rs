@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use postgres::durable::run_in_order;
+use postgres::files::durable::run_in_order;
 
 use super::gaps;
 use super::own_wal::OwnWal;

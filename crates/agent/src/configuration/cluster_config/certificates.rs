@@ -11,9 +11,9 @@ use anyhow::Context as _;
 use api::tls_keys::{ROOTS, SERVER_NAME};
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::watch::Lookup;
-use postgres::conninfo::ClientTls;
-use postgres::durable;
+use postgres::files::durable;
 use postgres::settings::ServerTls;
+use postgres::settings::conninfo::ClientTls;
 
 use super::{ClusterConfig, ClusterConfigWatch, ConfigPaths, secret_text, write_private};
 use crate::configuration::object_changes::ObjectChanges;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use api::BackupStatus;
 use ha::{Gate, Lsn, Postgres, RecordView, View};
 use jiff::Timestamp;
-use postgres::volume::VolumeSpace;
+use postgres::files::volume::VolumeSpace;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use telemetry::metrics::MetricsRegistry;

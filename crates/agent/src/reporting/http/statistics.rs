@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use postgres::layout::Layout;
-use postgres::statistics::{Series, Statistics};
+use postgres::files::layout::Layout;
+use postgres::server::statistics::{Series, Statistics};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -81,7 +81,7 @@ async fn read_on_demand(layout: Layout, wanted: Arc<Notify>, readings: watch::Se
     }
 }
 
-fn log_failure(error: &postgres::session::SqlError) {
+fn log_failure(error: &postgres::server::session::SqlError) {
     tracing::warn!(error = telemetry::report(error), "some of PostgreSQL's metrics are missing");
 }
 

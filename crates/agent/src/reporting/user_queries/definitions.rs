@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use api::QuerySource;
 use k8s_openapi::api::core::v1::ConfigMap;
-use postgres::statistics::user_query::{Metric, Reading, UserQuery};
+use postgres::server::statistics::user_query::{Metric, Reading, UserQuery};
 use serde::Deserialize;
 
 use super::versions::VersionRange;

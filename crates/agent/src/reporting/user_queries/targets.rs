@@ -1,7 +1,7 @@
 //! The field `target_databases` of a query: names, and patterns with `*`, `?` and `[…]`.
 
 use anyhow::{Context as _, ensure};
-use postgres::statistics::user_query::Target;
+use postgres::server::statistics::user_query::Target;
 
 /// Each costs a connection in every round.
 const MAX_TARGETS: usize = 128;

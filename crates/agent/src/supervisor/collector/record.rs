@@ -1,7 +1,7 @@
 //! One message of PostgreSQL, with the fields of `docs/reference/logs.md`.
 
 use jiff::Timestamp;
-use postgres::log_line::LogLine;
+use postgres::server::log_line::LogLine;
 use serde_json::{Map, Value};
 
 use crate::supervisor::log_pipe::MAX_LINE;
@@ -118,7 +118,7 @@ fn parse_time(text: &str) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    use postgres::log_line::parse;
+    use postgres::server::log_line::parse;
 
     use super::*;
 

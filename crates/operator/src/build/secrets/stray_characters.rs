@@ -6,7 +6,7 @@ use api::conditions::{reasons, types};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 use kubernetes::conditions::WantedCondition;
-use postgres::scram::is_changed_by_normalization;
+use postgres::catalog::scram::is_changed_by_normalization;
 
 /// The condition `PasswordSuspicious`, if one of these keys of Secrets has such a password.
 pub fn condition<'a>(places: impl IntoIterator<Item = (&'a Secret, &'a str)>) -> Option<WantedCondition> {

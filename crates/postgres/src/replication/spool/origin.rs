@@ -9,7 +9,7 @@ use super::last_byte;
 use super::search::{READ_TIMEOUT, commit_time};
 use crate::command::controldata::ControlData;
 use crate::command::waldump::{WalReadError, WalReader};
-use crate::rejecting_standby::{end_after, end_of_files};
+use crate::server::rejecting_standby::{end_after, end_of_files};
 
 /// How many segments before the end are searched for a commit.
 const LOOK_BACK: u64 = 16;

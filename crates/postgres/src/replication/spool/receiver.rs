@@ -11,10 +11,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::Child;
 
 use super::{PARTIAL, Spool, SpoolError, off_thread};
-use crate::binaries::Binaries;
-use crate::conninfo::{ConnectionPurpose, UpstreamServer};
-use crate::durable::{self, DurableError};
-use crate::program::{PgProgram, ProgramError};
+use crate::command::program::{PgProgram, ProgramError};
+use crate::files::binaries::Binaries;
+use crate::files::durable::{self, DurableError};
+use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
 
 const PROGRAM: &str = "pg_receivewal";
 

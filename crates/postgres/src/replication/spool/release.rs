@@ -10,10 +10,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{PARTIAL, Spool, SpoolError, exists, last_byte, load_history, open_segment};
-use crate::durable::{self, DurableError};
-use crate::durable_file::DurableFile;
-use crate::layout::Layout;
-use crate::timeline_history::{self, History};
+use crate::files::durable::{self, DurableError};
+use crate::files::durable_file::DurableFile;
+use crate::files::layout::Layout;
+use crate::wal::timeline_history::{self, History};
 
 const FORMAT: u32 = 1;
 

@@ -4,10 +4,10 @@ use ha::Lsn;
 use jiff::Timestamp;
 use rustix::process::Signal;
 
-use crate::layout::Layout;
-use crate::procfs;
+use crate::command::procfs;
+use crate::files::layout::Layout;
+use crate::server::session::{Session, SqlError, column, lsn_column};
 use crate::server::{postmaster_pid, signal};
-use crate::session::{Session, SqlError, column, lsn_column};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplayProgress {

@@ -15,10 +15,10 @@ use jiff::{SignedDuration, Timestamp, civil, tz::Offset};
 
 use super::release::ReleasePoint;
 use super::{Spool, SpoolError, last_byte, modified, off_thread, with_segment};
-use crate::binaries::Binaries;
 use crate::command::waldump::{WalReader, WalRecord};
-use crate::durable::DurableError;
-use crate::layout::private_directory;
+use crate::files::binaries::Binaries;
+use crate::files::durable::DurableError;
+use crate::files::layout::private_directory;
 
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much WAL one step reads. The amount doubles while it holds no whole record.
@@ -210,7 +210,7 @@ impl<'a> Window<'a> {
         let reader = WalReader::in_directory(binaries, links.clone(), spool.segment).until(until);
         let link = move || {
             // A killed agent leaves links behind.
-            crate::durable::remove_tree(&links)?;
+            crate::files::durable::remove_tree(&links)?;
             private_directory(&links)?;
             for number in own.segment.segment(from)..=own.segment.segment(last_byte(until)) {
                 let start = Lsn(number * own.segment.bytes());

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use postgres::command::initdb::Initdb;
-use postgres::conninfo::ClientTls;
+use postgres::settings::conninfo::ClientTls;
 use postgres::settings::{MEMBER_GROUP, ServerTls};
 use postgres::{Binaries, Layout};
 

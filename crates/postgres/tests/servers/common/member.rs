@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use ha::Incarnation;
 use postgres::command::controldata;
 use postgres::command::waldump::WalReader;
-use postgres::conninfo::UpstreamServer;
-use postgres::reload::reload;
 use postgres::server::{
     Observation, ObservedStandby, Prober, StartCommand, postmaster_pid, remove_stale_files,
 };
+use postgres::settings::conninfo::UpstreamServer;
+use postgres::settings::reload::reload;
 use postgres::settings::{GateState, Hba, HbaLine, Protocol, ServerSettings, UserParameters};
-use postgres::{Layout, roles, standby_mode};
+use postgres::{Layout, catalog::roles, failover::standby_mode};
 use rustix::process::Signal;
 
 use super::lab::initdb;

@@ -8,16 +8,18 @@ use ha::{Incarnation, Lsn, Names, Position, Timeline};
 use postgres::command::CopyProgress;
 use postgres::command::basebackup::{CloneError, fetch_clone, install_clone};
 use postgres::command::rewind::{RewindError, Rewound, rewind};
-use postgres::conninfo::UpstreamServer;
-use postgres::promote::{PromoteError, Promoted, flush_position, request_promotion, wait_until_promoted};
+use postgres::command::stall::Sample;
+use postgres::failover::promote::{
+    PromoteError, Promoted, flush_position, request_promotion, wait_until_promoted,
+};
 use postgres::replication::conflicts::Suspects::AllSessions;
 use postgres::replication::slots::ensure_slots;
 use postgres::replication::standby_names::apply_standby_names;
 use postgres::replication::standbys::WalsenderRow;
-use postgres::replication_connection::ReplicationConnection;
 use postgres::server::Observation;
-use postgres::stall::Sample;
-use postgres::{Session, gate, roles, seal, standby_mode};
+use postgres::server::replication_connection::ReplicationConnection;
+use postgres::settings::conninfo::UpstreamServer;
+use postgres::{Session, catalog::roles, failover::gate, failover::seal, failover::standby_mode};
 use rustix::process::Signal;
 
 use super::{COPY_TIMEOUT, PgLab, PgMember, TIMEOUT, TestQueries, send_signal};

@@ -1,10 +1,10 @@
 //! Connects to a test member and runs SQL on it.
 
 use postgres::Session;
-use postgres::checkpoint::checkpoint;
-use postgres::process_work::ProcessWork;
-use postgres::roles::{Application, ensure_application};
-use postgres::stall::Sample;
+use postgres::catalog::roles::{Application, ensure_application};
+use postgres::command::process_work::ProcessWork;
+use postgres::command::stall::Sample;
+use postgres::server::checkpoint::checkpoint;
 use tokio_postgres::types::FromSqlOwned;
 use tokio_postgres::{Client, Config, NoTls};
 

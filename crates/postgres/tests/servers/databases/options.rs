@@ -1,6 +1,6 @@
 //! Tests the attributes and parameters of roles and databases, their names, and the report of lost grants.
 
-use postgres::databases::{CollationProvider, Locale, Parameters, ensure_database_options};
+use postgres::catalog::databases::{CollationProvider, Locale, Parameters, ensure_database_options};
 
 use super::*;
 

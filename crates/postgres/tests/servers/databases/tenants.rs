@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use postgres::databases::{Tenant, UnexpectedRole, Verdict, record_namespaces, revoke_mistaken_grants};
+use postgres::catalog::databases::{
+    Tenant, UnexpectedRole, Verdict, record_namespaces, revoke_mistaken_grants,
+};
 use serde_json::Value;
 
 use super::*;

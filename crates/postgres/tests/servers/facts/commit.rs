@@ -116,7 +116,7 @@ each_major!(p15_alter_system_beats_the_rendered_file_where_it_is_allowed_and_is_
     let session = one.session().await;
     assert!(!one.settings.write_protocol(&one.layout).await.unwrap(), "as rendered");
     let altered = session.batch("alter", "ALTER SYSTEM SET synchronous_commit = off").await;
-    let refused = postgres::version_differences::alter_system_can_be_refused(lab.binaries.major());
+    let refused = postgres::settings::version_differences::alter_system_can_be_refused(lab.binaries.major());
     assert_eq!(altered.is_err(), refused, "{altered:?}");
     let file = std::fs::read_to_string(one.layout.data().join("postgresql.auto.conf")).unwrap();
     assert_eq!(file.contains("synchronous_commit = 'off'"), !refused);

@@ -4,10 +4,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use ha::{Names, Timeline};
-use postgres::passwords::Account;
+use postgres::catalog::passwords::Account;
 use postgres::server::Observation;
-use postgres::timeline_history::{History, file_name};
-use postgres::{parameters, reload, standby_mode};
+use postgres::wal::timeline_history::{History, file_name};
+use postgres::{failover::standby_mode, settings::parameters, settings::reload};
 use rustix::process::Signal;
 
 use crate::common::{PgMember, TIMEOUT, each_major, is_alive, send_signal};
@@ -64,7 +64,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
 each_major!(p25_addresses_wait_for_a_restart_and_access_for_a_reload_only, async |lab| {
     let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
+    postgres::catalog::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
     let login = async || one.login("postgres", "postgres", Some("secret")).await;
     login().await.unwrap();
     let mut changed = one.settings.clone();

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use ha::{Names, Position, Timeline};
-use postgres::promote::PromoteError;
+use postgres::failover::promote::PromoteError;
 use postgres::server::Observation;
-use postgres::timeline_history::{History, file_name};
+use postgres::wal::timeline_history::{History, file_name};
 use rustix::process::Signal;
 
 use crate::common::{INSERT, PgMember, TIMEOUT, TestQueries, each_major, promote, send_signal, wait_until};

@@ -7,10 +7,10 @@ use ha::Timeline;
 use postgres::Major;
 use postgres::command::basebackup::CloneError;
 use postgres::command::controldata::ClusterState;
+use postgres::command::program::{PgProgram, ProgramError};
 use postgres::command::rewind::{RewindError, Rewound, finish_recovery, is_dirty};
-use postgres::conninfo::ConnectionPurpose;
-use postgres::program::{PgProgram, ProgramError};
 use postgres::server::{Observation, remove_stale_files};
+use postgres::settings::conninfo::ConnectionPurpose;
 
 use crate::common::{
     COPY_TIMEOUT, PgLab, PgMember, ShutdownMode, TIMEOUT, TestQueries, any_of, control_timeline, each_major,
@@ -79,8 +79,8 @@ each_major!(p22_before_its_first_checkpoint_a_promoted_source_is_not_recognised_
     two.settings.hba.members.insert(one.incarnation);
     let session = two.session().await;
     let members = std::collections::BTreeSet::from([one.incarnation]);
-    postgres::roles::ensure_member_roles(&session, &members).await.unwrap();
-    postgres::gate::admit_members(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();
+    postgres::catalog::roles::ensure_member_roles(&session, &members).await.unwrap();
+    postgres::failover::gate::admit_members(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();
     remove_stale_files(&one.layout).unwrap();
     let found = one.rewind_to(&two).await.unwrap();
     let recognised = found != Rewound::NotRequired;

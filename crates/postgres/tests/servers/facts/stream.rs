@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use postgres::conninfo::ConnectionPurpose;
-use postgres::program::PgProgram;
+use postgres::command::program::PgProgram;
 use postgres::replication::standbys::{WalsenderRow, walsenders};
 use postgres::server::Observation;
+use postgres::settings::conninfo::ConnectionPurpose;
 use rustix::process::Signal;
 
 use crate::common::{

@@ -3,9 +3,9 @@
 
 use anyhow::{Context as _, ensure};
 use ha::{Lsn, Timeline};
-use postgres::binaries::Binaries;
-use postgres::dropped_database::{InvalidDatabase, WalSearch, list_invalid};
-use postgres::durable;
+use postgres::files::binaries::Binaries;
+use postgres::files::durable;
+use postgres::verification::dropped_database::{InvalidDatabase, WalSearch, list_invalid};
 
 use super::plan::RestorePlan;
 use super::recovery::ReplayEnd;

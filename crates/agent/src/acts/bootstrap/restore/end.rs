@@ -128,8 +128,8 @@ mod tests {
     use api::RestoreTarget;
     use ha::Timeline;
     use jiff::Timestamp;
-    use postgres::timeline_history::History;
     use postgres::wal::SegmentSize;
+    use postgres::wal::timeline_history::History;
 
     use super::*;
     use crate::acts::bootstrap::restore::plan::tests::{at, info, lsn, original, plan};

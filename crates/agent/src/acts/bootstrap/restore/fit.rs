@@ -2,8 +2,8 @@
 
 use anyhow::{bail, ensure};
 use api::MemberSettings;
-use postgres::restored::{has_application, list_applications};
-use postgres::roles::Application;
+use postgres::catalog::roles::Application;
+use postgres::verification::restored::{has_application, list_applications};
 use postgres::{Major, Session};
 
 pub(super) fn ensure_same_version(of_backups: Option<u16>, of_image: Major) -> anyhow::Result<()> {

@@ -1,0 +1,8 @@
+//! What is created in the database.
+
+pub mod collations;
+pub mod databases;
+pub mod passwords;
+pub mod roles;
+pub mod scram;
+pub mod script;

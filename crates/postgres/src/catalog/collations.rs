@@ -1,0 +1,225 @@
+//! Finds the collations that the data uses, their versions, and the indexes that depend on them.
+//!
+//! The C library or ICU of the image defines the sort order. Under another version, an index can miss rows and
+//! admit duplicates. PostgreSQL only warns, and not even that if it has recorded no version.
+//! Tested by `tests/servers/collations.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio_postgres::Row;
+
+use crate::files::layout::Layout;
+use crate::server::session::{ConnectError, Session, SqlError};
+
+const SQL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The OID of the collation `default` in every database.
+const DEFAULT_COLLATION: u32 = 100;
+/// Two lists of this length fit into a message of the status.
+const MAX_LIST_CHARS: usize = 280;
+
+/// A database's default always counts as used, because PostgreSQL does not track what depends on it.
+/// `template0` never has a recorded version. `to_jsonb` reads the column that PostgreSQL 17 has renamed.
+const DEFAULTS: &str = "
+    SELECT datname::text, datallowconn, datlocprovider::text AS provider,
+        coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate) AS locale,
+        datcollversion AS recorded, pg_database_collation_actual_version(oid) AS actual
+    FROM pg_database d WHERE datname <> 'template0' AND datconnlimit <> -2 ORDER BY datname";
+/// `pg_depend` omits built-in collations such as `unicode`, so the other catalogs are searched too.
+const NAMED: &str = "
+    SELECT oid, collprovider::text AS provider,
+        coalesce(to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale', collcollate, collname) AS locale,
+        collversion AS recorded, pg_collation_actual_version(oid) AS actual
+    FROM pg_collation c WHERE collprovider <> 'd' AND oid IN (
+        SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass
+        UNION SELECT attcollation FROM pg_attribute WHERE NOT attisdropped
+        UNION SELECT unnest(partcollation) FROM pg_partitioned_table
+        UNION SELECT unnest($1::oid[]))";
+/// An index depends on the collations of its keys, expressions and predicate, and on those inside a key of a
+/// composite or range type. `jsonb` compares its strings by the default collation. No table is locked.
+const INDEXES: &str = "
+    WITH keys AS (SELECT indexrelid, atttypid FROM pg_index
+                  JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey)),
+    uses (index_oid, collation_oid) AS (
+        SELECT indexrelid, unnest(indcollation) FROM pg_index
+        UNION SELECT indexrelid, (regexp_matches(concat(indexprs, indpred), ':inputcollid ([0-9]+)', 'g'))[1]::oid
+            FROM pg_index
+        UNION SELECT indexrelid, attcollation FROM keys JOIN pg_type t ON t.oid = keys.atttypid
+            JOIN pg_attribute ON attrelid = typrelid
+        UNION SELECT indexrelid, rngcollation FROM keys JOIN pg_range ON atttypid IN (rngtypid, rngmultitypid)
+        UNION SELECT attrelid, 100 FROM pg_attribute WHERE atttypid = 'jsonb'::regtype)
+    SELECT collation_oid, oid, format('%I.%s', current_database(), oid::regclass)
+    FROM uses JOIN pg_class ON oid = index_oid WHERE collation_oid <> 0 AND relkind = 'i' AND relpersistence <> 't'";
+
+/// Versions by [`UsedCollation::name`]. `None` means that the library gives that collation no version.
+pub type CollationVersions = BTreeMap<String, Option<String>>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SurveyError {
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Sql(#[from] SqlError),
+    #[error("unexpected answer about collations")]
+    Answer(#[from] tokio_postgres::Error),
+}
+
+#[derive(Debug)]
+struct UsedCollation {
+    database: String,
+    /// Provider and locale, such as `libc en_US.utf8`. In one image, they determine the version.
+    name: String,
+    /// The version in the catalog.
+    recorded: Option<String>,
+    /// The version in this image.
+    actual: Option<String>,
+    /// Qualified names by OID.
+    indexes: BTreeMap<u32, String>,
+}
+
+impl UsedCollation {
+    fn from_row(database: &str, row: &Row) -> Result<Self, SurveyError> {
+        let provider = match row.try_get("provider")? {
+            "c" => "libc",
+            "i" => "icu",
+            "b" => "builtin",
+            other => other,
+        };
+        Ok(Self {
+            database: database.to_owned(),
+            name: format!("{provider} {}", row.try_get::<_, &str>("locale")?),
+            recorded: row.try_get("recorded")?,
+            actual: row.try_get("actual")?,
+            indexes: BTreeMap::new(),
+        })
+    }
+}
+
+/// The used collations of all databases.
+#[derive(Debug, Default)]
+pub struct CollationSurvey {
+    used: Vec<UsedCollation>,
+    /// A database that could not be read, so that only its default collation is known.
+    pub unread: Option<(String, SurveyError)>,
+}
+
+impl CollationSurvey {
+    /// Works on a standby too. Of a database with `ALLOW_CONNECTIONS false`, only the default is read.
+    pub async fn read(layout: &Layout) -> Result<Self, SurveyError> {
+        let databases = Session::open(layout, SQL_TIMEOUT)
+            .await?
+            .rows("read the default collations", DEFAULTS, &[])
+            .await?;
+        let mut survey = Self::default();
+        for row in databases {
+            let mut default = UsedCollation::from_row(row.try_get("datname")?, &row)?;
+            if row.try_get("datallowconn")? {
+                match read_database(layout, &mut default).await {
+                    Ok(named) => survey.used.extend(named),
+                    Err(error) => survey.unread = Some((default.database.clone(), error)),
+                }
+            }
+            survey.used.push(default);
+        }
+        Ok(survey)
+    }
+
+    /// This image's versions, where they differ from the catalog's.
+    pub fn unrecorded_versions(&self) -> CollationVersions {
+        self.differing().map(|it| (it.name.clone(), it.actual.clone())).collect()
+    }
+
+    /// The OIDs of the indexes in `database` whose collation has another version than the catalog says.
+    pub fn suspect_indexes(&self, database: &str) -> Vec<u32> {
+        self.differing()
+            .filter(|it| it.database == database)
+            .flat_map(|it| it.indexes.keys().copied())
+            .collect()
+    }
+
+    /// Compares this image with the catalog.
+    pub fn change_from_catalog(&self) -> Option<CollationChange> {
+        self.change_from(&CollationVersions::new())
+    }
+
+    /// Compares this image with the one whose [`Self::unrecorded_versions`] are `previous`.
+    pub fn change_from(&self, previous: &CollationVersions) -> Option<CollationChange> {
+        let mut change = CollationChange::default();
+        for used in &self.used {
+            let before = previous.get(&used.name).unwrap_or(&used.recorded);
+            if *before != used.actual {
+                let [from, to] = [before, &used.actual].map(|it| it.as_deref().unwrap_or("none"));
+                change.collations.insert(format!("{} from {from} to {to}", used.name));
+                change.indexes.extend(used.indexes.values().cloned());
+            }
+        }
+        (!change.collations.is_empty()).then_some(change)
+    }
+
+    fn differing(&self) -> impl Iterator<Item = &UsedCollation> {
+        self.used.iter().filter(|it| it.recorded != it.actual)
+    }
+}
+
+/// Adds its indexes to a database's `default` collation, and returns the other collations in use.
+async fn read_database(
+    layout: &Layout,
+    default: &mut UsedCollation,
+) -> Result<Vec<UsedCollation>, SurveyError> {
+    let session = Session::open_database(layout, &default.database, SQL_TIMEOUT).await?;
+    let mut indexes = BTreeMap::<u32, BTreeMap<u32, String>>::new();
+    for row in session.rows("read the collations of indexes", INDEXES, &[]).await? {
+        indexes.entry(row.try_get(0)?).or_default().insert(row.try_get(1)?, row.try_get(2)?);
+    }
+    default.indexes = indexes.remove(&DEFAULT_COLLATION).unwrap_or_default();
+    let of_indexes: Vec<u32> = indexes.keys().copied().collect();
+    let mut named = Vec::new();
+    for row in session.rows("read the collations in use", NAMED, &[&of_indexes]).await? {
+        let indexes = indexes.remove(&row.try_get::<_, u32>("oid")?).unwrap_or_default();
+        named.push(UsedCollation { indexes, ..UsedCollation::from_row(&default.database, &row)? });
+    }
+    Ok(named)
+}
+
+/// Collations with another version, and the indexes that depend on them. `Display` shortens both lists.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CollationChange {
+    pub collations: BTreeSet<String>,
+    pub indexes: BTreeSet<String>,
+}
+
+impl std::fmt::Display for CollationChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the image changes the version of collations ({})", shorten(&self.collations))?;
+        if self.indexes.is_empty() {
+            write!(f, ", so text may sort differently, although no index was found to depend on them")
+        } else {
+            write!(f, ", so these indexes can miss rows and admit duplicates: {}", shorten(&self.indexes))
+        }
+    }
+}
+
+fn shorten(names: &BTreeSet<String>) -> String {
+    let mut length = 0;
+    let fits = |name: &&str| {
+        length += name.chars().count() + ", ".len();
+        length <= MAX_LIST_CHARS
+    };
+    let shown: Vec<&str> = names.iter().map(String::as_str).take_while(fits).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more in the member's log", shown.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_about_many_indexes_fits_into_the_status() {
+        let many: BTreeSet<String> = (1000..2000).map(|number| format!("app.{number}")).collect();
+        let text = CollationChange { collations: many.clone(), indexes: many }.to_string();
+        assert!(text.len() < 750 && text.ends_with("app.1027 and 972 more in the member's log"), "{text}");
+    }
+}

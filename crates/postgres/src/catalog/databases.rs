@@ -1,0 +1,498 @@
+//! Creates, changes and drops the roles and databases that PostgresRole and PostgresDatabase resources
+//! describe. Every function is idempotent.
+//!
+//! The [`registry`] records which resource a role or database belongs to, because a name can be reused. If a
+//! registered role or database no longer exists, a user has dropped it, and it is not created again.
+//! [`tenant`] has the rules between namespaces.
+//!
+//! Only [`contents`] and the modules that it calls run statements inside users' databases. They guard against
+//! malicious objects that a database's owner may have put there. Tested by `tests/servers/databases.rs`.
+
+mod contents;
+mod database_options;
+mod extension_catalog;
+mod extensions;
+mod grants;
+mod lost_grants;
+mod parameters;
+mod registry;
+mod role;
+mod search_path;
+mod tenant;
+
+use std::collections::BTreeMap;
+
+use crate::server::quoting::{IdentifierError, quote_identifier};
+use crate::server::session::{Session, SqlError, column};
+use crate::settings::SUPERUSER;
+
+use extensions::{EXTENSIONS, MAX_CRASHES};
+use registry::{Registry, RegistryEntry};
+
+pub use self::parameters::Parameters;
+pub use contents::{DatabaseContents, Extension, ensure_contents};
+pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
+pub use grants::{ALL_ROLES, Access, Grant, revoke_mistaken_grants};
+pub use role::{PasswordSpec, RoleOptions, RoleSpec, ensure_role};
+pub use tenant::{RoleField, RoleReference, Tenant, UnexpectedRole, Verdict};
+
+pub(crate) use registry::REGISTRY_ROLE;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ObjectKind {
+    Role,
+    Database,
+}
+
+impl std::fmt::Display for ObjectKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Role => "role",
+            Self::Database => "database",
+        })
+    }
+}
+
+/// Identifies the resource that asks for a role or database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Claim {
+    pub uid: String,
+    /// Whether the resource may adopt (take over) a role or database that already exists.
+    pub adopt: bool,
+    /// If set, it decides instead of `adopt`. `None` while a member's agent would lose the registry's namespaces.
+    pub tenant: Option<Tenant>,
+}
+
+impl Claim {
+    /// Fails unless the resource may take over an existing object, whose registry entry is `earlier`.
+    fn check_takeover(
+        &self,
+        kind: ObjectKind,
+        name: &str,
+        earlier: Option<&RegistryEntry>,
+    ) -> Result<(), DatabasesError> {
+        let home = earlier.and_then(|earlier| earlier.namespace.clone());
+        let may_take = |tenant: &Tenant| {
+            // An entry without a namespace may be that of the other namespace, whose application still uses it.
+            let is_doubtful = earlier.is_some() && home.is_none() && tenant.contested && !tenant.assigned;
+            tenant.may_take(home.as_deref()) && !is_doubtful
+        };
+        if self.tenant.as_ref().map_or(self.adopt, may_take) {
+            return Ok(());
+        }
+        Err(DatabasesError::Exists { kind, name: name.to_owned(), home })
+    }
+
+    /// Fails if the name of a missing object is another namespace's, which may have dropped it to load a dump.
+    fn check_name(&self, registry: &Registry, kind: ObjectKind, name: &str) -> Result<(), DatabasesError> {
+        match registry.of_name(kind, name) {
+            Some(entry) if self.tenant.is_some() && entry.namespace.is_some() => {
+                self.check_takeover(kind, name, Some(entry))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The namespace to store in the resource's entry, which is `recorded` so far.
+    fn namespace(&self, recorded: Option<&RegistryEntry>) -> Option<String> {
+        self.tenant.as_ref().map(|tenant| tenant.namespace.clone()).or_else(|| recorded?.namespace.clone())
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct DatabaseSpec {
+    pub claim: Claim,
+    pub name: String,
+    pub owner: String,
+    /// If set, `owner` must be the role that belongs to the PostgresRole with this UID.
+    pub owner_uid: Option<String>,
+    /// The namespace that the manifest names for `owner`.
+    pub owner_namespace: Option<String>,
+    pub options: DatabaseOptions,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnsuredDatabase {
+    /// Whether the registry lists granted rights or an unfinished `CREATE EXTENSION` for this database. The
+    /// caller must then run [`ensure_contents`], even if the resource asks for no rights or extensions.
+    pub has_contents: bool,
+    /// The owner, if it stays although the manifest does not name its namespace.
+    pub kept_owner: Option<UnexpectedRole>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum DatabasesError {
+    #[error("not a usable name: {0}")]
+    Name(#[from] IdentifierError),
+    #[error(
+        "the {kind} {name:?} exists already and belongs to {}; create this resource anew with another name, or have \
+         it assigned to this namespace in spec.databaseAssignments of the PostgresCluster",
+        .home.as_ref().map_or_else(|| "no known namespace".to_owned(), |home| format!("the namespace {home}"))
+    )]
+    Exists { kind: ObjectKind, name: String, home: Option<String> },
+    #[error("{0}")]
+    UnexpectedRole(UnexpectedRole),
+    #[error(
+        "spec.memberOf: the role {group:?} belongs to the namespace {home}, not to the PostgresRole in this namespace; \
+         make that PostgresRole anew with another name, and name it here"
+    )]
+    MistakenGroup { group: String, home: String },
+    #[error(
+        "the role {0:?} was not made by a PostgresRole of the same namespace; name one that was in spec.owner"
+    )]
+    ForeignOwner(String),
+    #[error(
+        "the extension {0:?} can only be made or updated by a superuser, so only a PostgresDatabase in the cluster's own namespace may ask \
+         for it"
+    )]
+    UntrustedExtension(String),
+    #[error(
+        "the {kind} {name:?} was dropped or renamed by SQL and is not made again; to have it made, delete this resource \
+         and create it anew"
+    )]
+    Dropped { kind: ObjectKind, name: String },
+    #[error(
+        "the role {0:?} has the rights of a superuser, or may create roles, replicate, bypass row security or reach the \
+         server's files; a resource can neither take over such a role nor make another one its member. Choose another \
+         role, or take these rights away by SQL until the resource is ready"
+    )]
+    Privileged(String),
+    #[error("the image of the members has no extension {0:?}; correct its name, or use an image that has it")]
+    NoExtension(String),
+    #[error(
+        "the image of the members has no version {wanted:?} of the extension {name:?}; remove `version`, or write one \
+         that it has: {available}"
+    )]
+    NoExtensionVersion { name: String, wanted: String, available: String },
+    #[error(
+        "the extension {name:?} has the version {actual:?}, from which no update leads to {wanted:?}; write \
+         `version: {actual:?}`, or remove `version`"
+    )]
+    NoExtensionUpdate { name: String, actual: String, wanted: String },
+    #[error(
+        "the extension {name:?} is not updated, because its script runs as superuser, and the role {role:?} can create \
+         or owns objects in the schema {schema:?}; if you trust that role, run ALTER EXTENSION {name:?} UPDATE TO the new \
+         version as superuser"
+    )]
+    UnsafeExtensionUpdate { name: String, schema: String, role: String },
+    #[error(
+        "the extension {name:?} is in the schema {actual:?}, and is not moved; write `schema: {actual}`, or run \
+         ALTER EXTENSION {name:?} SET SCHEMA {wanted:?} as its owner"
+    )]
+    OtherExtensionSchema { name: String, actual: String, wanted: String },
+    #[error(
+        "the extension {0:?} needs a library that PostgreSQL has not loaded at its start; add {0} to \
+         spec.postgres.sharedPreloadLibraries of the PostgresCluster, which restarts the members"
+    )]
+    NotPreloaded(String),
+    #[error(
+        "the extension {extension:?} is in the schema {EXTENSIONS}, which the search_path for the {kind} {name:?} lacks; \
+         append it in spec.parameters.search_path of that {kind}'s resource, or where the path was set: {path}, {EXTENSIONS}"
+    )]
+    NotInSearchPath { extension: String, kind: ObjectKind, name: String, path: String },
+    #[error(
+        "the extension {extension:?} is in the schema {EXTENSIONS}, which the owner may not use; run \
+         GRANT USAGE ON SCHEMA {EXTENSIONS} TO {owner:?} as superuser"
+    )]
+    ClosedExtensionSchema { extension: String, owner: String },
+    #[error("spec.parameters: {parameter:?} {why}")]
+    RefusedParameter { parameter: String, why: &'static str },
+    #[error(
+        "the database has the {field} {actual}, which PostgreSQL cannot change; write that in spec.{field} or remove the \
+         field, or copy the data into a new database with pg_dump"
+    )]
+    FixedAtCreation { field: &'static str, actual: String },
+    #[error(
+        "spec.grants: the role {role:?} lacks its rights on {lost}, as after a restore from a dump or a REVOKE; to grant \
+         them again, remove the role's entry, wait for Ready, and add it again. To give it fewer rights, remove the \
+         entry and grant those by SQL"
+    )]
+    LostGrant { role: String, lost: String },
+    #[error(
+        "spec.grants: the role {role:?} may not connect to the database; remove its entry, or run \
+         GRANT CONNECT ON DATABASE {database:?} TO {role:?}"
+    )]
+    CannotConnect { role: String, database: String },
+    #[error(
+        "PostgreSQL ended {MAX_CRASHES} times while it made the extension {0:?}, which is not tried again; take it out of \
+         spec.extensions, and add it again once its cause is gone, such as too little memory"
+    )]
+    CrashingExtension(String),
+    /// A role other than the superuser owns the extension's schema. That role could create malicious objects
+    /// there, and the extension's script would use them.
+    #[error(
+        "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; drop or \
+         rename that schema"
+    )]
+    ForeignSchema { schema: String, owner: String },
+    #[error(
+        "the comment on the role {REGISTRY_ROLE} was changed, so it is unknown which resource owns which role or \
+         database; restore the comment from a backup. COMMENT ON ROLE {REGISTRY_ROLE} IS NULL also ends this error, \
+         but then every resource counts as new, and dropped databases are created again, empty"
+    )]
+    DamagedRegistry,
+    #[error("{}", describe_sql_error(.0))]
+    Sql(#[from] SqlError),
+}
+
+fn describe_sql_error(error: &SqlError) -> String {
+    let SqlError::Failed { source, .. } = error else { return error.to_string() };
+    let Some(reported) = source.as_db_error() else { return format!("{error}: {source}") };
+    let more = [reported.detail(), reported.hint()].into_iter().flatten().map(|more| format!(" ({more})"));
+    format!("{error}: PostgreSQL says: {}{}", reported.message(), more.collect::<String>())
+}
+
+/// Gives the registry's entries without a namespace that of their resource. `namespaces` maps the UIDs of
+/// existing resources to their namespaces. Call this before applying a resource that has a [`Tenant`].
+pub async fn record_namespaces(
+    session: &Session,
+    namespaces: &BTreeMap<String, String>,
+) -> Result<(), DatabasesError> {
+    Registry::read(session).await?.add_namespaces(session, namespaces).await
+}
+
+/// The namespace that a role belongs to.
+enum Home {
+    NoSuchRole,
+    /// The role's resource was gone before the registry stored namespaces.
+    Unknown,
+    Namespace(String),
+}
+
+impl Home {
+    /// Returns `None` if this is the role that `reference` means, or if there is no such role.
+    fn judge(&self, reference: RoleReference<'_>, namespace: &str) -> Option<UnexpectedRole> {
+        match self {
+            Self::NoSuchRole => None,
+            Self::Unknown => reference.judge_without_home(namespace),
+            Self::Namespace(home) => reference.judge(namespace, home),
+        }
+    }
+}
+
+async fn home_of(
+    session: &Session,
+    registry: &Registry,
+    tenant: &Tenant,
+    role: &str,
+) -> Result<Home, SqlError> {
+    let Some(existing) = ExistingRole::read(session, role).await? else { return Ok(Home::NoSuchRole) };
+    Ok(match registry.of_object(ObjectKind::Role, role, existing.oid) {
+        Some(entry) => entry.namespace.clone().map_or(Home::Unknown, Home::Namespace),
+        None => Home::Namespace(tenant.cluster_namespace.clone()),
+    })
+}
+
+/// Creates a database, or changes its owner.
+///
+/// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. The new database's
+/// OID is added afterwards. After a crash between these steps, the next call recognizes the database by its
+/// name and the owner in the entry.
+pub async fn ensure_database(
+    session: &Session,
+    database: &DatabaseSpec,
+) -> Result<EnsuredDatabase, DatabasesError> {
+    let (kind, uid) = (ObjectKind::Database, &database.claim.uid);
+    let mut registry = Registry::read(session).await?;
+    let (name, owner) = (quote_identifier(&database.name)?, quote_identifier(&database.owner)?);
+    let recorded = registry.of(uid, kind, &database.name);
+    let existing = ExistingDatabase::read(session, &database.name).await?;
+    let is_ours = existing.as_ref().zip(recorded).is_some_and(|(existing, ours)| existing.matches(ours));
+    let earlier = match &existing {
+        None if recorded.is_some_and(|recorded| recorded.oid.is_some()) => {
+            return Err(DatabasesError::Dropped { kind, name: database.name.clone() });
+        }
+        None => {
+            database.claim.check_name(&registry, kind, &database.name)?;
+            None
+        }
+        Some(_) if is_ours => recorded,
+        Some(existing) => {
+            let earlier = registry.of_name(kind, &database.name).filter(|entry| existing.matches(entry));
+            let earlier = earlier.or_else(|| registry.of_object(kind, &database.name, existing.oid));
+            database.claim.check_takeover(kind, &database.name, earlier)?;
+            earlier
+        }
+    };
+    let has_owner = existing.as_ref().is_some_and(|existing| existing.owner == database.owner);
+    let kept_owner = match check_owner(session, &registry, database, has_owner).await? {
+        Some(unexpected) if unexpected.verdict != Verdict::Kept => {
+            if is_ours && has_owner {
+                let take = format!("ALTER DATABASE {name} OWNER TO {}", quote_identifier(SUPERUSER)?);
+                session.batch("change the owner of a database", &take).await?;
+            }
+            return Err(DatabasesError::UnexpectedRole(unexpected));
+        }
+        kept => kept,
+    };
+    let granted = earlier.filter(|earlier| !earlier.grants.is_empty());
+    let mut entry = RegistryEntry {
+        namespace: database.claim.namespace(recorded),
+        // While the registry lists grants, keep the owner that it has recorded. Suppose that `ensure_contents`
+        // has let a role read all tables that the owner Alice creates in the future. Then the database is given
+        // to Bob. `ensure_contents` must now revoke that right, and the statement for that has to name Alice.
+        owner: granted.and_then(|granted| granted.owner.clone()).or_else(|| Some(database.owner.clone())),
+        grants: granted.map(|granted| granted.grants.clone()).unwrap_or_default(),
+        inherited: granted.is_some_and(|granted| granted.inherited || !is_ours),
+        begun: earlier.filter(|_| is_ours).map(|ours| ours.begun.clone()).unwrap_or_default(),
+        parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
+        has_set_search_path: is_ours && earlier.is_some_and(|ours| ours.has_set_search_path),
+        ..RegistryEntry::new(kind, &database.name, existing.as_ref().map(|existing| existing.oid))
+    };
+    if existing.is_none() {
+        registry.claim(session, uid, entry.clone()).await?;
+        let make = format!("CREATE DATABASE {name} OWNER {owner}{}", database.options.creation_clauses()?);
+        session.batch("create a database", &make).await?;
+        entry.oid = ExistingDatabase::read(session, &database.name).await?.map(|made| made.oid);
+    } else if !has_owner {
+        let give = format!("ALTER DATABASE {name} OWNER TO {owner}");
+        session.batch("change the owner of a database", &give).await?;
+    }
+    let has_contents = !entry.grants.is_empty() || !entry.begun.is_empty();
+    registry.claim(session, uid, entry).await?;
+    Ok(EnsuredDatabase { has_contents, kept_owner })
+}
+
+/// Checks that the wanted owner is the role that the manifest means. `applied` says that it is the owner.
+async fn check_owner(
+    session: &Session,
+    registry: &Registry,
+    database: &DatabaseSpec,
+    applied: bool,
+) -> Result<Option<UnexpectedRole>, DatabasesError> {
+    let role = &database.owner;
+    if let Some(by) = &database.owner_uid {
+        let made = registry.of(by, ObjectKind::Role, role).and_then(|entry| entry.oid);
+        let existing = ExistingRole::read(session, role).await?.map(|existing| existing.oid);
+        if made.is_none() || made != existing {
+            return Err(DatabasesError::ForeignOwner(role.clone()));
+        }
+    }
+    let Some(tenant) = &database.claim.tenant else { return Ok(None) };
+    let reference = RoleReference {
+        field: RoleField::Owner,
+        role,
+        expected: database.owner_namespace.as_ref().unwrap_or(&tenant.namespace),
+        applied,
+        has_own_role: tenant.own_roles.contains(role),
+    };
+    let home = home_of(session, registry, tenant, role).await?;
+    Ok(home.judge(reference, &tenant.namespace))
+}
+
+/// Drops the role `name`, but only if it belongs to the resource `uid`. Returns whether a role of that name stays.
+///
+/// The role first loses `LOGIN` in a separate transaction, because PostgreSQL refuses the drop for as long as the
+/// role has objects or rights.
+pub async fn drop_role(session: &Session, uid: &str, name: &str) -> Result<bool, DatabasesError> {
+    in_transaction(session, role::forbid_login(session, uid, name)).await?;
+    in_transaction(session, async {
+        let mut registry = Registry::read(session).await?;
+        let recorded = registry.of(uid, ObjectKind::Role, name).and_then(|recorded| recorded.oid);
+        let existing = ExistingRole::read(session, name).await?.map(|existing| existing.oid);
+        if recorded.is_some() && recorded == existing {
+            session.batch("drop a role", &format!("DROP ROLE {}", quote_identifier(name)?)).await?;
+        }
+        registry.forget(session, uid).await?;
+        make_commit_wait(session).await?;
+        Ok(existing.is_some() && recorded != existing)
+    })
+    .await
+}
+
+/// Drops the database `name`, but only if it belongs to the resource `uid`. Fails if the database is in use.
+/// When this returns, the drop has reached the synchronous standbys.
+pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
+    let mut registry = Registry::read(session).await?;
+    if let Some(recorded) = registry.of(uid, ObjectKind::Database, name)
+        && let Some(existing) = ExistingDatabase::read(session, name).await?
+        && existing.matches(recorded)
+    {
+        session.batch("drop a database", &format!("DROP DATABASE {}", quote_identifier(name)?)).await?;
+    }
+    in_transaction(session, async {
+        registry.forget(session, uid).await?;
+        make_commit_wait(session).await
+    })
+    .await
+}
+
+/// Makes the current transaction's commit wait for standbys, so that it survives a failover. The client-side
+/// timeout of `session` limits how long the caller waits. `statement_timeout` is turned off, although it
+/// would not end the wait of a plain `COMMIT` anyway (P3).
+async fn make_commit_wait(session: &Session) -> Result<(), DatabasesError> {
+    const WAIT: &str = "SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0";
+    Ok(session.batch("make a commit wait for standbys", WAIT).await?)
+}
+
+struct ExistingDatabase {
+    oid: u32,
+    owner: String,
+}
+
+impl ExistingDatabase {
+    async fn read(session: &Session, name: &str) -> Result<Option<Self>, SqlError> {
+        const WHAT: &str = "find a database";
+        const QUERY: &str =
+            "SELECT oid, pg_get_userbyid(datdba)::text FROM pg_database WHERE datname = $1::text::name";
+        let rows = session.rows(WHAT, QUERY, &[&name]).await?;
+        rows.first()
+            .map(|row| Ok(Self { oid: column(WHAT, row, 0)?, owner: column(WHAT, row, 1)? }))
+            .transpose()
+    }
+
+    /// Compares the OIDs. If a crash left `entry` without an OID, compares the owners.
+    fn matches(&self, entry: &RegistryEntry) -> bool {
+        entry.oid.map_or_else(|| entry.owner.as_ref() == Some(&self.owner), |oid| oid == self.oid)
+    }
+}
+
+struct ExistingRole {
+    oid: u32,
+    login: bool,
+    password: Option<String>,
+    /// Whether the role has rights that a resource must never grant, such as `SUPERUSER`. Rights of the roles
+    /// that it is a member of count too.
+    privileged: bool,
+}
+
+impl ExistingRole {
+    async fn read(session: &Session, name: &str) -> Result<Option<Self>, SqlError> {
+        const WHAT: &str = "find a role";
+        const QUERY: &str = "SELECT oid, rolcanlogin, rolpassword,
+                EXISTS (SELECT FROM pg_authid high
+                         WHERE (rolsuper OR rolcreaterole OR rolreplication OR rolbypassrls OR rolname IN
+                                ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files'))
+                           AND pg_has_role(role.oid, high.oid, 'MEMBER'))
+                               FROM pg_authid role WHERE rolname = $1::text::name";
+        let rows = session.rows(WHAT, QUERY, &[&name]).await?;
+        let read = |row| {
+            Ok(Self {
+                oid: column(WHAT, row, 0)?,
+                login: column(WHAT, row, 1)?,
+                password: column(WHAT, row, 2)?,
+                privileged: column(WHAT, row, 3)?,
+            })
+        };
+        rows.first().map(read).transpose()
+    }
+}
+
+/// If this future is dropped, the caller must close `session`, which rolls the transaction back.
+async fn in_transaction<T>(
+    session: &Session,
+    work: impl Future<Output = Result<T, DatabasesError>>,
+) -> Result<T, DatabasesError> {
+    session.batch("begin", "BEGIN").await?;
+    match work.await {
+        Ok(done) => {
+            session.batch("commit", "COMMIT").await?;
+            Ok(done)
+        }
+        Err(error) => {
+            session.batch("roll back", "ROLLBACK").await?;
+            Err(error)
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Records which role or database belongs to which resource (PostgresRole or PostgresDatabase). This registry
+//! is stored as JSON in the SQL comment (`COMMENT ON ROLE`) of a `NOLOGIN` role.
+//!
+//! That comment is replicated, and can change in the same transaction as the objects that it lists. We use
+//! neither a table, which would show up in users' dumps, nor the objects' comments, which belong to users.
+//!
+//! `pg_dumpall` copies the comment to other clusters. To recognize such a copy, the registry stores its own
+//! cluster's system identifier. Every role can read the comment, so it must contain nothing that helps to
+//! guess passwords offline.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Access, DatabasesError, ObjectKind, Parameters};
+use crate::server::quoting::{quote_identifier, quote_literal};
+use crate::server::session::{Session, column};
+
+pub(crate) const REGISTRY_ROLE: &str = "matriarch_resources";
+
+/// Maps each resource's UID to the role or database that belongs to it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Registry {
+    system: String,
+    objects: BTreeMap<String, RegistryEntry>,
+    #[serde(skip)]
+    role_exists: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RegistryEntry {
+    pub(super) kind: ObjectKind,
+    pub(super) name: String,
+    /// The namespace of the resource, which may take the object back with another resource. `None` if the
+    /// entry was written while a member ran an agent that loses this field when it writes the registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) namespace: Option<String>,
+    /// `None` while a database is being created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) oid: Option<u32>,
+    /// The value of `LOGIN` that was last applied for the resource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) login: Option<bool>,
+    /// The salt of the last applied password. It is not secret, because the server sends it to every client
+    /// that starts a login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) password: Option<String>,
+    /// The roles that were granted to this role because the resource asked for them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) member_of: BTreeSet<String>,
+    /// Whether the role was given `CREATEDB` for the resource.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) createdb: bool,
+    /// The role's connection limit that was last applied for the resource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) connection_limit: Option<i32>,
+    /// The parameters that were last applied. Every role can also read them in `pg_db_role_setting`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) parameters: Parameters,
+    /// The name of the database's owner. It is stored for two reasons.
+    ///
+    /// The first is to revoke `grants`, which also cover the tables that the owner creates later. Suppose
+    /// that the database gets a new owner. Revoking the rights on future tables then needs the old owner's
+    /// name. So this field keeps the old name until the grants have been updated.
+    ///
+    /// The second is to recognize a new database. Suppose that a crash comes after `CREATE DATABASE`, but
+    /// before `oid` is stored. The next attempt then recognizes the database by its name and this owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) owner: Option<String>,
+    /// The rights that each role was granted on the tables of the database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) grants: BTreeMap<String, Access>,
+    /// Whether `grants` were applied for an earlier resource. They are then applied once more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) inherited: bool,
+    /// For each extension, the number of consecutive `CREATE EXTENSION` attempts that never finished. An
+    /// unfinished attempt probably means that PostgreSQL crashed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) begun: BTreeMap<String, u8>,
+    /// Whether the schema `extensions` was appended to the database's `search_path`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_set_search_path: bool,
+}
+
+impl RegistryEntry {
+    pub(super) fn new(kind: ObjectKind, name: &str, oid: Option<u32>) -> Self {
+        Self {
+            kind,
+            name: name.to_owned(),
+            namespace: None,
+            oid,
+            login: None,
+            password: None,
+            member_of: BTreeSet::new(),
+            createdb: false,
+            connection_limit: None,
+            parameters: Parameters::new(),
+            owner: None,
+            grants: BTreeMap::new(),
+            inherited: false,
+            begun: BTreeMap::new(),
+            has_set_search_path: false,
+        }
+    }
+}
+
+impl Registry {
+    /// Reads the registry. A registry that was restored from a dump of another cluster counts as empty.
+    ///
+    /// Fails if the comment cannot be parsed. If it counted as empty, a database that a user has dropped or
+    /// renamed would be created again, and applications would write to the new, empty database.
+    pub(super) async fn read(session: &Session) -> Result<Self, DatabasesError> {
+        const WHAT: &str = "read which resource a role or database belongs to";
+        const QUERY: &str =
+            "SELECT system_identifier::text, oid IS NOT NULL, shobj_description(oid, 'pg_authid')
+                               FROM pg_control_system() LEFT JOIN pg_authid ON rolname = $1::text::name";
+        let row = session.row(WHAT, QUERY, &[&REGISTRY_ROLE]).await?;
+        let (system, role_exists): (String, bool) = (column(WHAT, &row, 0)?, column(WHAT, &row, 1)?);
+        let text: Option<String> = column(WHAT, &row, 2)?;
+        let kept = text.as_deref().map(serde_json::from_str::<Self>).transpose();
+        let kept = kept.map_err(|_| DatabasesError::DamagedRegistry)?;
+        let objects = kept.filter(|kept| kept.system == system).map(|kept| kept.objects);
+        Ok(Self { system, objects: objects.unwrap_or_default(), role_exists })
+    }
+
+    pub(super) fn of(&self, uid: &str, kind: ObjectKind, name: &str) -> Option<&RegistryEntry> {
+        self.objects.get(uid).filter(|entry| entry.kind == kind && entry.name == name)
+    }
+
+    /// The entry of an existing object, whichever resource it belongs to. An object that was renamed by SQL
+    /// has an entry under its former name.
+    pub(super) fn of_object(&self, kind: ObjectKind, name: &str, oid: u32) -> Option<&RegistryEntry> {
+        let entries = self.objects.values().filter(|entry| entry.kind == kind && entry.oid == Some(oid));
+        entries.max_by_key(|entry| entry.name == name)
+    }
+
+    /// The entry with this name. There is at most one.
+    pub(super) fn of_name(&self, kind: ObjectKind, name: &str) -> Option<&RegistryEntry> {
+        self.objects.values().find(|entry| entry.kind == kind && entry.name == name)
+    }
+
+    /// The OIDs of the roles that belong to `namespace`.
+    pub(super) fn roles_of(&self, namespace: &str) -> Vec<u32> {
+        let roles = self.objects.values().filter(|entry| entry.kind == ObjectKind::Role);
+        roles
+            .filter(|role| role.namespace.as_deref() == Some(namespace))
+            .filter_map(|role| role.oid)
+            .collect()
+    }
+
+    /// Gives each entry without a namespace the one that `namespaces` has for its UID.
+    pub(super) async fn add_namespaces(
+        &mut self,
+        session: &Session,
+        namespaces: &BTreeMap<String, String>,
+    ) -> Result<(), DatabasesError> {
+        let mut changed = false;
+        for (uid, entry) in self.objects.iter_mut().filter(|(_, entry)| entry.namespace.is_none()) {
+            entry.namespace = namespaces.get(uid).cloned();
+            changed |= entry.namespace.is_some();
+        }
+        if changed { self.write(session).await } else { Ok(()) }
+    }
+
+    /// Records that the object in `entry` belongs to the resource `uid` and to no other resource. Writes the
+    /// registry only if it has changed.
+    pub(super) async fn claim(
+        &mut self,
+        session: &Session,
+        uid: &str,
+        entry: RegistryEntry,
+    ) -> Result<(), DatabasesError> {
+        let entries_before = self.objects.len();
+        self.objects.retain(|owner_uid, there| {
+            owner_uid == uid || there.kind != entry.kind || there.name != entry.name
+        });
+        if entries_before == self.objects.len() && self.objects.get(uid) == Some(&entry) {
+            return Ok(());
+        }
+        self.objects.insert(uid.to_owned(), entry);
+        self.write(session).await
+    }
+
+    /// Removes the entry of the resource `uid`. Writes the registry even if the entry is already gone,
+    /// because the earlier commit that removed it may not have reached a standby. A standby that acknowledges
+    /// the new write also has the earlier commit.
+    pub(super) async fn forget(&mut self, session: &Session, uid: &str) -> Result<(), DatabasesError> {
+        self.objects.remove(uid);
+        if self.role_exists { self.write(session).await } else { Ok(()) }
+    }
+
+    async fn write(&mut self, session: &Session) -> Result<(), DatabasesError> {
+        let role = quote_identifier(REGISTRY_ROLE)?;
+        let text = quote_literal(&in_ascii(&serde_json::to_string(self).unwrap_or_default()))?;
+        let make = if self.role_exists { String::new() } else { format!("CREATE ROLE {role} NOLOGIN; ") };
+        session
+            .batch(
+                "record which resource an object belongs to",
+                &format!("{make}COMMENT ON ROLE {role} IS {text}"),
+            )
+            .await?;
+        self.role_exists = true;
+        Ok(())
+    }
+}
+
+/// Escapes all other characters of `json`, because the comment is read in databases of any encoding.
+fn in_ascii(json: &str) -> String {
+    let escape = |unit: u16| match u8::try_from(unit) {
+        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    json.encode_utf16().map(escape).collect()
+}

@@ -1,0 +1,186 @@
+//! Creates the role of a PostgresRole, takes over an existing one, and applies what changes in the resource.
+//!
+//! Tested by `tests/servers/databases.rs`.
+
+use std::collections::BTreeSet;
+
+use super::parameters::{Parameters, update_parameters};
+use super::registry::{Registry, RegistryEntry};
+use super::{Claim, DatabasesError, ExistingRole, Home, ObjectKind, home_of, in_transaction};
+use crate::catalog::scram::Verifier;
+use crate::server::quoting::{quote_identifier, quote_literal};
+use crate::server::session::Session;
+
+#[derive(Debug, Clone)]
+pub struct RoleSpec {
+    pub claim: Claim,
+    pub name: String,
+    pub login: bool,
+    /// `None` leaves the password as it is.
+    pub password: Option<PasswordSpec>,
+    pub member_of: BTreeSet<String>,
+    pub options: RoleOptions,
+}
+
+#[derive(Debug, Clone)]
+pub struct PasswordSpec {
+    pub verifier: Verifier,
+    /// Whether the operator generated the password. When an existing role is adopted, a generated password
+    /// does not replace a password that a user has set.
+    pub generated: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct RoleOptions {
+    pub createdb: bool,
+    pub connection_limit: Option<i32>,
+    pub parameters: Parameters,
+}
+
+/// Creates a role, or applies what has changed in its resource. Returns true if the role should log in, but
+/// its Secret may not work, because a user has set its password or has locked it by SQL.
+pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
+    in_transaction(session, ensure_role_in_transaction(session, role)).await
+}
+
+async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
+    let mut registry = Registry::read(session).await?;
+    let name = quote_identifier(&role.name)?;
+    let recorded = registry.of(&role.claim.uid, ObjectKind::Role, &role.name).cloned();
+    let salt = role.password.as_ref().map(|password| password.verifier.salt_text());
+    let mut statements = Vec::new();
+    let existing = ExistingRole::read(session, &role.name).await?;
+    let login = if role.login { "LOGIN" } else { "NOLOGIN" };
+    // Apply only what has changed in the resource since the last call. This preserves users' SQL changes.
+    let before = match (&existing, &recorded) {
+        (None, Some(_)) => {
+            return Err(DatabasesError::Dropped { kind: ObjectKind::Role, name: role.name.clone() });
+        }
+        (None, None) => {
+            role.claim.check_name(&registry, ObjectKind::Role, &role.name)?;
+            statements.push(format!(
+                "CREATE ROLE {name} {login} NOSUPERUSER NOREPLICATION NOBYPASSRLS NOCREATEDB NOCREATEROLE"
+            ));
+            RegistryEntry {
+                login: Some(role.login),
+                ..RegistryEntry::new(ObjectKind::Role, &role.name, None)
+            }
+        }
+        (Some(existing), Some(recorded)) if recorded.oid == Some(existing.oid) => recorded.clone(),
+        (Some(existing), _) => take_over_role(&registry, role, existing)?,
+    };
+    let groups = &before.member_of;
+    if before.login != Some(role.login) {
+        statements.push(format!("ALTER ROLE {name} {login}"));
+    }
+    statements.extend(attribute_changes(&name, &before, &role.options));
+    for group in groups.difference(&role.member_of) {
+        if ExistingRole::read(session, group).await?.is_some() {
+            statements.push(format!("REVOKE {} FROM {name}", quote_identifier(group)?));
+        }
+    }
+    for group in role.member_of.difference(groups) {
+        if ExistingRole::read(session, group).await?.is_some_and(|group| group.privileged) {
+            return Err(DatabasesError::Privileged(group.clone()));
+        }
+        if let Some(tenant) = role.claim.tenant.as_ref().filter(|tenant| tenant.own_roles.contains(group))
+            && let Home::Namespace(home) = home_of(session, &registry, tenant, group).await?
+            && home != tenant.namespace
+        {
+            return Err(DatabasesError::MistakenGroup { group: group.clone(), home });
+        }
+        statements.push(format!("GRANT {} TO {name}", quote_identifier(group)?));
+    }
+    let mut stored = existing.and_then(|existing| existing.password);
+    let is_new = |password: &&PasswordSpec| match before.password {
+        Some(_) => before.password != salt,
+        // Clients may rely on a password that no resource has set, so a generated one does not replace it.
+        None => !password.generated || stored.is_none(),
+    };
+    if let Some(password) = role.password.as_ref().filter(is_new) {
+        let verifier = password.verifier.as_str();
+        statements.push(format!("ALTER ROLE {name} PASSWORD {}", quote_literal(verifier)?));
+        stored = Some(verifier.to_owned());
+    }
+    if !statements.is_empty() {
+        session.secret_batch("create a role", &statements.join("; ")).await?;
+    }
+    update_parameters(session, (ObjectKind::Role, &role.name), &before.parameters, &role.options.parameters)
+        .await?;
+    let oid = ExistingRole::read(session, &role.name).await?.map(|existing| existing.oid);
+    let entry = RegistryEntry {
+        login: Some(role.login),
+        namespace: role.claim.namespace(recorded.as_ref()),
+        password: salt.or(before.password),
+        member_of: role.member_of.clone(),
+        createdb: role.options.createdb,
+        connection_limit: role.options.connection_limit,
+        parameters: role.options.parameters.clone(),
+        ..RegistryEntry::new(ObjectKind::Role, &role.name, oid)
+    };
+    registry.claim(session, &role.claim.uid, entry).await?;
+    let wanted = role.password.as_ref().map(|password| password.verifier.as_str());
+    Ok(role.login
+        && wanted.is_some()
+        && (stored.as_deref() != wanted || is_locked(session, &role.name).await?))
+}
+
+/// Sets `NOLOGIN` on the role `name`, but only if it belongs to the resource `uid`.
+pub(super) async fn forbid_login(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
+    let mut registry = Registry::read(session).await?;
+    let Some(recorded) = registry.of(uid, ObjectKind::Role, name).cloned() else { return Ok(()) };
+    let existing = ExistingRole::read(session, name).await?;
+    if existing.is_some_and(|existing| existing.login && recorded.oid == Some(existing.oid)) {
+        let forbid = format!("ALTER ROLE {} NOLOGIN", quote_identifier(name)?);
+        session.batch("forbid a role to log in", &forbid).await?;
+        registry.claim(session, uid, RegistryEntry { login: Some(false), ..recorded }).await?;
+    }
+    Ok(())
+}
+
+async fn is_locked(session: &Session, name: &str) -> Result<bool, DatabasesError> {
+    const QUERY: &str = "SELECT NOT rolcanlogin OR coalesce(rolvaliduntil <= now(), false)
+                           FROM pg_authid WHERE rolname = $1::text::name";
+    Ok(session.value("find whether a role may log in", QUERY, &[&name]).await?)
+}
+
+/// The statements for the attributes that have changed in the resource. `name` is quoted.
+fn attribute_changes(name: &str, before: &RegistryEntry, wanted: &RoleOptions) -> Vec<String> {
+    let mut statements = Vec::new();
+    if before.createdb != wanted.createdb {
+        statements
+            .push(format!("ALTER ROLE {name} {}", if wanted.createdb { "CREATEDB" } else { "NOCREATEDB" }));
+    }
+    if before.connection_limit != wanted.connection_limit {
+        let limit = wanted.connection_limit.unwrap_or(-1);
+        statements.push(format!("ALTER ROLE {name} CONNECTION LIMIT {limit}"));
+    }
+    statements
+}
+
+/// Checks that the resource may take over an existing role. Returns what counts as applied to that role, which
+/// includes the password and the memberships of an earlier resource.
+fn take_over_role(
+    registry: &Registry,
+    role: &RoleSpec,
+    existing: &ExistingRole,
+) -> Result<RegistryEntry, DatabasesError> {
+    let earlier = registry.of_object(ObjectKind::Role, &role.name, existing.oid);
+    role.claim.check_takeover(ObjectKind::Role, &role.name, earlier)?;
+    let stored = existing.password.as_deref().and_then(Verifier::parse);
+    // A resource that has the role's password already gains no rights by getting the role back.
+    let has_password = role.password.as_ref().is_some_and(|ours| stored.as_ref() == Some(&ours.verifier));
+    if existing.privileged && !(earlier.is_some() && has_password) {
+        return Err(DatabasesError::Privileged(role.name.clone()));
+    }
+    let salt = stored.map(|stored| stored.salt_text());
+    Ok(RegistryEntry {
+        login: Some(existing.login),
+        password: salt.filter(|salt| earlier.is_some_and(|earlier| earlier.password.as_ref() == Some(salt))),
+        member_of: earlier.map(|earlier| earlier.member_of.clone()).unwrap_or_default(),
+        createdb: earlier.is_some_and(|earlier| earlier.createdb),
+        connection_limit: earlier.and_then(|earlier| earlier.connection_limit),
+        parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
+        ..RegistryEntry::new(ObjectKind::Role, &role.name, Some(existing.oid))
+    })
+}

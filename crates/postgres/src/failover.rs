@@ -1,0 +1,6 @@
+//! The steps of a failover.
+
+pub mod gate;
+pub mod promote;
+pub mod seal;
+pub mod standby_mode;

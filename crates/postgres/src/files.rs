@@ -1,0 +1,8 @@
+//! Where files and programs are, how much space is left, and how files survive a crash.
+
+pub mod binaries;
+pub mod durable;
+pub mod durable_file;
+pub mod layout;
+pub mod tablespaces;
+pub mod volume;

@@ -1,0 +1,90 @@
+//! Measures the volume of a member: its size, its free space, and what takes the space.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use crate::files::durable::{self, DurableError, list_entries};
+use crate::files::layout::Layout;
+use crate::wal::diverged_wal;
+
+/// Size and free space of a file system, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeSpace {
+    pub size: u64,
+    /// The space that PostgreSQL can use, which excludes blocks that are reserved for root.
+    pub free: u64,
+}
+
+impl VolumeSpace {
+    pub fn of(path: &Path) -> Result<Self, DurableError> {
+        let failed = DurableError::at("ask for free space at", path);
+        let seen = rustix::fs::statvfs(path).map_err(|error| failed(error.into()))?;
+        let bytes = |blocks: u64| blocks.saturating_mul(seen.f_frsize);
+        Ok(Self { size: bytes(seen.f_blocks), free: bytes(seen.f_bavail) })
+    }
+}
+
+pub fn wal_bytes(layout: &Layout) -> Result<u64, DurableError> {
+    bytes_below(&layout.wal())
+}
+
+/// Ignores files that a running server deletes meanwhile.
+pub(crate) fn bytes_below(path: &Path) -> Result<u64, DurableError> {
+    let mut sum = 0;
+    for (_, path) in list_entries(path, |_| true)? {
+        sum += match fs::symlink_metadata(&path) {
+            Ok(metadata) if metadata.is_dir() => bytes_below(&path)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => 0,
+            other => other.map_err(DurableError::at("look at", &path))?.len(),
+        };
+    }
+    Ok(sum)
+}
+
+/// The bytes that each kind of data takes on the volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeUsage {
+    /// The data directory without its write-ahead log.
+    pub data: u64,
+    /// Includes the spool of a shadow.
+    pub wal: u64,
+    /// Copies of WAL that diverged from the leader's history. They are kept until a user deletes them.
+    pub diverged: u64,
+}
+
+impl VolumeUsage {
+    /// Adds up the sizes of all files, which takes a while if there are many.
+    pub async fn of(layout: &Layout) -> Result<Self, DurableError> {
+        let diverged = diverged_wal::list_kept(layout).await?.iter().map(|kept| kept.bytes).sum();
+        let layout = layout.clone();
+        durable::run_off_thread(&layout.data(), move || {
+            let wal = wal_bytes(&layout)?;
+            let data = bytes_below(&layout.data())?.saturating_sub(wal);
+            Ok(Self { data, wal: wal + bytes_below(&layout.spool())?, diverged })
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn data_wal_and_diverged_wal_are_counted_separately() {
+        let volume = tempfile::tempdir().unwrap();
+        let layout = Layout::new(volume.path());
+        for (path, bytes) in [
+            (layout.data().join("base"), 100),
+            (layout.wal(), 20),
+            (layout.diverged_data().join("pg_wal"), 3),
+        ] {
+            std::fs::create_dir_all(&path).unwrap();
+            std::fs::write(path.join("file"), vec![0; bytes]).unwrap();
+        }
+        assert_eq!(VolumeUsage::of(&layout).await.unwrap(), VolumeUsage { data: 100, wal: 20, diverged: 3 });
+        let space = VolumeSpace::of(volume.path()).unwrap();
+        assert!(space.free > 0 && space.free <= space.size, "{space:?}");
+    }
+}

@@ -1,0 +1,155 @@
+//! Reads a running server's parameters, lists those that wait for a restart, and checks whether PostgreSQL
+//! accepts new values. Tested by `tests/servers/settings.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::command::program::{PgProgram, ProgramError};
+use crate::files::binaries::Binaries;
+use crate::files::durable::{self, DurableError};
+use crate::files::layout::Layout;
+use crate::server::log_line::without_prefix;
+use crate::server::session::{Session, SqlError, column};
+use crate::settings::{SettingError, UserParameters};
+
+/// The parameters whose new value needs a restart. `session` must have been opened after the last reload.
+pub async fn pending_restart(session: &Session) -> Result<BTreeSet<String>, SqlError> {
+    const WHAT: &str = "list parameters that wait for a restart";
+    let query = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";
+    session.rows(WHAT, query, &[]).await?.iter().map(|row| column(WHAT, row, 0)).collect()
+}
+
+/// The current values of these parameters. Names that the server does not know are left out.
+pub async fn in_use(session: &Session, names: &[&str]) -> Result<BTreeMap<String, String>, SqlError> {
+    const WHAT: &str = "read parameters";
+    let query = "SELECT name, current_setting(name) FROM pg_settings WHERE name = ANY ($1::text[])";
+    let mut values = BTreeMap::new();
+    for row in session.rows(WHAT, query, &[&names]).await? {
+        values.insert(column(WHAT, &row, 0)?, column(WHAT, &row, 1)?);
+    }
+    Ok(values)
+}
+
+/// A role, database or subscription that sets `synchronous_commit` to a value below `on`. A failover can lose
+/// its commits (P15).
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LoweredDurability {
+    /// `None` if the setting applies to every role.
+    pub role: Option<String>,
+    /// `None` if the setting applies to every database.
+    pub database: Option<String>,
+    /// The name of a subscription in `database`, if the setting belongs to a subscription.
+    pub subscription: Option<String>,
+    /// The value of `synchronous_commit`, such as `off`, `local` or `remote_write`.
+    pub value: String,
+}
+
+impl std::fmt::Display for LoweredDurability {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(subscription) = &self.subscription {
+            write!(f, "subscription {subscription:?} in ")?;
+        }
+        match (&self.role, &self.database) {
+            (Some(role), Some(database)) => write!(f, "role {role:?} in database {database:?}")?,
+            (Some(role), None) => write!(f, "role {role:?}")?,
+            (None, Some(database)) => write!(f, "database {database:?}")?,
+            (None, None) => f.write_str("every role in every database")?,
+        }
+        write!(f, ": synchronous_commit = {}", self.value)
+    }
+}
+
+/// Finds roles, databases and subscriptions that lower `synchronous_commit` (P15). It does not detect
+/// sessions or SQL functions that lower the setting, although they can do so at any time.
+pub async fn lowered_synchronous_commit(session: &Session) -> Result<Vec<LoweredDurability>, SqlError> {
+    const WHAT: &str = "find lowered durability";
+    const QUERY: &str = "\
+SELECT r.rolname::text, d.datname::text, NULL::text, substr(c, strpos(c, '=') + 1)
+  FROM pg_db_role_setting AS s
+  LEFT JOIN pg_roles AS r ON r.oid = s.setrole
+  LEFT JOIN pg_database AS d ON d.oid = s.setdatabase,
+       unnest(s.setconfig) AS c
+ WHERE c ~* '^synchronous_commit=' AND c !~* '=(on|remote_apply|true|yes|1)$'
+ UNION ALL
+SELECT NULL::text, d.datname::text, s.subname::text, s.subsynccommit
+  FROM pg_subscription AS s JOIN pg_database AS d ON d.oid = s.subdbid
+ WHERE s.subsynccommit !~* '^(on|remote_apply|true|yes|1)$'
+ ORDER BY 1, 2, 3";
+    let mut lowered = Vec::new();
+    for row in &session.rows(WHAT, QUERY, &[]).await? {
+        lowered.push(LoweredDurability {
+            role: column(WHAT, row, 0)?,
+            database: column(WHAT, row, 1)?,
+            subscription: column(WHAT, row, 2)?,
+            value: column(WHAT, row, 3)?,
+        });
+    }
+    Ok(lowered)
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ValidateError {
+    #[error("cannot render the parameters to be checked")]
+    Render(#[from] SettingError),
+    #[error("cannot write the parameters to be checked")]
+    Write(#[from] DurableError),
+    #[error("cannot check the parameters with PostgreSQL")]
+    Run(#[source] ProgramError),
+}
+
+/// How thoroughly PostgreSQL checks the parameters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ValidationExtent {
+    /// PostgreSQL only parses the configuration file. A missing library goes unnoticed until the next start.
+    File,
+    /// PostgreSQL also loads `shared_preload_libraries`. The server must be stopped, and the data directory
+    /// must not contain a stale `postmaster.pid`.
+    Libraries,
+}
+
+impl ValidationExtent {
+    /// The parameter that `postgres -C` is asked to print. Asking for `shared_memory_size` forces PostgreSQL
+    /// to load the libraries, because the value depends on them.
+    fn parameter_to_print(self) -> &'static str {
+        match self {
+            Self::File => "max_connections",
+            Self::Libraries => "shared_memory_size",
+        }
+    }
+}
+
+/// Lets PostgreSQL check these parameters, without affecting a running server. Returns PostgreSQL's errors,
+/// or an empty list if it accepts the parameters.
+pub async fn validate(
+    binaries: &Binaries,
+    layout: &Layout,
+    candidate: &UserParameters,
+    extent: ValidationExtent,
+    timeout: Duration,
+) -> Result<Vec<String>, ValidateError> {
+    let text = candidate.render(binaries.major())?;
+    let path = layout.state_directory().join("candidate.conf");
+    let file = path.clone();
+    durable::run_off_thread(&path, move || durable::write(&file, text.as_bytes(), 0o600)).await?;
+    let mut problems = Vec::new();
+    let finished = PgProgram::new(binaries.program("postgres"))
+        .option("-D", layout.data())
+        .option("-C", extent.parameter_to_print())
+        .arg(format!("--config-file={}", path.display()))
+        .like_server()
+        .run_any(timeout, |line| {
+            // Skip PostgreSQL's closing summary, "configuration file ... contains errors".
+            if !without_prefix(line).starts_with("configuration file") {
+                problems.push(line.to_owned());
+            }
+        })
+        .await
+        .map_err(ValidateError::Run)?;
+    if finished.status.success() {
+        return Ok(Vec::new());
+    }
+    if problems.is_empty() {
+        problems.push(finished.stderr);
+    }
+    Ok(problems)
+}
