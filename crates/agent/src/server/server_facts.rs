@@ -7,9 +7,10 @@
 //! stores the new value after verifying the change. Every start of PostgreSQL resets all facts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ha::{Gate, Incarnation, Lsn, Names, Position, Upstream};
+use postgres::replication::logical_slots::SlotInventory;
 use postgres::settings::GateState;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +77,9 @@ pub(crate) struct ServerFacts {
     pub(crate) replay: ReplayState,
     /// Replay cannot go on until PostgreSQL restarts with higher values of such parameters.
     pub(crate) is_below_floors: bool,
+    /// The logical slots at the last look. `None` until then, and while the rules for logical slots do not
+    /// apply. They still apply after `logicalReplication` was switched off, for as long as a slot is left.
+    pub(crate) logical_slots: Option<Arc<SlotInventory>>,
 }
 
 impl ServerFacts {
@@ -109,6 +113,7 @@ impl ServerFacts {
             floors: BTreeMap::new(),
             replay: ReplayState::Running,
             is_below_floors: false,
+            logical_slots: None,
         }
     }
 }
