@@ -35,6 +35,11 @@ impl RecordSplitter {
     /// Returns the lines that `bytes` completes.
     pub(super) fn split(&mut self, bytes: &[u8]) -> Vec<JsonLine> {
         let mut lines = Vec::new();
+        // Backends wait while the collector does, so pass over the rest of a long string quickly.
+        let is_cut_off = self.is_skipping && matches!(self.position, JsonPosition::InString);
+        if is_cut_off && !b"\"\\\n".iter().any(|special| bytes.contains(special)) {
+            return lines;
+        }
         for &byte in bytes {
             if byte == b'\n' {
                 let Self { partial, is_truncated, .. } = std::mem::take(self);
