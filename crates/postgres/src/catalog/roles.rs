@@ -205,6 +205,7 @@ fn is_reserved_role(name: &str) -> bool {
         || name == MONITOR_ROLE
         || MARKER_ROLES.contains(&name)
         || name == REGISTRY_ROLE
+        || name == crate::replication::logical_slots::lost::SLOTS_ROLE
         || name.starts_with("pg_")
         || crate::replication::standbys::member_of(name).is_some()
 }

@@ -24,6 +24,10 @@ impl Child {
         self.title.as_deref().is_some_and(|t| t == "walreceiver" || t.starts_with("walreceiver "))
     }
 
+    pub(crate) fn syncs_slots(&self) -> bool {
+        self.title.as_deref().is_some_and(|title| title.trim_end() == "slotsync worker")
+    }
+
     /// Whether the title is that of the startup process or the checkpointer. Ignores a leading cluster name.
     pub(crate) fn recovers_or_checkpoints(&self) -> bool {
         matches!(self.first_word(), Some("startup" | "checkpointer"))

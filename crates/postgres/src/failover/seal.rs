@@ -140,6 +140,8 @@ async fn requested_receivers_are_gone(
         let mut untitled = std::mem::take(&mut found.untitled);
         let none_terminated = untitled.is_empty();
         terminate(&untitled)?;
+        // A promotion waits for this worker, which may in turn wait for a leader that is cut off.
+        terminate(found.slot_sync.as_slice())?;
         while !untitled.is_empty() {
             if deadline.passed() {
                 return Ok(false);
@@ -365,6 +367,7 @@ async fn resume_replay(session: &Session) -> Result<(), SealError> {
 struct RecoveryProcesses {
     startup: Option<i32>,
     receivers: Vec<i32>,
+    slot_sync: Option<i32>,
     /// Children of the postmaster without a process title.
     untitled: Vec<i32>,
 }
@@ -399,7 +402,8 @@ async fn list_processes(
     let unlisted = children.iter().filter(|c| c.looks_like_walreceiver() && !listed.contains(&c.pid));
     receivers.extend(unlisted.map(|c| c.pid));
     let untitled = children.iter().filter(|c| c.title.is_none() && !listed.contains(&c.pid)).map(|c| c.pid);
-    Ok(RecoveryProcesses { startup, receivers, untitled: untitled.collect() })
+    let slot_sync = children.iter().find(|c| c.syncs_slots()).map(|c| c.pid);
+    Ok(RecoveryProcesses { startup, receivers, slot_sync, untitled: untitled.collect() })
 }
 
 /// Sends SIGTERM. A SIGKILL would make PostgreSQL restart all its processes.

@@ -49,6 +49,8 @@ fn join_paths(places: &[PathBuf]) -> String {
 pub struct Binaries {
     directory: PathBuf,
     major: Major,
+    /// Zero before the first release of a major version.
+    minor: u16,
 }
 
 impl Binaries {
@@ -91,12 +93,18 @@ impl Binaries {
             return None;
         }
         let output = std::process::Command::new(postgres).arg("--version").env_clear().output().ok()?;
-        let major = parse_version(&String::from_utf8_lossy(&output.stdout))?;
-        Some(Self { directory, major })
+        let version = String::from_utf8_lossy(&output.stdout);
+        Some(Self { directory, major: parse_version(&version)?, minor: parse_minor(&version).unwrap_or(0) })
     }
 
     pub fn major(&self) -> Major {
         self.major
+    }
+
+    /// Whether logical slots can survive a failover. Releases before 17.7 and 18.1 can copy them, but refuse a
+    /// `synchronized_standby_slots` that names a missing slot.
+    pub fn slots_can_fail_over(&self) -> bool {
+        matches!((self.major.0, self.minor), (17, 7..) | (18, 1..) | (19.., _))
     }
 
     pub fn program(&self, name: &str) -> PathBuf {
@@ -126,6 +134,11 @@ fn parse_version(text: &str) -> Option<Major> {
     digits.parse().ok().map(Major)
 }
 
+fn parse_minor(text: &str) -> Option<u16> {
+    let (_, minor) = text.split_whitespace().nth(2)?.split_once('.')?;
+    minor.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
+}
+
 fn search_directories() -> Vec<PathBuf> {
     let mut places: Vec<PathBuf> =
         std::env::var_os("PATH").map(|p| std::env::split_paths(&p).collect()).unwrap_or_default();
@@ -149,6 +162,8 @@ mod tests {
         assert_eq!(parse_version("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)\n"), Some(Major(15)));
         assert_eq!(parse_version("postgres (PostgreSQL) 19rc1 (Debian 19~rc1-1)\n"), Some(Major(19)));
         assert_eq!(parse_version("nonsense"), None);
+        assert_eq!(parse_minor("postgres (PostgreSQL) 17.12 (Debian 17.12-0+deb13u1)"), Some(12));
+        assert_eq!(parse_minor("postgres (PostgreSQL) 19rc1 (Debian 19~rc1-1.pgdg13)"), None);
     }
 
     #[test]

@@ -22,7 +22,8 @@ pub struct Slot {
     pub restart: Option<Lsn>,
     /// `reserved`, `extended`, `unreserved` or `lost`.
     pub status: Option<String>,
-    /// Whether the slot holds back VACUUM. A standby with `hot_standby_feedback` sets the slot's `xmin`.
+    /// Whether the slot holds back VACUUM. A standby with `hot_standby_feedback` sets the slot's `xmin`,
+    /// and its `catalog_xmin` if that standby has logical slots.
     pub has_xmin: bool,
 }
 
@@ -37,7 +38,7 @@ impl Slot {
 pub async fn slots(session: &Session) -> Result<Vec<Slot>, SqlError> {
     const WHAT: &str = "list the slots";
     const QUERY: &str = "\
-SELECT slot_name::text, active, restart_lsn::text, wal_status, xmin IS NOT NULL
+SELECT slot_name::text, active, restart_lsn::text, wal_status, coalesce(xmin, catalog_xmin) IS NOT NULL
   FROM pg_replication_slots WHERE slot_type = 'physical' ORDER BY slot_name";
     let mut found = Vec::new();
     for row in session.rows(WHAT, QUERY, &[]).await? {

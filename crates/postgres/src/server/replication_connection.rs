@@ -1,8 +1,9 @@
-//! A replication connection to the member's own server, for two tasks that no SQL function can do.
+//! A replication connection to the member's own server, for three tasks that no SQL function can do.
 //!
 //! 1. Learn which timeline a standby *replays*, with `IDENTIFY_SYSTEM` (§4 step 3d). SQL functions show only
 //!    the timeline of the last checkpoint or of the walreceiver.
 //! 2. Clear the `xmin` of a slot, which only a walsender can do.
+//! 3. Make a logical slot a failover slot.
 //!
 //! `tokio-postgres` has no replication mode, so this module speaks the wire protocol itself. Tested by
 //! `tests/servers/seal.rs` and `tests/servers/slots.rs`.
@@ -19,6 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use crate::files::layout::Layout;
+use crate::server::quoting::quote_identifier;
 use crate::server::session::APPLICATION_NAME;
 use crate::settings::SUPERUSER;
 
@@ -110,6 +112,23 @@ pub async fn release_xmin(
         connection.release_xmin(&ha::types::application_name(member), own.flushed).await
     };
     tokio::time::timeout(timeout, released).await.map_err(|_| ReplicationConnectionError::Timeout(timeout))?
+}
+
+/// Makes a logical slot a failover slot. Waits while the slot is in use.
+pub(crate) async fn set_failover(
+    layout: &Layout,
+    slot: &str,
+    timeout: Duration,
+) -> Result<(), ReplicationConnectionError> {
+    let slot = quote_identifier(slot).map_err(io::Error::other)?;
+    let altered = async {
+        let mut connection = WalsenderSocket::open(layout).await?;
+        let mut out = BytesMut::new();
+        frontend::query(&format!("ALTER_REPLICATION_SLOT {slot} (FAILOVER true)"), &mut out)?;
+        connection.send(&mut out).await?;
+        connection.until_ready().await.map(drop)
+    };
+    tokio::time::timeout(timeout, altered).await.map_err(|_| ReplicationConnectionError::Timeout(timeout))?
 }
 
 fn parse_identity(row: Vec<String>) -> Result<SystemIdentity, ReplicationConnectionError> {

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use ha::{Incarnation, Names};
 
-use super::standby_names::{UnknownNames, render_names};
+use super::standby_names::{UnknownNames, render_awaited_slots, render_names};
 use super::{ServerSettingsError, line};
 use crate::command::controldata::ControlData;
 use crate::files::binaries::Major;
@@ -23,6 +23,15 @@ pub enum WalLevel {
     #[default]
     Replica,
     Logical,
+}
+
+/// The settings with which logical slots survive a failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SlotFailover {
+    /// Whether a standby copies the slots of its upstream. It must be running with [`WalLevel::Logical`].
+    pub syncs: bool,
+    /// Whether a primary's failover slots deliver nothing new.
+    pub is_halted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -59,6 +68,7 @@ pub struct Protocol {
     /// `None` only in tests.
     pub tls: Option<ServerTls>,
     pub wal_level: WalLevel,
+    pub slot_failover: Option<SlotFailover>,
     /// The standbys for which a commit waits. [`Names::Unknown`] cannot be rendered.
     pub names: Names,
     /// Determines this member's `application_name` and the name of its slot on the `upstream` server.
@@ -90,6 +100,7 @@ impl Protocol {
             cluster_name: cluster_name.into(),
             tls: None,
             wal_level: WalLevel::Replica,
+            slot_failover: None,
             names: Names::Placeholder,
             incarnation,
             passive: false,
@@ -195,12 +206,25 @@ impl Protocol {
         if self.passive {
             lines.push(("hot_standby_feedback", fixed("off")));
         }
+        lines.extend(self.slot_failover_lines());
+        // The slot sync worker needs a database.
+        let database = self.slot_failover.map(|_| super::SUPERUSER);
         let purpose = if self.passive { ConnectionPurpose::PassiveStream } else { ConnectionPurpose::Stream };
-        let stream = |u: &UpstreamServer| u.conninfo(self.incarnation, purpose, None);
+        let stream = |u: &UpstreamServer| u.conninfo(self.incarnation, purpose, database);
         lines.push(("primary_conninfo", self.upstream.as_ref().map(stream).unwrap_or_default()));
         let slot = self.upstream.as_ref().map(|_| ha::types::application_name(self.incarnation));
         lines.push(("primary_slot_name", slot.unwrap_or_default()));
         Ok(lines)
+    }
+
+    fn slot_failover_lines(&self) -> Vec<(&'static str, String)> {
+        let Some(SlotFailover { syncs, is_halted }) = self.slot_failover else { return Vec::new() };
+        let mut lines = vec![("synchronized_standby_slots", render_awaited_slots(&self.names, is_halted))];
+        if self.upstream.is_some() {
+            lines.push(("hot_standby_feedback", "on".to_owned()));
+            lines.push(("sync_replication_slots", if syncs { "on" } else { "off" }.to_owned()));
+        }
+        lines
     }
 
     /// The parameters of a sealed member, which does not stream (§4 step 3a).

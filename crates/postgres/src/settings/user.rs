@@ -13,6 +13,7 @@ pub struct UserParameters {
     parameters: BTreeMap<String, String>,
     preload: Vec<String>,
     retention: Option<WalRetention>,
+    decodes: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -65,13 +66,19 @@ impl UserParameters {
                 return Err(UserParametersError::Library(library.clone()));
             }
         }
-        Ok(Self { parameters: checked, preload, retention: None })
+        Ok(Self { parameters: checked, preload, retention: None, decodes: false })
     }
 
     /// Adds defaults that depend on the size of the volume.
     #[must_use]
     pub fn with_retention(self, retention: WalRetention) -> Self {
         Self { retention: Some(retention), ..self }
+    }
+
+    /// Keeps PostgreSQL's default list of output plugins, which includes `pgoutput`.
+    #[must_use]
+    pub fn with_decoding(self) -> Self {
+        Self { decodes: true, ..self }
     }
 
     /// The user's value of a parameter.
@@ -104,10 +111,11 @@ impl UserParameters {
     pub fn render(&self, major: Major) -> Result<String, SettingError> {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
-        // Logical slots do not survive a failover, so they are off by default. Before PostgreSQL 19,
+        // Logical slots need care in a failover, so they are off by default. Before PostgreSQL 19,
         // `wal_level = replica` is enough to prevent them. From 19 on, the list of output plugins must be
         // empty. An empty list does not disable `REPACK (CONCURRENTLY)`, although that command decodes WAL.
         if crate::settings::version_differences::decodes_at_level_replica(major)
+            && !self.decodes
             && self.get(PLUGINS).is_none()
         {
             line(&mut out, PLUGINS, "")?;
