@@ -19,6 +19,7 @@ use super::act_progress::ActProgress;
 use super::bootstrap::init_attempt::FailedAttempt;
 use super::collations::ImageCheck;
 use super::replication::first_checkpoint::FirstCheckpoint;
+use super::replication::logical_slots::{self, SlotMemory};
 use super::shadow::{Shadow, is_shadow};
 use crate::backups::BackupContext;
 use crate::configuration::agent_config::AgentConfig;
@@ -70,6 +71,7 @@ pub(crate) struct ActMemory {
     /// The last attempt to create the cluster's first data directory, if that attempt failed.
     pub(crate) failed_attempt: FailedAttempt,
     pub(crate) first_checkpoint: FirstCheckpoint,
+    pub(super) logical_slots: SlotMemory,
 }
 
 /// An act counts as running until this guard is dropped.
@@ -232,6 +234,6 @@ impl Context {
         if checks && promise.bootstrap == Bootstrap::Unrecorded {
             hba.checked = Some((wanted.init.database.clone(), wanted.init.owner.clone()));
         }
-        Ok(ServerSettings { user, protocol, hba })
+        Ok(logical_slots::add_settings(self, ServerSettings { user, protocol, hba }))
     }
 }

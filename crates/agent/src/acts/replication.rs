@@ -3,6 +3,7 @@
 pub(crate) mod first_checkpoint;
 pub(crate) mod follow;
 pub(crate) mod gate;
+pub(crate) mod logical_slots;
 pub(crate) mod prepare_members;
 pub(crate) mod promote;
 mod rejecting_standby;

@@ -177,6 +177,7 @@ pub(super) async fn write_configuration(
     if let Err(error) = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await {
         tracing::warn!(error = format!("{error:#}"), "the parameters could not be checked");
     }
+    super::replication::logical_slots::prepare_start(context).await?;
     let upstream = context.server.facts.get().upstream;
     let mut settings = context.configuration(upstream.as_ref(), names, access)?;
     let effective = settings.user.effective();

@@ -13,7 +13,7 @@
 //! only if another standby keeps up (`crates/postgres/tests/servers/planned_stop.rs`).
 //!
 //! A passive member never takes over, and gets the last WAL from the next primary. So its walsender is
-//! terminated as soon as the stop begins.
+//! terminated as soon as the stop begins. The same goes for the consumers of logical slots.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -27,6 +27,7 @@ use postgres::server::checkpointer_pid;
 use postgres::{Session, wal::archiver};
 
 use crate::acts::context::Context;
+use crate::acts::replication::logical_slots;
 use crate::backups::FinalPush;
 use crate::clock;
 use crate::server::postmaster::StopOutcome;
@@ -70,7 +71,7 @@ struct WalsenderProcess {
 struct AwaitedProcesses {
     checkpointer: Option<ProcessHandle>,
     streams: Vec<WalsenderProcess>,
-    /// The walsenders of passive members. They are not in `streams`.
+    /// The walsenders of passive members and of logical slots. They are not in `streams`.
     passive: Vec<ProcessHandle>,
 }
 
@@ -88,7 +89,7 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     let session = prepare_stop(context).await;
     // Proxies hold their clients from here on, so this comes after everything slow.
     let _holding = context.proxies.hold_transactions().await;
-    let awaited = match async { find_awaited_processes(&session?).await }.await {
+    let awaited = match async { find_awaited_processes(context, &session?).await }.await {
         Ok(awaited) => awaited,
         Err(error) => {
             tracing::info!(
@@ -126,6 +127,7 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
 async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
     super::checkpoint_before_stop::write_until_short(context).await?;
     let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
+    Box::pin(logical_slots::prepare_stop(context, &session)).await;
     let facts = context.server.facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
     if let Err(error) = archiver::suspend(&context.server.layout, &session, &settings, ARCHIVER_TIMEOUT).await
@@ -137,17 +139,22 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
 
 /// Returns `None` on a standby. On a primary, looks up the walsenders and the checkpointer now, because a
 /// stopping server accepts no queries.
-async fn find_awaited_processes(session: &Session) -> anyhow::Result<Option<AwaitedProcesses>> {
+async fn find_awaited_processes(
+    context: &Context,
+    session: &Session,
+) -> anyhow::Result<Option<AwaitedProcesses>> {
     if in_recovery(session).await? {
         return Ok(None);
     }
     let written = flush_position(session).await?;
     let since = clock::now();
+    let consumers = logical_slots::consumer_pids(context, session).await?;
     // A streaming walsender may have no `sent` position. It is then neither stuck nor keeping up (P14).
     let is_stuck = |sender: &WalsenderRow| {
         sender.is_streaming()
             && sender.sent.is_some_and(|at| at < written)
             && sender.passive_member().is_none()
+            && !consumers.contains(&sender.pid)
     };
     let keeps_up =
         |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at >= written);
@@ -160,9 +167,11 @@ async fn find_awaited_processes(session: &Session) -> anyhow::Result<Option<Awai
         let (stuck, can_take_over) = (is_stuck(sender), keeps_up(sender) && sender.member().is_some());
         Some(WalsenderProcess { process: ProcessHandle::open(sender.pid)?, stuck, can_take_over })
     };
-    let (passive, others): (Vec<_>, Vec<_>) = senders.iter().partition(|it| it.passive_member().is_some());
-    let streams = others.into_iter().filter_map(stream).collect();
-    let passive = passive.iter().filter_map(|sender| ProcessHandle::open(sender.pid)).collect();
+    // A consumer may have connected during the wait.
+    let mut passive = logical_slots::consumer_pids(context, session).await?;
+    passive.extend(senders.iter().filter(|it| it.passive_member().is_some()).map(|it| it.pid));
+    let streams = senders.iter().filter(|it| !passive.contains(&it.pid)).filter_map(stream).collect();
+    let passive = passive.into_iter().filter_map(ProcessHandle::open).collect();
     let checkpointer = ProcessHandle::open(checkpointer_pid(session).await?);
     Ok(Some(AwaitedProcesses { checkpointer, streams, passive }))
 }

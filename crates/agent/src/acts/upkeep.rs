@@ -209,6 +209,7 @@ fn urgent_upkeep(
         tls_generation: known.tls_generation,
         hba_secret: known.hba_secret.clone(),
         retention: context.server.retention(),
+        logical_mode: crate::acts::replication::logical_slots::wanted_mode(context),
     };
     if role_known && state.given != Some(newest) {
         return Some(Upkeep::Configure);

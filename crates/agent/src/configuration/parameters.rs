@@ -19,6 +19,7 @@ use postgres::{Binaries, Layout};
 
 use super::cluster_config::{ClusterConfig, ClusterConfigWatch, write_private};
 use super::hba_secret::{self, HbaSecretContents};
+use crate::server::server_facts::LogicalMode;
 
 /// Timeout of `postgres -C`, which only reads files.
 const VALIDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,6 +73,7 @@ pub(crate) struct LoadedConfiguration {
     pub(crate) hba_secret: Option<HbaSecretContents>,
     /// The WAL limits that follow from the volume's size.
     pub(crate) retention: Option<WalRetention>,
+    pub(crate) logical_mode: LogicalMode,
 }
 
 impl ParameterState {
@@ -114,7 +116,10 @@ impl Parameters {
         let reloaded = state.given.as_ref().is_some_and(|given| given.tls_generation == known.tls_generation);
         // Whether the settings need a restart is unknown until the server has loaded them.
         let newest = state.newest(wanted);
-        let is_loaded = state.given.as_ref().is_some_and(|given| given.user_settings == newest);
+        let is_loaded = state.given.as_ref().is_some_and(|given| {
+            given.user_settings == newest
+                && (!settings.logical_replication || given.logical_mode != LogicalMode::Off)
+        });
         ha::ServerDetails {
             pending_restart: is_loaded.then_some(!state.pending_restart.is_empty()),
             observed_generation: is_loaded.then_some(settings.generation),

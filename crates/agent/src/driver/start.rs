@@ -25,6 +25,7 @@ use crate::acts::collations::ImageCheck;
 use crate::acts::collations::monitor::monitor_collations;
 use crate::acts::context::{ActMemory, Context};
 use crate::acts::repair::harmless_wal::monitor_diverged_wal;
+use crate::acts::replication::logical_slots;
 use crate::acts::shadow;
 use crate::acts::upkeep::UpkeepTimes;
 use crate::backups::archive_state::Archiving;
@@ -97,6 +98,7 @@ impl Driver {
         tokio::spawn(monitor_diverged_wal(Arc::clone(server), context.findings.clone()));
         backups::start(&context.backups);
         shadow::start(&context).await?;
+        logical_slots::monitor::start(&context).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
         receiver_watchdog::start(Arc::clone(server), event_sender.clone());
         Ok(Self {

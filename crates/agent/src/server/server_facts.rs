@@ -22,6 +22,15 @@ pub(crate) enum ReplayState {
     Blocked,
 }
 
+/// What the configuration does for logical slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogicalMode {
+    Off,
+    On,
+    /// The server also copies the slots of its upstream, if it has one.
+    Syncing,
+}
+
 /// Facts about one run of PostgreSQL, from its start to its end.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -80,6 +89,12 @@ pub(crate) struct ServerFacts {
     /// The logical slots at the last look. `None` until then, and while the rules for logical slots do not
     /// apply. They still apply after `logicalReplication` was switched off, for as long as a slot is left.
     pub(crate) logical_slots: Option<Arc<SlotInventory>>,
+    /// `None` until this agent process has written the whole configuration.
+    pub(crate) logical_mode: Option<LogicalMode>,
+    /// This standby runs with `wal_level = logical`, and has no slot that is in the way of a copy.
+    pub(crate) may_sync_slots: bool,
+    /// Whether the configuration halts logical decoding.
+    pub(crate) lists_halt: bool,
 }
 
 impl ServerFacts {
@@ -114,6 +129,9 @@ impl ServerFacts {
             replay: ReplayState::Running,
             is_below_floors: false,
             logical_slots: None,
+            logical_mode: None,
+            may_sync_slots: false,
+            lists_halt: false,
         }
     }
 }

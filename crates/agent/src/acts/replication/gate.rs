@@ -39,6 +39,7 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
     }
+    Box::pin(super::logical_slots::prepare_opening(context, record)).await?;
     postgres::files::tablespaces::refuse(&context.server.layout).await?;
     let mut opening = Opening { context, proxies_wait: Some(context.proxies.begin_opening()) };
     // From here on clients may connect.

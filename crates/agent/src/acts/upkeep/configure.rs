@@ -10,6 +10,7 @@ use postgres::settings::reload::{ReloadError, reload};
 use postgres::settings::{GateState, floors};
 
 use crate::acts::context::Context;
+use crate::acts::replication::logical_slots;
 use crate::configuration::cluster_config::ClusterConfig;
 use crate::configuration::hba_secret;
 use crate::configuration::parameters::{LoadedConfiguration, ValidationExtent};
@@ -27,6 +28,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let retention = context.server.retention();
     let accepted = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     let session = context.server.session().await?;
+    let logical_mode = logical_slots::adopt_wanted_mode(context);
     match apply_configuration(context, &session).await {
         Err(error) if accepted => {
             let Some(ReloadError::Problems(problems)) = error.downcast_ref() else { return Err(error) };
@@ -63,7 +65,14 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
         state.pending_restart = pending;
         state.version = version;
         let ClusterConfig { tls_generation, hba_secret, .. } = known;
-        state.given = Some(LoadedConfiguration { run, user_settings, tls_generation, hba_secret, retention });
+        state.given = Some(LoadedConfiguration {
+            run,
+            logical_mode,
+            user_settings,
+            tls_generation,
+            hba_secret,
+            retention,
+        });
     });
     Ok(())
 }

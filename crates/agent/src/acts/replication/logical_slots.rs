@@ -1,0 +1,150 @@
+//! Keeps users' logical slots through a failover (S9). This file has the steps that other acts take for them.
+//!
+//! The rules apply with `spec.logicalReplication`. They go on after it was switched off for as long as this
+//! member has a logical slot, because PostgreSQL would not start at a lower `wal_level`.
+
+pub(crate) mod monitor;
+mod walsenders;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ha::{Epoch, Gate, Record};
+use postgres::Session;
+use postgres::replication::logical_slots::files::{needs_level_logical, remove_logical_slots};
+use postgres::replication::logical_slots::lost::{block_lost_slots, store_names};
+use postgres::replication::logical_slots::{SlotSurvey, consumers, survey};
+use postgres::settings::{ServerSettings, SlotFailover, WalLevel};
+
+use crate::acts::context::Context;
+use crate::server::server_facts::LogicalMode;
+
+#[derive(Default)]
+pub(crate) struct SlotMemory {
+    /// Whether the rules applied at the last look at the spec and at `pg_replslot`.
+    applied: AtomicBool,
+    /// Held from a survey until its results are stored.
+    surveying: tokio::sync::Mutex<()>,
+}
+
+fn is_enabled(context: &Context) -> bool {
+    context.settings().is_ok_and(|settings| settings.logical_replication)
+}
+
+pub(crate) fn rules_apply(context: &Context) -> bool {
+    is_enabled(context) || context.memory.logical_slots.applied.load(Ordering::Acquire)
+}
+
+async fn check_whether_rules_apply(context: &Context) -> anyhow::Result<()> {
+    let apply = is_enabled(context) || needs_level_logical(&context.server.layout).await?;
+    context.memory.logical_slots.applied.store(apply, Ordering::Release);
+    Ok(())
+}
+
+/// Whether this member copies slots as a standby, and lets decoding wait for its standbys as the leader.
+pub(crate) fn can_fail_over(context: &Context) -> bool {
+    !context.config.is_passive() && context.server.binaries().is_ok_and(|it| it.slots_can_fail_over())
+}
+
+pub(crate) fn wanted_mode(context: &Context) -> LogicalMode {
+    if !rules_apply(context) {
+        LogicalMode::Off
+    } else if context.server.facts.get().may_sync_slots {
+        LogicalMode::Syncing
+    } else {
+        LogicalMode::On
+    }
+}
+
+/// Lets the configuration have the wanted mode from now on.
+pub(crate) fn adopt_wanted_mode(context: &Context) -> LogicalMode {
+    let mode = wanted_mode(context);
+    context.server.facts.update(|facts| facts.logical_mode = Some(mode));
+    mode
+}
+
+pub(crate) fn add_settings(context: &Context, mut settings: ServerSettings) -> ServerSettings {
+    let facts = context.server.facts.get();
+    let mode = facts.logical_mode.unwrap_or_else(|| wanted_mode(context));
+    if mode != LogicalMode::Off {
+        let failover = SlotFailover { syncs: mode == LogicalMode::Syncing, is_halted: facts.lists_halt };
+        settings.user = settings.user.with_decoding();
+        settings.protocol.wal_level = WalLevel::Logical;
+        settings.protocol.slot_failover = can_fail_over(context).then_some(failover);
+    }
+    settings
+}
+
+/// Call this before the configuration for a start is written.
+pub(crate) async fn prepare_start(context: &Context) -> anyhow::Result<()> {
+    check_whether_rules_apply(context).await?;
+    if context.config.is_passive() && rules_apply(context) {
+        // The volume may have slots from an earlier role.
+        remove_logical_slots(&context.server.layout).await?;
+        check_whether_rules_apply(context).await?;
+    }
+    adopt_wanted_mode(context);
+    Ok(())
+}
+
+/// Blocks the lost slots before a consumer can make them anew. Unless one is lost, this takes one round trip.
+pub(crate) async fn prepare_opening(context: &Context, record: &Record) -> anyhow::Result<()> {
+    if !rules_apply(context) {
+        return Ok(());
+    }
+    let _surveying = context.memory.logical_slots.surveying.lock().await;
+    let (session, binaries) = (context.server.session().await?, context.server.binaries()?);
+    let mut found = survey(&session, &binaries).await?;
+    if block_lost_slots(&session, &found, forced_epoch(record)).await? {
+        found = survey(&session, &binaries).await?;
+    }
+    if !found.stored.lost.is_empty() {
+        tracing::warn!(slots = ?found.stored.lost, "logical slots are lost");
+    }
+    context.server.facts.update(|facts| facts.logical_slots = Some(Arc::new(found.inventory)));
+    Ok(())
+}
+
+/// Stores the names once more, so that the next leader knows of a slot that was just made or dropped.
+pub(crate) async fn prepare_stop(context: &Context, session: &Session) {
+    if rules_apply(context)
+        && let Err(error) = survey_and_store(context, session).await
+    {
+        tracing::info!(error = format!("{error:#}"), "the names of slots were not stored before the stop");
+    }
+}
+
+/// The walsenders that a stop ends at once, because it would otherwise wait for their consumers.
+pub(crate) async fn consumer_pids(context: &Context, session: &Session) -> anyhow::Result<Vec<i32>> {
+    if !rules_apply(context) {
+        return Ok(Vec::new());
+    }
+    let senders = consumers::senders(session).await?;
+    Ok(senders.iter().filter(|sender| sender.is_logical).map(|sender| sender.pid).collect())
+}
+
+/// Updates the facts about the slots. A leader with an open gate also stores their names.
+async fn survey_and_store(context: &Context, session: &Session) -> anyhow::Result<SlotSurvey> {
+    let _surveying = context.memory.logical_slots.surveying.lock().await;
+    let (before, binaries) = (context.server.facts.get(), context.server.binaries()?);
+    let found = survey(session, &binaries).await?;
+    let mut serves = false;
+    context.server.facts.update(|facts| {
+        if facts.run == before.run {
+            serves = !found.is_standby && (before.gate, facts.gate) == (Gate::Open, Gate::Open);
+            if found.is_standby {
+                // A slot of its own would make the worker fail, and PostgreSQL retries only after 10 seconds.
+                facts.may_sync_slots = found.is_level_logical && found.unsynced.is_empty();
+            }
+            facts.logical_slots = Some(Arc::new(found.inventory.clone()));
+        }
+    });
+    if serves && let Some(record) = context.protocol.last_known_record() {
+        store_names(session, &found, forced_epoch(&record)).await?;
+    }
+    Ok(found)
+}
+
+fn forced_epoch(record: &Record) -> Option<Epoch> {
+    record.data_loss.as_ref().map(|loss| loss.epoch)
+}
