@@ -13,6 +13,7 @@ mod diverged_wal;
 mod facts;
 mod gate;
 mod lifecycle;
+mod logical_slots;
 mod members;
 mod migration;
 mod paced_checkpoint;
