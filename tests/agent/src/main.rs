@@ -16,6 +16,7 @@ mod databases;
 mod dirty_pages;
 mod faults;
 mod hba_secret;
+mod logical_slots;
 mod passwords;
 mod pools;
 mod proxy;

@@ -152,6 +152,11 @@ impl TestCluster {
         self.api.put("configmaps", map);
     }
 
+    /// Call this before the members start, and [`Self::apply_settings`] no more.
+    pub(crate) fn enable_logical_replication(&self) {
+        self.change_settings(&json!({"logicalReplication": true, "oldestAgent": 3}));
+    }
+
     /// Replaces the members' settings, as the operator does.
     pub(crate) fn apply_settings(&self, settings: TestSettings<'_>) {
         objects::put_settings(&self.api, self.major, &self.addresses, settings);

@@ -117,7 +117,7 @@ impl RowWriter {
     }
 }
 
-fn primary_address(api: &FakeApiServer) -> Option<Ipv4Addr> {
+pub(crate) fn primary_address(api: &FakeApiServer) -> Option<Ipv4Addr> {
     api.get("endpointslices", WRITE_SLICE)?["endpoints"][0]["addresses"][0].as_str()?.parse().ok()
 }
 
