@@ -20,6 +20,7 @@ mod growth;
 mod input;
 mod ldap;
 mod lifecycle;
+mod logical;
 mod metrics;
 mod migration;
 mod modes;
@@ -352,6 +353,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| migration::follow_manual(world)).needing("image=majors"),
     scenario!(long "passwords-manual", "the manual's commands reach the leader as superuser, and change a password", rig: true,
         |world| passwords::follow_manual(world)),
+    scenario!(long "logical-replication", "Debezium and a subscription in each direction keep every row through ten changes of leader", rig: true,
+        |world| logical::follow_manual(world)).needing("debezium"),
     scenario!(long "ldap", "the manual's LDAP example verifies slapd's certificate, which the image alone cannot", rig: true,
         |world| ldap::follow_manual(world)).needing("image=ldap").side_by_side(),
     scenario!(long "network-policy", "enforced policies close the internal ports, and hide no dead leader", rig: true,

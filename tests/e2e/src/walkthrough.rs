@@ -54,7 +54,7 @@ impl ManualWalkthrough {
         std::fs::write(self.directory.path().join(name), content).with_context(|| format!("write {name}"))
     }
 
-    fn take_block(&mut self, words: &str) -> Result<&'static str> {
+    pub(crate) fn take_block(&mut self, words: &str) -> Result<&'static str> {
         let index = self.unread.iter().position(|block| block.contains(words));
         let block = self.unread.remove(index.with_context(|| format!("no page has a block with {words}"))?);
         Ok(block.split_once('\n').unwrap_or_default().1)

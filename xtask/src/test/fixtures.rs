@@ -31,6 +31,8 @@ pub(super) enum Need {
     HealthJudge,
     /// The libraries and interpreters for `tests/applications`.
     Stacks,
+    /// The program in `tests/debezium`, with its libraries.
+    Debezium,
     /// A rig without nodes.
     ControlPlane,
     /// The rig runs optimised programs, because the test measures them.
@@ -107,6 +109,9 @@ impl Fixtures {
                 Need::Prometheus => fixtures.set("MATRIARCH_PROMETHEUS", prometheus::programs()?),
                 Need::HealthJudge => fixtures.set("MATRIARCH_HEALTH_JUDGE", golang::health_judge(&cache)?),
                 Need::Stacks => fixtures.set("MATRIARCH_STACK_LIBRARIES", super::stacks::install(&cache)?),
+                Need::Debezium => {
+                    fixtures.set("MATRIARCH_DEBEZIUM", super::stacks::install_debezium(&cache)?)
+                }
                 Need::ControlPlane => {
                     rig = StartedRig::unless_running(Some(CONTROL_PLANE_RIG), &["--nodes", "0"])?;
                     let home = cache.path(CONTROL_PLANE_RIG);

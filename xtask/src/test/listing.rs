@@ -63,6 +63,7 @@ impl ListedTest {
                 ("long", _) => case.in_tier(Tier::Long),
                 ("alone", _) => case.alone(),
                 ("backup-tools", _) => case.needing(Need::BackupTools),
+                ("debezium", _) => case.needing(Need::Debezium),
                 ("earlier", _) => case.needing(Need::EarlierRevision),
                 ("image", name) => case.needing(Need::Image(name.to_owned())),
                 ("major", _) => case,

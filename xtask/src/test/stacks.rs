@@ -1,7 +1,7 @@
-//! Installs the application stacks that the workers in `tests/applications` use.
+//! Installs the application stacks that the programs in `tests/applications` and `tests/debezium` use.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -26,19 +26,45 @@ pub(super) fn install(cache: &Cache) -> Result<PathBuf> {
     packages::install(&PACKAGES)?;
     packages::provide("npm", "npm")?;
     packages::provide("javac", "default-jdk-headless")?;
-    let source = checkout::root().join("tests/applications");
-    let mut key = Key::new("stacks 1");
-    for name in MANIFESTS {
-        key = key.with(fs::read(source.join(name))?);
-    }
-    cache.ensure("tools", "stacks", &key, "", |home| {
-        fs::create_dir(home)?;
-        for name in MANIFESTS {
-            fs::copy(source.join(name), home.join(name))?;
-        }
+    build_in_cache(cache, "stacks", "tests/applications", &MANIFESTS, |home| {
         let mut npm = command::command("npm", ["ci", "--ignore-scripts"]);
         npm.current_dir(home);
         command::run("fetch Sequelize", npm)?;
         images::drivers::fetch_jars(home)
+    })
+}
+
+/// Returns the directory with the compiled consumer and its libraries.
+pub(super) fn install_debezium(cache: &Cache) -> Result<PathBuf> {
+    const FILES: [&str; 3] = ["Consumer.java", "dependencies.sha256", "pom.xml"];
+    packages::provide("javac", "default-jdk-headless")?;
+    build_in_cache(cache, "debezium", "tests/debezium", &FILES, |home| {
+        images::drivers::fetch_jars(home)?;
+        let mut compile =
+            command::command("javac", ["-Xlint:all,-path", "-Werror", "--class-path", "*", "Consumer.java"]);
+        compile.current_dir(home);
+        command::run("build the consumer for Debezium", compile)
+    })
+}
+
+/// Runs `build` on copies of the `files` in the checkout's directory `source`, unless the result is cached.
+fn build_in_cache(
+    cache: &Cache,
+    name: &str,
+    source: &str,
+    files: &[&str],
+    build: fn(&Path) -> Result<()>,
+) -> Result<PathBuf> {
+    let source = checkout::root().join(source);
+    let mut key = Key::new(&format!("{name} 1"));
+    for file in files {
+        key = key.with(fs::read(source.join(file))?);
+    }
+    cache.ensure("tools", name, &key, "", |home| {
+        fs::create_dir(home)?;
+        for file in files {
+            fs::copy(source.join(file), home.join(file))?;
+        }
+        build(home)
     })
 }

@@ -108,7 +108,7 @@ fn to_last_standby(seen: &ClusterSnapshot) -> Result<Switchover> {
     Ok(Switchover { epoch: seen.epoch().context("there is no record")?, to: Some(to) })
 }
 
-async fn wait_for_reason<R: Request>(
+pub(super) async fn wait_for_reason<R: Request>(
     world: &E2eWorld,
     cluster: &Cluster,
     reason: RequestReason,
