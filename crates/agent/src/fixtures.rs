@@ -86,6 +86,7 @@ pub(crate) fn view(record: Record, postgres: Postgres) -> View {
         role: ha::Role::Regular,
         spool: None,
         held: false,
+        logical: None,
     }
 }
 

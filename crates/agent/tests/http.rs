@@ -34,6 +34,7 @@ fn view() -> View {
         role: ha::Role::Regular,
         spool: None,
         held: false,
+        logical: None,
     }
 }
 

@@ -66,6 +66,9 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         zone: None,
         older_life: false,
         passive: false,
+        ready_slots: [].into(),
+        wants_clone_since: None,
+        allowed_clones: None,
     }
 }
 

@@ -210,6 +210,10 @@ pub enum ServerAction {
     SetNames {
         names: Names,
     },
+    /// Halt or resume logical decoding. A halt adds a slot that does not exist to `synchronized_standby_slots`.
+    HaltDecoding {
+        halt: bool,
+    },
     /// Create slots and replication roles for these members.
     Prepare {
         members: BTreeSet<MemberId>,
@@ -245,6 +249,7 @@ pub enum ServerActionKind {
     Seal,
     Promote,
     SetNames,
+    HaltDecoding,
     Prepare,
     Provision,
     OpenGate,
@@ -267,6 +272,7 @@ impl ServerAction {
             Self::Seal { .. } => ServerActionKind::Seal,
             Self::Promote { .. } => ServerActionKind::Promote,
             Self::SetNames { .. } => ServerActionKind::SetNames,
+            Self::HaltDecoding { .. } => ServerActionKind::HaltDecoding,
             Self::Prepare { .. } => ServerActionKind::Prepare,
             Self::Provision => ServerActionKind::Provision,
             Self::OpenGate => ServerActionKind::OpenGate,
@@ -292,6 +298,7 @@ impl ServerActionKind {
             Self::Seal => "stopping replication for an election",
             Self::Promote => "promoting the standby",
             Self::SetNames => "setting synchronous_standby_names",
+            Self::HaltDecoding => "setting synchronized_standby_slots",
             Self::Prepare => "creating replication slots and roles for standbys",
             Self::Provision => "creating the cluster's roles and database",
             Self::OpenGate => "admitting clients",
@@ -315,6 +322,7 @@ impl ServerActionKind {
             Self::Seal => "seal",
             Self::Promote => "promote",
             Self::SetNames => "set-names",
+            Self::HaltDecoding => "halt-decoding",
             Self::Prepare => "prepare",
             Self::Provision => "provision",
             Self::OpenGate => "open-gate",

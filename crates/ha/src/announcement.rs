@@ -4,7 +4,7 @@
 //! reordered messages do no harm. Among messages with the same `boot`, the receiver uses `sent_at` to drop
 //! outdated ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -131,6 +131,16 @@ pub struct Announcement {
     /// This life of the sender never leads, votes or acknowledges, whatever the settings say (§9).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passive: bool,
+    /// The logical slots that this standby could serve after a promotion (§10).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ready_slots: BTreeSet<String>,
+    /// Since when the sender has asked the leader to allow a clone, on the sender's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wants_clone_since: Option<Instant>,
+    /// The requests for clones that the leader allows, because its logical decoding is halted or does not wait
+    /// for that member. `None` if nobody needs to ask.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_clones: Option<BTreeMap<MemberName, Echo>>,
     /// For display only: whether PostgreSQL needs a restart to apply changed parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,

@@ -12,6 +12,7 @@ mod bootstrap;
 mod broken_rules;
 mod campaign;
 mod context;
+mod decoding;
 mod divergence;
 mod electorate_change;
 mod fencing;
@@ -45,6 +46,7 @@ use crate::wait_reasons::Awaited;
 use context::{DecisionContext, Snapshot};
 
 pub use context::names_for;
+pub(crate) use decoding::with_failover;
 pub(crate) use switchover::is_request_due;
 pub use switchover::{PROXY_QUIET_TIMEOUT, lags_for_switchover};
 
@@ -90,6 +92,7 @@ fn decide_on(memory: &mut Memory, view: &View, now: Instant) -> Decision {
             without_record(memory, view, now, &mut out, newest_known);
         }
     }
+    out.wants_clone_since = memory.wants_clone_since;
     out
 }
 
@@ -222,6 +225,7 @@ fn observe(ctx: &mut DecisionContext<'_>) {
         ctx.memory.terminating_since = Some(now);
     }
     asynchronous::observe_lease(ctx);
+    decoding::observe_own_stream(ctx);
     for peer in view.peers.values() {
         let said = &peer.announcement;
         if let Some(report) = &said.report {

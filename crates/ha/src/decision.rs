@@ -1,9 +1,12 @@
 //! The result of `decide`: what to do now, why, and when to decide again at the latest.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
-use crate::types::{Epoch, Instant, Lsn, MemberId, Position};
+use crate::announcement::Echo;
+use crate::types::{Epoch, Instant, Lsn, MemberId, MemberName, Position};
 use crate::wait_reasons::Awaited;
 
 /// Why a member refuses a forced promotion.
@@ -102,6 +105,10 @@ pub enum Reason {
     },
     /// A switchover is under way.
     HandingOver,
+    /// A switchover waits, because it would lose this logical slot.
+    SuccessorLacksSlot {
+        slot: String,
+    },
     /// The leader raises its epoch after a restart, or because a seal is above the current epoch (§4).
     RaisingEpoch {
         to: Epoch,
@@ -183,6 +190,11 @@ impl Reason {
             Self::Diverged { .. } => "its WAL has diverged from the leader's",
             Self::ForceWaits { .. } => "a forced promotion waits for a safe election first",
             Self::RecordTampered { why } => return Some(format!("the record (Lease) is not usable: {why}")),
+            Self::SuccessorLacksSlot { slot } => {
+                return Some(format!(
+                    "a switchover waits until a standby has the logical slot {slot}; start the slot's consumer, or drop the slot"
+                ));
+            }
             Self::RecordUnknown { .. }
             | Self::RecordMissing
             | Self::Following { .. }
@@ -220,6 +232,7 @@ impl Reason {
         matches!(
             self,
             Self::Waiting { .. }
+                | Self::SuccessorLacksSlot { .. }
                 | Self::WaitingForEndOfLog
                 | Self::WaitingForQuorumFlush { .. }
                 | Self::ElectorateNotSatisfied { .. }
@@ -265,4 +278,10 @@ pub struct Decision {
     /// `None` forbids any release. This is only a bound: the driver knows which WAL is due.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release_up_to: Option<Position>,
+    /// For the next announcement: this member asks the leader to allow a clone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wants_clone_since: Option<Instant>,
+    /// For the next announcement: the requests for clones that this leader allows.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub allowed_clones: BTreeMap<MemberName, Echo>,
 }

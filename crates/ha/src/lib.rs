@@ -17,6 +17,7 @@ pub mod decision;
 pub mod decision_log;
 pub mod election;
 pub mod electorate;
+pub mod logical;
 pub mod lost_record;
 pub mod memory;
 pub mod promise;
@@ -35,6 +36,7 @@ pub use decision::{Decision, Reason, Refusal};
 pub use electorate::Electorate;
 #[cfg(any(test, feature = "switchable-rules"))]
 pub use electorate::satisfied;
+pub use logical::{Logical, drops_own_slots, must_end_consumers};
 pub use lost_record::{Kept, NotRebuilt, Unconfirmed};
 pub use memory::Memory;
 pub use promise::{Bootstrap, Promise};

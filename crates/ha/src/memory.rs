@@ -86,6 +86,8 @@ pub struct Memory {
     pub(crate) diverged_since: Option<Instant>,
     /// Since when this agent has known that its intact data directory cannot follow the leader.
     pub(crate) cannot_follow_since: Option<Instant>,
+    /// Since when this member has asked the leader to allow a clone (§10).
+    pub(crate) wants_clone_since: Option<Instant>,
     /// The number of repairs after which the data directory still could not follow the leader.
     pub(crate) repair_attempts: u32,
     /// When each rate-limited kind of action was last ordered.

@@ -117,6 +117,8 @@ pub enum Rule {
     HoldStopsClone,
     /// With `acrossZones`, a commit waits for one standby more than the leader's zone has (§6).
     AckFromAnotherZone,
+    /// A member of an electorate clones only after the leader has halted logical decoding (§10).
+    CloneAfterHalt,
 
     // The rules of the generic Lease election:
     /// The holder's deadline counts from when a request is sent, not from the response.

@@ -2,6 +2,7 @@
 //! to its peers. It includes the seal report, which holds the member's seal and the end of its WAL.
 
 use crate::announcement::{Announcement, Condition, Echo, SealReport, ServerDetails};
+use crate::decide::with_failover;
 use crate::decision::Decision;
 use crate::promise::Bootstrap;
 use crate::types::{Epoch, Instant};
@@ -120,6 +121,12 @@ impl Announcement {
                 .collect(),
             older_life: older_life_may_lead(view),
             passive: view.role.is_passive(),
+            ready_slots: with_failover(view)
+                .filter(|_| matches!(view.postgres, Postgres::Standby(_)))
+                .map(|logical| logical.ready_slots.clone())
+                .unwrap_or_default(),
+            wants_clone_since: decision.wants_clone_since,
+            allowed_clones: recorded_life.and(with_failover(view)).map(|_| decision.allowed_clones.clone()),
             // The protocol does not use the remaining fields. `with_server_details` fills them in.
             pending_restart: None,
             observed_generation: None,

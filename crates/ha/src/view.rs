@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::announcement::Announcement;
+use crate::logical::Logical;
 use crate::promise::Promise;
 use crate::record::Record;
 use crate::settings::Settings;
@@ -308,6 +309,9 @@ pub struct View {
     /// A user wants to read this shadow's copy as it is, so the copy must not be replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+    /// `None` unless the rules for logical replication apply to this member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logical: Option<Logical>,
 }
 
 impl View {

@@ -62,6 +62,7 @@ awaited! {
     SpoolRoom = "room for the spool",
     EndOfSpool = "the release of the last usable WAL",
     EndOfHold = "the end of the hold",
+    HaltedDecoding = "the halt of logical decoding",
 }
 
 impl Awaited {
@@ -144,6 +145,9 @@ impl Awaited {
             }
             Self::EndOfSpool => {
                 "the leader no longer has the WAL that it needs next, so it replays what it has received on schedule and is then cloned anew"
+            }
+            Self::HaltedDecoding => {
+                "it waits for the primary to pause logical decoding, so that consumers get no commit that the standbys lack"
             }
             Self::EndOfHold => {
                 "it can no longer follow the leader, and is cloned anew when it is no longer held; dump what you need before you end the hold"

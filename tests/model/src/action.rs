@@ -91,6 +91,7 @@ impl ModelAction {
             | ServerAction::WipeUnrecorded
             | ServerAction::Clone { .. }
             | ServerAction::Prepare { .. }
+            | ServerAction::HaltDecoding { .. }
             | ServerAction::Provision
             | ServerAction::Receive { .. }
             | ServerAction::TrimSpool { .. } => return None,

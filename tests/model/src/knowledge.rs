@@ -283,6 +283,7 @@ impl Knowledge {
             role: ha::Role::Regular,
             spool: None,
             held: false,
+            logical: None,
         }
     }
 }

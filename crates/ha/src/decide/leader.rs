@@ -21,7 +21,7 @@ use crate::wait_reasons::Awaited;
 
 use super::context::{DecisionContext, names_for};
 use super::standby::leader_opens_first_until;
-use super::{asynchronous, electorate_change, fencing, forced_promotion, switchover};
+use super::{asynchronous, decoding, electorate_change, fencing, forced_promotion, switchover};
 
 /// With this many electorates or more, the leader reports [`Reason::ManyElectorates`] (§2).
 const MANY_ELECTORATES: usize = 8;
@@ -49,6 +49,7 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     }
     prepare_standbys(ctx, primary);
     set_names(ctx, primary);
+    decoding::halt_or_resume(ctx, primary);
     offer_as_rewind_source(ctx, primary);
     open_gate_and_route(ctx, primary);
     raise_epoch_over_seals(ctx);
@@ -64,6 +65,7 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
         .fresh_peers()
         .map(|said| said.member.clone())
         .filter(|member| !primary.prepared.contains(&member.incarnation))
+        .filter(|member| !decoding::relies_on(ctx, primary, member.incarnation))
         .collect();
     let due = leader_opens_first_until(ctx);
     if primary.gate == Gate::Closed && ctx.now < due {
@@ -117,6 +119,7 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let Some(newest) = ctx.record().current_electorate() else { return };
     let epoch = ctx.epoch();
     if primary.gate == Gate::Closed {
+        retract_for_consumers(ctx);
         if ctx.snapshot.version.is_none() {
             ctx.wait_for(Awaited::RecordToServe);
             return;
@@ -147,7 +150,14 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
             ctx.wait_for(Awaited::Acknowledgers);
             return;
         }
+        if decoding::may_run(ctx.view) {
+            ctx.wait_for(Awaited::HaltedDecoding);
+            return;
+        }
         ctx.order(ServerAction::OpenGate);
+        if ctx.view.logical.is_some() {
+            return;
+        }
     }
     if ctx.view.route == (Route::Here { epoch }) {
         ctx.memory.published = Some(epoch);
@@ -155,6 +165,14 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
         // A terminating leader does not publish again after its route was removed (K3). It is about to be
         // replaced, and each extra change of the EndpointSlice would delay the switch to the new leader (K4).
         ctx.order(RouteAction::Publish { epoch });
+    }
+}
+
+/// Keeps the consumers of logical slots away from a closed gate. They retry after a refused connection, but
+/// some give up for good at the gate's error (§10).
+pub(super) fn retract_for_consumers(ctx: &mut DecisionContext<'_>) {
+    if ctx.view.logical.is_some() && matches!(ctx.view.route, Route::Here { .. }) {
+        ctx.order(RouteAction::Retract);
     }
 }
 

@@ -211,6 +211,7 @@ fn start_primary(ctx: &mut DecisionContext<'_>) {
     ctx.memory.starting_primary = Some(ctx.epoch());
     let names = names_for(newest);
     ctx.because(Reason::Promoting { epoch: ctx.epoch() });
+    leader::retract_for_consumers(ctx);
     ctx.order(ServerAction::StartPrimary { fence, names });
 }
 
@@ -256,7 +257,7 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     {
         ctx.wake_at(moved_at.after(PROMOTION_TIMEOUT));
         ctx.wait_for(Awaited::Promotion);
-        if standby.gate == Gate::Closed && view.route != (Route::Here { epoch }) {
+        if standby.gate == Gate::Closed && view.route != (Route::Here { epoch }) && view.logical.is_none() {
             // Point the write Service at this pod early, because kube-proxy needs longer to apply the change
             // than the promotion needs to finish. The closed gate rejects clients that arrive too soon.
             ctx.order(RouteAction::Publish { epoch });
@@ -293,5 +294,6 @@ fn promote(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     ctx.memory.authority_at = Some(ctx.now);
     let names = names_for(newest);
     ctx.because(Reason::Promoting { epoch: record.epoch });
+    leader::retract_for_consumers(ctx);
     ctx.order(ServerAction::Promote { fence, timeline: record.timeline, names });
 }

@@ -16,6 +16,7 @@ use crate::view::{Standby, Stopped, Upstream};
 use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
+use super::decoding::may_clone;
 use super::divergence::{Relation, agreement, relation};
 use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 
@@ -267,7 +268,7 @@ fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if source.is_none() {
         ctx.wait_for(Awaited::LeaderToCopy);
     }
-    source
+    source.filter(|_| may_clone(ctx))
 }
 
 fn order_reclone(ctx: &mut DecisionContext<'_>, from: Upstream, diverged: bool) {

@@ -98,6 +98,7 @@ pub(super) fn clone_leader(ctx: &mut DecisionContext<'_>) {
         return;
     }
     match serving_leader(ctx) {
+        Some(_) if !super::decoding::may_clone(ctx) => {}
         Some(from) => {
             ctx.because(Reason::Copying { leader: from.member.clone() });
             ctx.order_paced(RETRY_INTERVAL, ServerAction::Clone { from });

@@ -19,6 +19,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::action::{Purpose, RouteAction, ServerAction, StopMode};
+use crate::announcement::Announcement;
 use crate::decision::Reason;
 use crate::record::{Handover, Record, SwitchedOver};
 use crate::types::{Lsn, MemberId, MemberName};
@@ -26,6 +27,7 @@ use crate::view::{Gate, Postgres, Primary, RecordView, View};
 use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
+use super::decoding::{has_all_slots, missing_slot};
 
 /// Limits the leader's waits in a switchover:
 /// - If the record announces a switchover but no successor is available in time, the leader cancels it.
@@ -67,8 +69,8 @@ pub(crate) fn is_request_due(view: &View) -> bool {
         return false;
     };
     let Some(request) = view.settings.switchover_in(record.epoch) else { return false };
-    let mut peers = view.peers.values().map(|peer| &peer.announcement.member);
-    peers.any(|member| {
+    let peers = view.peers.values().map(|peer| &peer.announcement).filter(|said| has_all_slots(view, said));
+    peers.map(|said| &said.member).any(|member| {
         request.allows(&member.name) && lag(primary, member).is_some_and(|lag| lag <= MAX_LAG_FOR_CHECKPOINTS)
     })
 }
@@ -89,11 +91,11 @@ pub fn lags_for_switchover(primary: &Primary, member: &MemberId) -> bool {
 ///
 /// A standby with a lot of WAL left to replay would keep clients waiting. So it ranks last, whatever its
 /// priority, and qualifies only if the leader's pod is terminating or the switchover has already begun.
-fn find_successor(
-    ctx: &DecisionContext<'_>,
+fn best_standby<'a>(
+    ctx: &DecisionContext<'a>,
     primary: &Primary,
     only: Option<&MemberName>,
-) -> Option<MemberName> {
+) -> Option<&'a Announcement> {
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;
     let is_decided = ctx.view.terminating || ctx.record().handover.is_some();
@@ -115,11 +117,27 @@ fn find_successor(
                 .get(&said.member.incarnation)
                 .is_some_and(|sender| sender.streaming && sender.flushed.is_some_and(is_near))
     });
-    able.map(|said| (has_backlog(&said.member), &said.member.name))
-        .min_by_key(|&(has_backlog, name)| {
-            (has_backlog, Reverse(settings.priority(name)), name.ordinal(), name)
-        })
-        .map(|(_, name)| name.clone())
+    able.min_by_key(|&said| {
+        let (name, lacks_slot) = (&said.member.name, !has_all_slots(ctx.view, said));
+        (lacks_slot, has_backlog(&said.member), Reverse(settings.priority(name)), name.ordinal(), name)
+    })
+}
+
+/// The best standby, if it has all logical slots. A leader whose pod is terminating cannot wait for them.
+fn find_successor(
+    ctx: &DecisionContext<'_>,
+    primary: &Primary,
+    only: Option<&MemberName>,
+) -> Option<MemberName> {
+    let best = best_standby(ctx, primary, only)?;
+    (ctx.view.terminating || has_all_slots(ctx.view, best)).then(|| best.member.name.clone())
+}
+
+fn wait_for_successor(ctx: &mut DecisionContext<'_>, primary: &Primary, only: Option<&MemberName>) {
+    match best_standby(ctx, primary, only).and_then(|best| missing_slot(ctx.view, best)) {
+        Some(slot) => ctx.because(Reason::SuccessorLacksSlot { slot: slot.clone() }),
+        None => ctx.wait_for(Awaited::Successor),
+    }
 }
 
 /// The switchover that the leader can announce now. A user's request comes first. A leader that has to leave
@@ -202,7 +220,7 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
             cancel_switchover(ctx);
         } else {
             ctx.wake_at(since.after(SWITCHOVER_TIMEOUT));
-            ctx.wait_for(Awaited::Successor);
+            wait_for_successor(ctx, primary, only);
         }
         return false;
     }
@@ -229,7 +247,8 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
         }
         ctx.wake_at(since.after(SWITCHOVER_TIMEOUT));
     }
-    ctx.wait_for(Awaited::Successor);
+    let request = view.settings.switchover_in(ctx.epoch()).filter(|_| !must_leave);
+    wait_for_successor(ctx, primary, request.and_then(|request| request.to.as_ref()));
     false
 }
 

@@ -78,6 +78,7 @@ pub(super) fn view(n: u64, record: Record, postgres: Postgres) -> View {
         role: Role::Regular,
         spool: None,
         held: false,
+        logical: None,
     }
 }
 
@@ -115,6 +116,9 @@ pub(super) fn sent_by(n: u64) -> Announcement {
         zone: None,
         older_life: false,
         passive: false,
+        ready_slots: [].into(),
+        wants_clone_since: None,
+        allowed_clones: None,
         echoes: BTreeMap::new(),
     }
 }
