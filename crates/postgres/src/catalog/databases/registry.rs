@@ -212,3 +212,19 @@ fn in_ascii(json: &str) -> String {
     };
     json.encode_utf16().map(escape).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_released_registry_is_written_back_unchanged() {
+        for released in [
+            include_str!("../../../../../tests/released/v2/databases/two-teams/registry.json"),
+            include_str!("../../../../../tests/released/v3/databases/options/registry.json"),
+        ] {
+            let registry: Registry = serde_json::from_str(released).unwrap();
+            assert_eq!(serde_json::to_string(&registry).unwrap(), released);
+        }
+    }
+}
