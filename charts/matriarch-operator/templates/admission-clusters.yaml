@@ -49,7 +49,7 @@ spec:
     - name: refused
       expression: >-
         variables.owned.map(name, name + (
-        name.lowerAscii() == 'wal_level' ? ': clusters do not publish by logical replication yet; remove it'
+        name.lowerAscii() == 'wal_level' ? ': set spec.logicalReplication.enabled instead'
         : name.lowerAscii() == 'shared_preload_libraries' ? ': write it in postgres.sharedPreloadLibraries instead'
         : ': belongs to the operator; remove it'))
         + variables.low.map(name, name + ': write 20 or more')

@@ -146,6 +146,8 @@ capabilities! {
     ProxyLimits: 3, Reported, "allow pinned connections beyond a pool, and let clients leave a terminating proxy",
         ["proxy.maxPinned", "proxy.gracePeriod"];
     AcrossZones: 3, Reported, "wait for a standby in another zone", ["durability.acrossZones"];
+    LogicalReplication: 3, Replaced, "keep logical slots and subscriptions through a failover", ["logicalReplication"];
+    ReplicationRoles: 3, Awaited, "apply `replication` of a PostgresRole", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -15,6 +15,7 @@ mod bootstrap;
 mod codes;
 mod common_metadata;
 mod durability;
+mod logical_replication;
 mod monitoring;
 mod network;
 mod pools;
@@ -40,6 +41,7 @@ pub use bootstrap::{Bootstrap, Init, LocaleProvider, ObjectKey, SqlFile};
 pub use codes::{FailoverCode, ProblemCode, RefusalCode};
 pub use common_metadata::CommonMetadata;
 pub use durability::{Durability, DurabilityMode, Failover, WhenShort};
+pub use logical_replication::{LogicalReplication, LogicalSlotStatus, SlotLoss};
 pub use monitoring::{Monitoring, QuerySource};
 pub use network::MemberNetworkPolicy;
 pub use pools::{Pool, PoolRole, ReplayStatus, UnknownPoolRole};
@@ -125,6 +127,8 @@ pub use update::{RefusedImage, Update, UpdateStrategy};
         .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
     validation = Rule::new("!has(self.bootstrap.restore) || !has(self.bootstrap.restore.optional) || !self.bootstrap.restore.optional || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.readOnly) || !it.readOnly)")
         .message("bootstrap.restore.optional: needs a repository that this cluster makes backups in, or it would restore old data after the next loss; remove readOnly"),
+    validation = Rule::new("!has(self.logicalReplication) || !self.logicalReplication.enabled || self.durability.mode != 'async'")
+        .message("logicalReplication: with durability.mode async, a failover takes back commits that consumers have seen; write mode: quorum"),
 )]
 pub struct PostgresClusterSpec {
     /// Major version of PostgreSQL, 15 to 19. When left out, the operator picks its current default version,
@@ -171,6 +175,11 @@ pub struct PostgresClusterSpec {
     /// Settings of PostgreSQL.
     #[serde(default)]
     pub postgres: Postgres,
+
+    /// Lets consumers read changes through logical slots, and keeps slots and subscriptions through a failover.
+    /// Needs the mode `quorum`.
+    #[serde(default, skip_serializing_if = "LogicalReplication::is_disabled")]
+    pub logical_replication: LogicalReplication,
 
     /// Resources of the PostgreSQL container. When left out, the container has no limits. It then requests
     /// 100m of CPU and the memory that PostgreSQL's parameters need, but at least 512Mi.

@@ -23,6 +23,8 @@ pub mod types {
     /// True when the members outside the leader's zone have every acknowledged commit and can elect a leader.
     /// Absent while all members are in one zone.
     pub const SURVIVES_ZONE_LOSS: &str = "SurvivesZoneLoss";
+    /// With `logicalReplication`: true when every synchronous standby has every logical slot, and none is lost or about to be.
+    pub const LOGICAL_SLOTS_PROTECTED: &str = "LogicalSlotsProtected";
     /// False if the operator refuses a spec that the API server has admitted.
     pub const SPEC_VALID: &str = "SpecValid";
     /// True if a roll-out was reverted because the first updated member did not become healthy (K12).
@@ -187,6 +189,18 @@ pub mod reasons {
     pub const WITHIN_ONE_ZONE: &str = "WithinOneZone";
     /// The zone of a member is not known.
     pub const ZONE_UNKNOWN: &str = "ZoneUnknown";
+    /// No synchronous standby lacks a logical slot.
+    pub const SLOTS_READY: &str = "SlotsReady";
+    /// A synchronous standby lacks a logical slot, which a failover to that standby would lose.
+    pub const SLOT_NOT_READY: &str = "SlotNotReady";
+    /// A logical slot keeps at least half of `max_slot_wal_keep_size`.
+    pub const SLOT_NEAR_LIMIT: &str = "SlotNearLimit";
+    /// A logical slot is lost, so its consumer must copy its tables again.
+    pub const LOGICAL_SLOT_LOST: &str = "LogicalSlotLost";
+    /// This version of PostgreSQL loses its logical slots at each change of leader.
+    pub const VERSION_TOO_OLD: &str = "VersionTooOld";
+    /// `logicalReplication` was switched off, but stays in effect until all logical slots are dropped.
+    pub const SLOTS_REMAIN: &str = "SlotsRemain";
     /// The state of the members is not known.
     pub const UNKNOWN: &str = "Unknown";
     /// The spec is accepted.

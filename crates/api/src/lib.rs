@@ -49,6 +49,7 @@ pub use cluster::{AutoGrow, Monitoring, QuerySource};
 pub use cluster::{AzureIdentity, GcsIdentity, MemberAccount, S3Identity};
 pub use cluster::{CommonMetadata, ExternalTrafficPolicy, ServiceOptions};
 pub use cluster::{FailoverCode, ProblemCode, RefusalCode};
+pub use cluster::{LogicalReplication, LogicalSlotStatus, SlotLoss};
 pub use cluster::{Pool, PoolRole, ReplayStatus};
 pub use cluster::{RestoreEnd, Restored, WalSwitch};
 pub use crd::{UNOBSERVED, crds};

@@ -14,7 +14,6 @@ pub const MAX_PARAMETERS: u32 = 256;
 pub use ::parameters::{MINIMUMS, OWNED, OWNED_PREFIXES, hba};
 
 const FIELD: &str = "postgres.parameters";
-const NO_LOGICAL_REPLICATION: &str = "clusters do not publish by logical replication yet, since its slots would not survive a failover; remove it";
 
 /// Why a parameter is refused.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -31,8 +30,10 @@ pub enum ParameterError {
         /// The name as written.
         name: String,
     },
-    /// The parameter is `wal_level`, which users set for logical replication. That is not supported.
-    #[error("{FIELD}.{name}: {NO_LOGICAL_REPLICATION}")]
+    /// The parameter is `wal_level`, which users set for logical replication. The spec has a field for that.
+    #[error(
+        "{FIELD}.{name}: set spec.logicalReplication.enabled instead, which also keeps slots through a failover"
+    )]
     LogicalReplication {
         /// The name as written.
         name: String,
@@ -146,7 +147,7 @@ mod tests {
     #[test]
     fn a_parameter_for_logical_replication_is_refused_with_a_reason() {
         let refused = check("WAL_level", "logical").unwrap_err().to_string();
-        assert!(refused.starts_with("postgres.parameters.WAL_level: clusters do not publish by logical"));
+        assert!(refused.starts_with("postgres.parameters.WAL_level: set spec.logicalReplication"));
     }
 
     #[test]

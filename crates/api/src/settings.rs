@@ -105,6 +105,9 @@ pub struct MemberSettings {
     /// `spec.update.acceptCollationChangeOf`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept_collation_change_of: Option<String>,
+    /// `spec.logicalReplication.enabled`, from the moment that `oldest_agent` allows it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub logical_replication: bool,
 }
 
 /// What members need to know about the session proxy.

@@ -22,6 +22,7 @@ pub mod certificates;
 pub mod config_map;
 pub mod disruption_budget;
 pub mod foreign_certificate;
+pub(crate) mod logical_slots;
 pub mod metadata;
 pub mod network_policy;
 mod new_image;
@@ -128,7 +129,7 @@ fn build_members(
     };
     let plan = plan::make_plan(&observed.facts, &templates.targets(), &requested);
     let mut members = DesiredMembers {
-        progress: plan.progress.clone(),
+        progress: logical_slots::progress(observed, &plan),
         mode_refusal: None,
         halted: templates.halted(),
         stateful_set: templates.default_stateful_set(observed, cluster, &plan),

@@ -30,6 +30,7 @@ mod conditions;
 mod events;
 mod image_conditions;
 mod inputs;
+mod logical_slots;
 mod node_shared;
 mod pools;
 mod proxy;
@@ -98,6 +99,7 @@ pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str
         types::QUORUM_AVAILABLE,
         types::NODE_SHARED,
         types::SURVIVES_ZONE_LOSS,
+        types::LOGICAL_SLOTS_PROTECTED,
         types::PROXY_READY,
         types::PROXY_OUTDATED,
     ];
@@ -166,6 +168,7 @@ fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
         last_refused_image: None,
         wal_switch: None,
         proxies: None,
+        logical_slots: None,
         restore_drill: None,
         last_failover: None,
         ..current.clone()

@@ -1,7 +1,7 @@
 //! The status of a `PostgresCluster`.
 //!
 //! The leader's agent owns `master`, `epoch`, `timeline`, `members`, `databases`, `backup`, `walSwitch`,
-//! `proxies` and `lastFailover`. The field `restored` belongs to the member that restored the cluster from a backup,
+//! `proxies`, `logicalSlots` and `lastFailover`. The field `restored` belongs to the member that restored the cluster from a backup,
 //! and `lastRefusedImage` to the member that refused the image.
 //! The operator owns all other fields. Each writer updates only its own fields (K19).
 
@@ -95,6 +95,12 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxies: Option<ProxyRevisions>,
 
+    /// With `spec.logicalReplication`: the logical slots, those that need attention first. Written by the leader's
+    /// agent. Absent while they are not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 128))]
+    pub logical_slots: Option<Vec<super::LogicalSlotStatus>>,
+
     /// The state of restore drills. Written by the operator, under a separate field manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrillStatus>,
@@ -138,6 +144,11 @@ pub struct PostgresClusterStatus {
 }
 
 impl super::PostgresCluster {
+    /// The logical slots that a leader has last reported.
+    pub fn logical_slots(&self) -> &[super::LogicalSlotStatus] {
+        self.status.as_ref().and_then(|status| status.logical_slots.as_deref()).unwrap_or_default()
+    }
+
     /// Whether the status is more than the default that the API server gives to a new object.
     pub fn has_written_status(&self) -> bool {
         let default = PostgresClusterStatus {

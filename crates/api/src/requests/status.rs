@@ -68,6 +68,8 @@ pub enum RequestReason {
     MemberNotReady,
     /// The successor has too much WAL left to receive or to replay.
     MemberLags,
+    /// The successor lacks a logical slot.
+    SlotNotReady,
     /// Members are being added or removed.
     Scaling,
     /// The member's copy of the data may still be needed.
@@ -119,6 +121,7 @@ impl RequestReason {
             | Self::SingleMember
             | Self::MemberNotReady
             | Self::MemberLags
+            | Self::SlotNotReady
             | Self::Scaling
             | Self::CopyNeeded => RequestState::Waiting,
             Self::InProgress => RequestState::Running,

@@ -1,10 +1,14 @@
 //! Holds the mode `async` back until every pod that can lead has the probe for it ([`crate::liveness`]).
+//! It also waits for the last logical slot to be dropped.
 
 use api::DurabilityMode;
 use kube::ResourceExt as _;
 
 use super::{DesiredMembers, plan::actions::Progress};
-use crate::{dereference::ObservedCluster, liveness};
+use crate::{
+    dereference::{ObservedCluster, facts::ClusterFacts},
+    liveness,
+};
 
 const WAITING: &str =
     "the mode async begins when every member that can lead has a pod with a quicker liveness probe";
@@ -13,6 +17,10 @@ const TOO_SLOW: &str = "durability.mode: async needs a liveness probe that ends 
 pub(super) fn hold_back(observed: &ObservedCluster, members: &mut DesiredMembers) {
     let ObservedCluster { cluster, objects, facts, .. } = observed;
     if cluster.spec.durability.mode != DurabilityMode::Async {
+        return;
+    }
+    if super::logical_slots::name_remaining(cluster).is_some() {
+        keep_quorum(facts, members);
         return;
     }
     // A StatefulSet counts too, because it may create a pod at any moment.
@@ -43,6 +51,10 @@ pub(super) fn hold_back(observed: &ObservedCluster, members: &mut DesiredMembers
         }
         _ => members.mode_refusal = Some(TOO_SLOW),
     }
+    keep_quorum(facts, members);
+}
+
+fn keep_quorum(facts: &ClusterFacts, members: &mut DesiredMembers) {
     let durability = &mut members.settings.durability;
     durability.mode = DurabilityMode::Quorum;
     // A spec with `async` may ask for more acknowledgements than it has standbys.

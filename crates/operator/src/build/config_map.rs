@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::{
-    MemberSettings, names,
+    Capability, MemberSettings, names,
     settings::{
         ClusterIdentity, DurabilitySettings, FORMAT, FailoverSettings, MemberPlan, PoolSettings,
         PostgresSettings, ProxySettings, ServiceSettings, SettingsError,
@@ -95,6 +95,8 @@ pub fn member_settings(
         pools: cluster.observed_pools.iter().filter_map(|pool| pool_settings(cluster, pool)).collect(),
         queries: spec.monitoring.clone().unwrap_or_default().queries,
         accept_collation_change_of: spec.update.accept_collation_change_of.clone(),
+        logical_replication: spec.logical_replication.enabled
+            && cluster.members_support(Capability::LogicalReplication),
     }
 }
 

@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, nodes::NodeLookup, record::RecordRead};
 
 use super::{
-    agent_revision, backup, image_conditions, inputs::StatusInputs, node_shared, pools, proxy,
+    agent_revision, backup, image_conditions, inputs::StatusInputs, logical_slots, node_shared, pools, proxy,
     proxy_outdated, restore, restore_drill, restore_skipped, storage_low, zone_loss,
 };
 use crate::{
@@ -46,6 +46,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(storage_low::storage_low(inputs));
     all.extend(node_shared::node_shared(inputs.observed));
     all.extend(zone_loss::survives_zone_loss(inputs));
+    all.extend(logical_slots::protected(inputs));
     all.extend(restore_skipped::restore_skipped(inputs.observed));
     all.extend(backup::conditions(&inputs.observed.cluster));
     all.extend(restore_drill::passed(inputs));
@@ -312,6 +313,9 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
         (None, None) => {
             if let Some(why) = inputs.ignored_fields() {
                 return no(reasons::AGENT_TOO_OLD, why);
+            }
+            if let Some(why) = logical_slots::find_remaining(&inputs.observed.cluster) {
+                return no(reasons::SLOTS_REMAIN, why);
             }
             if let Some((reason, why)) = &of_pools {
                 return WantedCondition::new(types::SPEC_VALID, false, *reason, why.clone());

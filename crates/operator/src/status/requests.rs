@@ -17,6 +17,7 @@ use crate::{
     build::{
         DesiredCluster,
         certificates::rotation::ROTATED_FOR,
+        logical_slots::plan_wait,
         plan::actions::Progress,
         requests::{CREATED_WITH_CLUSTER, Verdict, promote, reclone, replace_volumes, switchover},
     },
@@ -112,6 +113,9 @@ fn restart(
     let members = &desired.members;
     match (&members.halted, &members.progress) {
         (Some(why), _) => Verdict::new(Reason::RolledBack, why),
+        (None, Progress::Rolling(what)) if plan_wait(observed, &members.plan).is_some() => {
+            Verdict::new(Reason::SlotNotReady, what)
+        }
         (None, Progress::Rolling(what)) => Verdict::new(Reason::InProgress, what),
         (None, Progress::Settled) if members.plan.postponed.is_some() => {
             Verdict::new(Reason::CopyNeeded, members.plan.postponed.clone().unwrap_or_default())
@@ -132,6 +136,9 @@ fn volume_replacement(
     let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
     let verdict = members.volumes.verdict.clone()?;
     let is_queued = verdict.step.as_ref().is_some_and(|step| !observed.facts.is_passive(&step.member));
+    if let Some(why) = plan_wait(observed, &members.plan).filter(|_| is_queued) {
+        return Some(Verdict::new(Reason::SlotNotReady, why));
+    }
     Some(match &members.plan.progress {
         Progress::Scaling(what) if is_queued => Verdict::new(Reason::Scaling, what),
         Progress::Rolling(what) | Progress::Restarting(what) if is_queued => {

@@ -104,3 +104,14 @@ fn members_learn_of_a_new_revision_only_when_no_older_agent_can_come_back() {
     let forgotten = ObservedObjects { templates: None, pods: vec![member_pod(0, true)], ..under_way };
     assert_eq!(oldest(&reconcile(&cluster, &forgotten).0), AgentRevision::FIRST, "a pod of another template");
 }
+
+#[test]
+fn logical_replication_replaces_older_members_and_applies_afterwards() {
+    let (kept, status) = reconcile(&with_spec("  logicalReplication: {enabled: false}"), &running(2));
+    assert_eq!(kept.choices.agent_image, OLD_IMAGE);
+    assert!(status.conditions.iter().all(|it| it.type_ != types::LOGICAL_SLOTS_PROTECTED));
+    let cluster = with_spec("  logicalReplication: {enabled: true}");
+    let (begun, _) = reconcile(&cluster, &running(2));
+    assert!(begun.choices.agent_image != OLD_IMAGE && !plain_settings(&begun).logical_replication);
+    assert!(plain_settings(&reconcile(&cluster, &rolled_out(&begun)).0).logical_replication);
+}

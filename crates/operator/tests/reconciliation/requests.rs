@@ -24,6 +24,8 @@ use crate::{
     status::write_route,
 };
 
+mod logical_slots;
+
 const TO_PG_1: &str = r#"{"epoch":3,"to":"pg-1"}"#;
 const PG_2_ANEW: &str = r#"{"member":"pg-2","claimUid":"claim-2"}"#;
 

@@ -120,7 +120,7 @@ fn everything_that_is_wrong_is_reported_at_once() {
     let refusal = validated(&with_spec(spec)).expect_err("several mistakes").to_string();
     for part in [
         "durability.acks: 3",
-        "postgres.parameters.wal_level: clusters do not publish",
+        "postgres.parameters.wal_level: set spec.logicalReplication",
         "postgres.parameters.wal_sender_timeout: belongs to the operator",
         "postgres.parameters.max_wal_senders: write 20 or more",
         "postgres.hba[0]",

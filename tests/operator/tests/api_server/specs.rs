@@ -102,13 +102,16 @@ async fn values_need_no_quotes_and_all_wrong_parameters_are_reported_at_once() {
         apply(&world, "guide", json!({"storage": {"size": "1Gi"}, "postgres": {"parameters": guide}}));
     let refused = refused.await.unwrap_err().to_string();
     for part in [
-        "wal_level: clusters do not publish by logical replication yet",
+        "wal_level: set spec.logicalReplication.enabled instead",
         "wal_sender_timeout: belongs to the operator",
         "max_wal_senders: write 20 or more",
     ] {
         assert!(refused.contains(part), "{part}: {refused}");
     }
     assert!(!refused.contains("work_mem") && !refused.contains("fsync"), "{refused}");
+    let spec = json!({"storage": {"size": "1Gi"}, "logicalReplication": {"enabled": true}, "durability": {"mode": "async"}});
+    let refused = apply(&world, "feed", spec).await.unwrap_err().to_string();
+    assert!(refused.contains("logicalReplication: with durability.mode async"), "{refused}");
     for value in [json!({"a": 1}), json!([1]), json!({}), json!([])] {
         let spec = json!({"storage": {"size": "1Gi"}, "postgres": {"parameters": {"work_mem": value}}});
         assert!(apply(&world, "nested", spec).await.is_err(), "{value} is no value of a parameter");

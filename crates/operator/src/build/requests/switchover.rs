@@ -11,7 +11,7 @@ use ha::Record;
 use super::{
     CREATED_WITH_CLUSTER, Verdict, final_status, how_to_ask, is_member, passive_member, unknown_member,
 };
-use crate::{dereference::ObservedCluster, validate::cluster::ValidatedCluster};
+use crate::{build::logical_slots, dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 type SwitchoverVerdict = Verdict<RequestedSwitchover>;
 
@@ -165,12 +165,15 @@ fn await_successor(observed: &ObservedCluster, request: &Switchover) -> Switchov
     }
     let reported = observed.cluster.status.iter().flat_map(|status| &status.members);
     let lags = |pod: &&str| reported.clone().any(|member| member.name == *pod && member.lags_for_switchover);
-    let verdict = if fit.iter().all(lags) {
+    let caught_up: Vec<&str> = fit.iter().copied().filter(|pod| !lags(pod)).collect();
+    let verdict = if caught_up.is_empty() {
         let message = format!(
             "too much WAL is left to receive or to replay on {}; {leader} goes on leading until that is 16 MiB or less",
             fit.join(" and ")
         );
         Verdict::new(Reason::MemberLags, message)
+    } else if let Some(why) = logical_slots::switchover_wait(observed, &caught_up) {
+        Verdict::new(Reason::SlotNotReady, why)
     } else {
         let message = format!(
             "{leader} serves while it writes a checkpoint, or waits 30 s after a failed attempt, and then hands over to {}",

@@ -1,0 +1,82 @@
+//! The condition `LogicalSlotsProtected`, and what `SpecValid` says about logical slots.
+
+use api::{
+    Capability, DurabilityMode, LogicalSlotStatus, PostgresCluster,
+    conditions::{reasons, types::LOGICAL_SLOTS_PROTECTED},
+};
+use kubernetes::conditions::WantedCondition;
+
+use super::inputs::StatusInputs;
+use crate::{
+    build::logical_slots::{HOW_TO_GET_READY, describe_lack, name_remaining, name_slots, of_current_leader},
+    dereference::ObservedCluster,
+};
+
+const FIRST_MAJOR_WITH_FAILOVER: i32 = 17;
+
+/// This condition exists only while `logicalReplication` is enabled or still in effect, and members run.
+pub(super) fn protected(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
+    let ObservedCluster { cluster, facts, .. } = inputs.observed;
+    if inputs.is_stopped()
+        || (!cluster.spec.logical_replication.enabled && cluster.logical_slots().is_empty())
+    {
+        return None;
+    }
+    let no =
+        |reason, message: String| Some(WantedCondition::new(LOGICAL_SLOTS_PROTECTED, false, reason, message));
+    if let Some(message) = describe_losses(cluster.logical_slots()) {
+        return no(reasons::LOGICAL_SLOT_LOST, message);
+    }
+    let choices = inputs.choices.as_ref();
+    if choices.is_some_and(|it| !it.oldest_agent().supports(Capability::LogicalReplication)) {
+        let message = "logicalReplication takes effect when all members are ready with the new agent; see the condition AgentOutdated";
+        return no(reasons::AGENT_TOO_OLD, message.to_owned());
+    }
+    let Some(slots) = of_current_leader(inputs.observed) else {
+        let message = "no current leader has reported its logical slots";
+        return Some(WantedCondition::unknown(LOGICAL_SLOTS_PROTECTED, reasons::UNKNOWN, message));
+    };
+    if let Some(names) = name_slots(slots.iter().filter(|slot| slot.near_limit)) {
+        let message = format!(
+            "half of max_slot_wal_keep_size or more is kept for {names}, and a slot is lost beyond that limit; let the consumer catch up, or drop the slot"
+        );
+        return no(reasons::SLOT_NEAR_LIMIT, message);
+    }
+    if slots.iter().any(|slot| slot.ends_with_leader)
+        || choices.is_some_and(|it| it.version < FIRST_MAJOR_WITH_FAILOVER)
+    {
+        let message = "this PostgreSQL loses its logical slots at each change of leader, also in a roll-out; use 17.7, 18.1 or later";
+        return no(reasons::VERSION_TOO_OLD, message.to_owned());
+    }
+    let standbys = &facts.in_current_electorate;
+    let lacks: Vec<String> = standbys.iter().filter_map(|pod| describe_lack(slots, pod)).collect();
+    if !lacks.is_empty() {
+        let message = format!("{}, which a failover could lose; {HOW_TO_GET_READY}", lacks.join(", and "));
+        return no(reasons::SLOT_NOT_READY, message);
+    }
+    let message = if slots.is_empty() {
+        "there is no logical slot"
+    } else if standbys.is_empty() {
+        "the leader has all logical slots, and there is no synchronous standby to fail over to"
+    } else {
+        "every synchronous standby has all logical slots"
+    };
+    Some(WantedCondition::new(LOGICAL_SLOTS_PROTECTED, true, reasons::SLOTS_READY, message))
+}
+
+fn describe_losses(slots: &[LogicalSlotStatus]) -> Option<String> {
+    let mut lost = slots.iter().filter(|slot| slot.lost.is_some());
+    let first = lost.next()?.describe_loss()?;
+    let more = name_slots(lost).map(|names| format!("; also lost: {names}")).unwrap_or_default();
+    Some(first + &more)
+}
+
+/// The message for `SpecValid`, if slots prevent switching `logicalReplication` off.
+pub(super) fn find_remaining(cluster: &PostgresCluster) -> Option<String> {
+    let names = name_remaining(cluster)?;
+    let mode =
+        if cluster.spec.durability.mode == DurabilityMode::Async { ", and the mode quorum" } else { "" };
+    Some(format!(
+        "logicalReplication stays in effect{mode}, because PostgreSQL needs it for {names}; drop each slot with pg_drop_replication_slot, or enable it again"
+    ))
+}
