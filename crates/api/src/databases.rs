@@ -94,6 +94,11 @@ pub struct PostgresRoleSpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub createdb: bool,
 
+    /// Whether the role may use logical replication slots. It can then read all data and password hashes, so this
+    /// is only for a PostgresRole in the cluster's namespace. Its Secret's `host` is never the session proxy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replication: bool,
+
     /// The most sessions that the role may have on each member. When left out, there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 262_143))]

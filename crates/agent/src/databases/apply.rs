@@ -235,6 +235,7 @@ fn role_of(role: &WantedRole, claim: Claim) -> Result<RoleSpec, String> {
         member_of: role.member_of.iter().cloned().collect(),
         options: RoleOptions {
             createdb: role.createdb,
+            replication: role.replication,
             connection_limit: role.connection_limit,
             parameters: parameters_of(&role.parameters),
         },

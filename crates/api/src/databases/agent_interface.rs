@@ -95,6 +95,9 @@ pub struct WantedRole {
     /// Whether the role may create databases.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub createdb: bool,
+    /// Whether the role has the attribute `REPLICATION`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replication: bool,
     /// The most sessions that the role may have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_limit: Option<i32>,

@@ -181,6 +181,13 @@ impl ClusterAddress {
         let read = text(app, READ_HOST).map(Destination::direct);
         Some(Self { ordinary, proxy, proxy_read, read, reporting, authority: text(app, "ca.crt")? })
     }
+
+    /// The address whose ordinary keys name the primary's Service, even with `proxy.default`.
+    pub(crate) fn bypassing_proxy(&self, cluster: &api::PostgresCluster) -> Self {
+        let service = cluster.spec.services.write_name(cluster.metadata.name.as_deref().unwrap_or_default());
+        let namespace = cluster.metadata.namespace.as_deref().unwrap_or_default();
+        Self { ordinary: Destination::direct(format!("{service}.{namespace}.svc")), ..self.clone() }
+    }
 }
 
 #[derive(Clone, Debug)]

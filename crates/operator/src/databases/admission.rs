@@ -71,14 +71,21 @@ pub(super) fn refusals(
 /// Any member can become the leader, and an older agent would report success for fields that it ignores. It
 /// could also create a database with the wrong locale, which cannot be corrected.
 fn check_agents(cluster: &PostgresCluster, resource: &Resource) -> Result<(), ResourceRefusal> {
-    if resource.option_fields.is_empty() || members_support(cluster, Capability::ObjectOptions) {
+    let mut unknown = Vec::new();
+    if !members_support(cluster, Capability::ObjectOptions) {
+        unknown.extend_from_slice(&resource.option_fields);
+    }
+    if resource.asks_for_replication && !members_support(cluster, Capability::ReplicationRoles) {
+        unknown.push("spec.replication");
+    }
+    if unknown.is_empty() {
         return Ok(());
     }
     let message = format!(
         "the agent of the members of {} does not know {}, so nothing of this resource is applied; remove that, or restart \
          the members with the annotation {} on the PostgresCluster",
         cluster.name_any(),
-        resource.option_fields.join(", "),
+        unknown.join(", "),
         names::labels::RESTARTED_AT
     );
     Err(ResourceRefusal::new(reasons::AGENT_TOO_OLD, message))

@@ -44,6 +44,7 @@ impl RoleRequest<'_> {
         if !resource.is_deleted() {
             self.check_groups()?;
             self.check_createdb()?;
+            self.check_replication()?;
         }
         if resource.is_deleted() || !role.spec.login {
             return Ok((self.with_verifier(None), None));
@@ -74,6 +75,9 @@ impl RoleRequest<'_> {
         let is_due = !is_new || self.is_accepted(&held) || self.cannot_ask_first();
         let there = existing.map(|_| name.clone());
         let Some(password) = (if is_due { Some(wanted) } else { current }) else { return Ok((held, there)) };
+        // The proxy refuses replication connections.
+        let direct = role.spec.replication.then(|| address.bypassing_proxy(self.cluster));
+        let address = direct.as_ref().unwrap_or(address);
         let (mut secret, verifier) =
             login_secret::build_secret(role, &resource.name, existing, &password, address);
         // Another namespace belongs to another team, which has `spec.secretTemplate` for its labels.
@@ -128,6 +132,15 @@ impl RoleRequest<'_> {
         Ok(())
     }
 
+    fn check_replication(&self) -> Result<(), ResourceRefusal> {
+        if self.resource.foreign && self.role.spec.replication {
+            let why = "spec.replication: such a role can read all databases, so only a PostgresRole in the cluster's own \
+                       namespace may have it; remove it";
+            return Err(ResourceRefusal::of_invalid_spec(why));
+        }
+        Ok(())
+    }
+
     fn is_accepted(&self, request: &WantedRole) -> bool {
         let report = report_on(self.cluster, self.resource);
         report.is_some_and(|report| report.digest == request.mark.digest && report.error.is_none())
@@ -151,6 +164,7 @@ impl RoleRequest<'_> {
             password: verifier.map(|verifier| WantedPassword { verifier, generated }),
             member_of: if lives { spec.member_of.clone() } else { Vec::new() },
             createdb: spec.createdb && lives,
+            replication: spec.replication && lives,
             connection_limit: spec.connection_limit,
             parameters: spec.parameters.clone(),
         };

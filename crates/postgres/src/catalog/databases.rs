@@ -158,6 +158,11 @@ pub enum DatabasesError {
          role, or take these rights away by SQL until the resource is ready"
     )]
     Privileged(String),
+    #[error(
+        "spec.replication: the role {0:?} is a member of this role, and could then read all data; remove that membership, \
+         or give replication to a role of its own"
+    )]
+    ReplicationWithMember(String),
     #[error("the image of the members has no extension {0:?}; correct its name, or use an image that has it")]
     NoExtension(String),
     #[error(
@@ -453,8 +458,9 @@ struct ExistingRole {
     login: bool,
     password: Option<String>,
     /// Whether the role has rights that a resource must never grant, such as `SUPERUSER`. Rights of the roles
-    /// that it is a member of count too.
+    /// that it is a member of count too. Its own `REPLICATION` does not.
     privileged: bool,
+    replication: bool,
 }
 
 impl ExistingRole {
@@ -462,9 +468,10 @@ impl ExistingRole {
         const WHAT: &str = "find a role";
         const QUERY: &str = "SELECT oid, rolcanlogin, rolpassword,
                 EXISTS (SELECT FROM pg_authid high
-                         WHERE (rolsuper OR rolcreaterole OR rolreplication OR rolbypassrls OR rolname IN
+                         WHERE (rolsuper OR rolcreaterole OR (rolreplication AND high.oid <> role.oid)
+                                OR rolbypassrls OR rolname IN
                                 ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files'))
-                           AND pg_has_role(role.oid, high.oid, 'MEMBER'))
+                           AND pg_has_role(role.oid, high.oid, 'MEMBER')), rolreplication
                                FROM pg_authid role WHERE rolname = $1::text::name";
         let rows = session.rows(WHAT, QUERY, &[&name]).await?;
         let read = |row| {
@@ -473,6 +480,7 @@ impl ExistingRole {
                 login: column(WHAT, row, 1)?,
                 password: column(WHAT, row, 2)?,
                 privileged: column(WHAT, row, 3)?,
+                replication: column(WHAT, row, 4)?,
             })
         };
         rows.first().map(read).transpose()

@@ -28,6 +28,7 @@ pub(super) struct Registry {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a stored format")]
 pub(super) struct RegistryEntry {
     pub(super) kind: ObjectKind,
     pub(super) name: String,
@@ -51,6 +52,9 @@ pub(super) struct RegistryEntry {
     /// Whether the role was given `CREATEDB` for the resource.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) createdb: bool,
+    /// Whether the role was given `REPLICATION` for the resource.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) replication: bool,
     /// The role's connection limit that was last applied for the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) connection_limit: Option<i32>,
@@ -93,6 +97,7 @@ impl RegistryEntry {
             password: None,
             member_of: BTreeSet::new(),
             createdb: false,
+            replication: false,
             connection_limit: None,
             parameters: Parameters::new(),
             owner: None,

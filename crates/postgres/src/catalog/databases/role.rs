@@ -33,6 +33,7 @@ pub struct PasswordSpec {
 #[derive(Debug, Clone, Default)]
 pub struct RoleOptions {
     pub createdb: bool,
+    pub replication: bool,
     pub connection_limit: Option<i32>,
     pub parameters: Parameters,
 }
@@ -73,6 +74,9 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     if before.login != Some(role.login) {
         statements.push(format!("ALTER ROLE {name} {login}"));
     }
+    if role.options.replication && !before.replication {
+        check_no_members(session, &role.name).await?;
+    }
     statements.extend(attribute_changes(&name, &before, &role.options));
     for group in groups.difference(&role.member_of) {
         if ExistingRole::read(session, group).await?.is_some() {
@@ -80,7 +84,10 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
         }
     }
     for group in role.member_of.difference(groups) {
-        if ExistingRole::read(session, group).await?.is_some_and(|group| group.privileged) {
+        if ExistingRole::read(session, group)
+            .await?
+            .is_some_and(|group| group.privileged || group.replication)
+        {
             return Err(DatabasesError::Privileged(group.clone()));
         }
         if let Some(tenant) = role.claim.tenant.as_ref().filter(|tenant| tenant.own_roles.contains(group))
@@ -114,6 +121,7 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
         password: salt.or(before.password),
         member_of: role.member_of.clone(),
         createdb: role.options.createdb,
+        replication: role.options.replication,
         connection_limit: role.options.connection_limit,
         parameters: role.options.parameters.clone(),
         ..RegistryEntry::new(ObjectKind::Role, &role.name, oid)
@@ -138,6 +146,14 @@ pub(super) async fn forbid_login(session: &Session, uid: &str, name: &str) -> Re
     Ok(())
 }
 
+/// A member could use the role's `REPLICATION` through `SET ROLE`.
+async fn check_no_members(session: &Session, name: &str) -> Result<(), DatabasesError> {
+    const QUERY: &str = "SELECT min(pg_get_userbyid(member)::text) FROM pg_auth_members
+                          WHERE roleid = (SELECT oid FROM pg_authid WHERE rolname = $1::text::name)";
+    let member: Option<String> = session.value("find the members of a role", QUERY, &[&name]).await?;
+    member.map_or(Ok(()), |member| Err(DatabasesError::ReplicationWithMember(member)))
+}
+
 async fn is_locked(session: &Session, name: &str) -> Result<bool, DatabasesError> {
     const QUERY: &str = "SELECT NOT rolcanlogin OR coalesce(rolvaliduntil <= now(), false)
                            FROM pg_authid WHERE rolname = $1::text::name";
@@ -150,6 +166,10 @@ fn attribute_changes(name: &str, before: &RegistryEntry, wanted: &RoleOptions) -
     if before.createdb != wanted.createdb {
         statements
             .push(format!("ALTER ROLE {name} {}", if wanted.createdb { "CREATEDB" } else { "NOCREATEDB" }));
+    }
+    if before.replication != wanted.replication {
+        let attribute = if wanted.replication { "REPLICATION" } else { "NOREPLICATION" };
+        statements.push(format!("ALTER ROLE {name} {attribute}"));
     }
     if before.connection_limit != wanted.connection_limit {
         let limit = wanted.connection_limit.unwrap_or(-1);
@@ -170,7 +190,12 @@ fn take_over_role(
     let stored = existing.password.as_deref().and_then(Verifier::parse);
     // A resource that has the role's password already gains no rights by getting the role back.
     let has_password = role.password.as_ref().is_some_and(|ours| stored.as_ref() == Some(&ours.verifier));
-    if existing.privileged && !(earlier.is_some() && has_password) {
+    // `REPLICATION` that a resource has given is no obstacle in the cluster's namespace, and always one elsewhere.
+    let replication = existing.replication && earlier.is_some_and(|earlier| earlier.replication);
+    let is_foreign = role.claim.tenant.as_ref().is_some_and(|tenant| !tenant.is_clusters());
+    let is_privileged = existing.privileged || (existing.replication && !replication);
+    let gains_nothing = earlier.is_some() && has_password;
+    if (is_privileged && !gains_nothing) || (replication && is_foreign) {
         return Err(DatabasesError::Privileged(role.name.clone()));
     }
     let salt = stored.map(|stored| stored.salt_text());
@@ -179,6 +204,7 @@ fn take_over_role(
         password: salt.filter(|salt| earlier.is_some_and(|earlier| earlier.password.as_ref() == Some(salt))),
         member_of: earlier.map(|earlier| earlier.member_of.clone()).unwrap_or_default(),
         createdb: earlier.is_some_and(|earlier| earlier.createdb),
+        replication,
         connection_limit: earlier.and_then(|earlier| earlier.connection_limit),
         parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
         ..RegistryEntry::new(ObjectKind::Role, &role.name, Some(existing.oid))

@@ -444,3 +444,35 @@ each_major!(a_team_updates_an_extension_of_its_earlier_owner_and_of_no_other_rol
     assert!(matches!(apply("citext", "1.6").await, Err(DatabasesError::Sql(_))));
     assert_eq!(inside.get::<String>(VERSIONS).await, "1.5 1.8");
 });
+
+each_major!(a_role_with_replication_stays_manageable_and_in_the_clusters_namespace, async |lab| {
+    const REPLICATES: &str = "SELECT rolreplication FROM pg_roles WHERE rolname = 'feed'";
+    let one = alone(&lab).await;
+    let session = one.session().await;
+    let feed = |uid, replication| RoleSpec {
+        options: RoleOptions { replication, ..RoleOptions::default() },
+        ..with_password(role_of("shop", uid, "feed"), uid)
+    };
+    let expect_privileged = async |role: &RoleSpec| {
+        let refused = ensure_role(&session, role).await;
+        assert!(matches!(refused, Err(DatabasesError::Privileged(_))), "{refused:?}");
+    };
+    ensure_role(&session, &feed("first", true)).await.unwrap();
+    let second = feed("second", true);
+    ensure_role(&session, &second).await.unwrap();
+    assert!(session.get::<bool>(REPLICATES).await);
+
+    let claim = assigned(claim_of("a", tenant("team-a", &[])));
+    expect_privileged(&RoleSpec { claim, password: second.password, ..feed("a", false) }).await;
+    let member = RoleSpec { member_of: ["feed".to_owned()].into(), ..role_of("shop", "m", "member") };
+    expect_privileged(&member).await;
+
+    ensure_role(&session, &feed("third", false)).await.unwrap();
+    assert!(!session.get::<bool>(REPLICATES).await);
+    ensure_role(&session, &member).await.unwrap();
+    let refused = ensure_role(&session, &feed("third", true)).await;
+    assert!(matches!(refused, Err(DatabasesError::ReplicationWithMember(_))), "{refused:?}");
+
+    session.sql("ALTER ROLE feed REPLICATION").await;
+    expect_privileged(&feed("fourth", false)).await;
+});
