@@ -208,6 +208,30 @@ tests:
       - expr: *firing
         eval_time: 10m
         exp_samples: [{labels: '{alertname="MatriarchProxyNotReady"}', value: 1}]
+  - name: MatriarchLogicalSlotLost
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_agent_logical_slot_lost{namespace="a",postgres_cluster="pg",pod="pg-0",slot="feed"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MatriarchLogicalSlotLost"}', value: 1}]
+  - name: MatriarchLogicalSlotAtRisk
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="LogicalSlotsProtected",status="False",reason="SlotNearLimit"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 570s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MatriarchLogicalSlotAtRisk"}', value: 1}]
   - name: MatriarchOperatorDown
     interval: 1m
     input_series:

@@ -126,6 +126,22 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} has fewer session proxies than its spec asks for"
           runbook_url: docs/alerts.md#matriarchproxynotready
+      - alert: MatriarchLogicalSlotLost
+        expr: >-
+          max by (namespace, postgres_cluster, slot) (matriarch_agent_logical_slot_lost) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The logical slot {{ $labels.slot }} of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} is lost"
+          runbook_url: docs/alerts.md#matriarchlogicalslotlost
+      - alert: MatriarchLogicalSlotAtRisk
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="LogicalSlotsProtected", status="False", reason=~"SlotNotReady|SlotNearLimit"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A logical slot of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} could be lost"
+          runbook_url: docs/alerts.md#matriarchlogicalslotatrisk
       - alert: MatriarchOperatorDown
         expr: >-
           absent(matriarch_operator_leading == 1)

@@ -118,6 +118,9 @@ impl Driver {
         notes.parameters_refused_code = context.parameters.refusal_code(&wanted.postgres);
         notes.fills_spool = shadow.as_ref().is_some_and(|shadow| shadow.is_streaming);
         notes.replay = shadow.map(|shadow| shadow.replay);
+        let slots = context.server.facts.get().logical_slots;
+        notes.logical_slots =
+            self.reporter.report_logical_slots(&wanted.cluster.uid, slots.as_deref(), view, now);
         notes.wal_switch.clone_from(&self.wal_switch.borrow());
         if wanted.proxy.as_ref().is_some_and(|proxy| proxy.report_revisions) {
             notes.proxies = context.proxies.revisions(now);

@@ -62,6 +62,9 @@ pub struct MemberNotes {
     /// The revisions of the session proxies that the member hears. They are not sent to peers.
     #[serde(skip)]
     pub proxies: Option<api::ProxyRevisions>,
+    /// The leader only: its logical slots, if they are known. They are not sent to peers.
+    #[serde(skip)]
+    pub logical_slots: Option<Arc<[api::LogicalSlotStatus]>>,
     /// The leader only: the result of applying each PostgresRole and PostgresDatabase. Not sent to peers.
     #[serde(skip)]
     pub databases: Arc<Vec<api::databases::Applied>>,

@@ -1,5 +1,7 @@
 //! Builds, reads and writes the agents' part of the cluster's status (K19).
 
+pub(super) mod logical_slots;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -108,6 +110,7 @@ pub(crate) fn leader_status(
         backup: own.and_then(|notes| notes.backup.as_deref().cloned()),
         wal_switch: own.and_then(|notes| notes.wal_switch.clone()),
         proxies: own.and_then(|notes| notes.proxies.clone()),
+        logical_slots: own.and_then(|notes| notes.logical_slots.as_deref()).map(<[_]>::to_vec),
         last_failover,
         ..PostgresClusterStatus::default()
     }

@@ -1,9 +1,14 @@
 //! Turns what the main loop sees into `/status`, metrics, log lines, Events and this member's notes.
 
-use api::{BackupStatus, MemberSettings};
+use std::sync::Arc;
+
+use api::conditions::reasons;
+use api::{BackupStatus, LogicalSlotStatus, MemberSettings};
 use ha::{Announcement, Decision, Instant, View};
 use postgres::files::volume::VolumeSpace;
+use postgres::replication::logical_slots::SlotInventory;
 
+use super::cluster_status::logical_slots::{self, ReportedSlots};
 use super::event_sender::EventSender;
 use super::events::ReportedEvents;
 use super::http::{Findings, StatusHandle};
@@ -25,6 +30,7 @@ pub(crate) struct Reporter {
     commit_stall: CommitStall,
     long_recovery: LongRecovery,
     init_progress: InitProgress,
+    reported_slots: ReportedSlots,
 }
 
 /// What the agent is doing to PostgreSQL.
@@ -49,6 +55,7 @@ impl Reporter {
             commit_stall: CommitStall::default(),
             long_recovery: LongRecovery::default(),
             init_progress: InitProgress::default(),
+            reported_slots: ReportedSlots::default(),
         }
     }
 
@@ -83,6 +90,26 @@ impl Reporter {
     pub(crate) fn show_shadow(&mut self, cluster_uid: &str, shadow: &ShadowReport) {
         self.status.metrics().observe_shadow(&shadow.pool, shadow.is_streaming, shadow.replayed_until);
         self.reported_events.report_passed_time(&self.event_sender, cluster_uid, shadow.passed_time.as_ref());
+    }
+
+    /// Sets the metrics of the logical slots, warns of new losses, and returns the slots for the cluster's status.
+    pub(crate) fn report_logical_slots(
+        &mut self,
+        cluster_uid: &str,
+        inventory: Option<&SlotInventory>,
+        view: &View,
+        now: Instant,
+    ) -> Option<Arc<[LogicalSlotStatus]>> {
+        let slots = inventory.and_then(|inventory| logical_slots::describe(inventory, view, now));
+        self.status.metrics().observe_logical_slots(slots.as_deref().unwrap_or_default());
+        let Some(slots) = slots else {
+            self.reported_slots = ReportedSlots::default();
+            return None;
+        };
+        for loss in self.reported_slots.new_losses(&slots) {
+            self.event_sender.send_warning(cluster_uid, reasons::LOGICAL_SLOT_LOST, &loss);
+        }
+        Some(self.reported_slots.update(slots, now))
     }
 
     /// Whether the member is ready, according to the view that was shown last.

@@ -35,6 +35,7 @@ pub(super) struct Overview {
     findings: Vec<Finding>,
     last_failover: Option<LastFailover>,
     repositories: Vec<Repository>,
+    logical_slots: Option<Vec<api::LogicalSlotStatus>>,
     #[serde(skip)]
     has_backup_spec: bool,
 }
@@ -126,6 +127,7 @@ impl Overview {
             members,
             repositories: repositories.collect(),
             last_failover: status.last_failover,
+            logical_slots: status.logical_slots,
             has_backup_spec: cluster.spec.backup.is_some(),
         }
     }
@@ -228,11 +230,26 @@ mod tests {
             ("ImageOutdated", "True", "OldMinorVersion", true, false),
             ("ArchiveGap", "True", "WalMissing", true, true),
             ("ArchiveGap", "False", "BackedUp", false, false),
+            ("LogicalSlotsProtected", "True", "SlotsReady", false, false),
+            ("LogicalSlotsProtected", "False", "VersionTooOld", true, false),
+            ("LogicalSlotsProtected", "False", "LogicalSlotLost", true, true),
         ] {
             let overview = overview(&json!({"type": type_, "status": status, "reason": reason}), true);
             assert_eq!(text::of_one(&overview).contains("do this"), is_shown, "{type_} {reason}");
             assert_eq!(overview.needs_attention(), needs_attention, "{type_} {reason}");
         }
+    }
+
+    #[test]
+    fn logical_slots_are_listed() {
+        let status = json!({"logicalSlots": [
+            {"name": "old", "lost": "Blocked"},
+            {"name": "feed", "database": "app", "active": true, "retainedBytes": 5, "readyMembers": ["pg-1"]},
+        ]});
+        let cluster = members::example(json!({"instances": 1}), &status);
+        let text = text::of_one(&Overview::new(&cluster, &[], &Agents::default(), None));
+        let words = console::strip_ansi_codes(&text).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.contains("old ? lost - - feed app active 5 B pg-1"), "{text}");
     }
 
     #[test]

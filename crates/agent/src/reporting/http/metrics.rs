@@ -1,11 +1,11 @@
 //! The agent's metrics, `matriarch_agent_…`.
 //!
 //! Each label has only a few possible values. The only values that users choose are the names of their
-//! backup repositories and pools.
+//! backup repositories, pools and logical slots.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use api::BackupStatus;
+use api::{BackupStatus, LogicalSlotStatus};
 use ha::{Gate, Lsn, Postgres, RecordView, View};
 use jiff::Timestamp;
 use postgres::files::volume::VolumeSpace;
@@ -53,6 +53,55 @@ struct PoolLabels {
     pool: String,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct SlotLabels {
+    slot: String,
+    database: String,
+}
+
+impl SlotLabels {
+    fn of(slot: &LogicalSlotStatus) -> Self {
+        // The encoder does not escape values, and a database can have any name.
+        let database = slot.database.as_deref().unwrap_or_default();
+        let database = database.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+        Self { slot: slot.name.clone(), database }
+    }
+}
+
+#[derive(Debug, Clone)]
+struct SlotGauges {
+    active: Family<SlotLabels, Gauge>,
+    retained: Family<SlotLabels, Gauge>,
+    ready: Family<SlotLabels, Gauge>,
+    lost: Family<SlotLabels, Gauge>,
+    /// The slots for which the gauges currently have values.
+    shown: Arc<Mutex<Vec<SlotLabels>>>,
+}
+
+impl SlotGauges {
+    fn register(metrics: &mut MetricsRegistry) -> Self {
+        Self {
+            active: metrics.gauge(
+                "logical_slot_active",
+                "the leader, by slot and database: 1 while a consumer uses the slot",
+            ),
+            retained: metrics.gauge(
+                "logical_slot_retained_bytes",
+                "the leader, by slot and database: WAL that the slot keeps",
+            ),
+            ready: metrics.gauge(
+                "logical_slot_ready_members",
+                "the leader, by slot and database: standbys that could serve the slot",
+            ),
+            lost: metrics.gauge(
+                "logical_slot_lost",
+                "the leader, by slot and database: 1 from the slot's loss until it is dropped",
+            ),
+            shown: Arc::default(),
+        }
+    }
+}
+
 /// Gauges for backups. They have values only on the leader, and only if the cluster has backups.
 #[derive(Debug, Clone, Default)]
 struct BackupGauges {
@@ -90,6 +139,7 @@ pub struct AgentMetrics {
     refused: Gauge,
     replay_delay: Family<PoolLabels, Gauge>,
     backup: BackupGauges,
+    slots: SlotGauges,
     decisions: Family<DecisionLabels, Counter>,
     requests: Family<RequestLabels, Counter>,
     starts: Counter,
@@ -164,6 +214,7 @@ impl Default for AgentMetrics {
                 ),
                 shown: Arc::default(),
             },
+            slots: SlotGauges::register(&mut metrics),
             decisions: metrics.counter(
                 "decisions",
                 "iterations of the agent's main loop, by acted: whether there was something to do",
@@ -225,6 +276,26 @@ impl AgentMetrics {
                 } else {
                     gauge.remove(&labels);
                 }
+            }
+        }
+    }
+
+    pub fn observe_logical_slots(&self, slots: &[LogicalSlotStatus]) {
+        let SlotGauges { active, retained, ready, lost, shown } = &self.slots;
+        let current: Vec<_> = slots.iter().map(SlotLabels::of).collect();
+        let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
+        if *shown != current {
+            [active, retained, ready, lost].into_iter().for_each(Family::clear);
+            *shown = current;
+        }
+        for (slot, labels) in slots.iter().zip(shown.iter()) {
+            active.get_or_create(labels).set(i64::from(slot.active));
+            ready.get_or_create(labels).set(signed(slot.ready_members.len()));
+            lost.get_or_create(labels).set(i64::from(slot.lost.is_some()));
+            if let Some(bytes) = slot.retained_bytes {
+                retained.get_or_create(labels).set(bytes);
+            } else {
+                retained.remove(labels);
             }
         }
     }
@@ -314,6 +385,21 @@ fn signed(n: impl TryInto<i64>) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_logical_slot_has_gauges_until_it_is_dropped() {
+        let metrics = AgentMetrics::default();
+        let slot = serde_json::json!({"name": "feed", "database": "a\"b", "lost": "Invalidated"});
+        metrics.observe_logical_slots(&[serde_json::from_value(slot).unwrap()]);
+        let text = metrics.text().unwrap();
+        assert!(
+            text.contains(r#"matriarch_agent_logical_slot_lost{slot="feed",database="a\"b"} 1"#),
+            "{text}"
+        );
+        assert!(!text.contains("retained_bytes{"), "{text}");
+        metrics.observe_logical_slots(&[]);
+        assert!(!metrics.text().unwrap().contains("feed"));
+    }
 
     #[test]
     fn only_a_leader_with_backups_has_backup_gauges() {

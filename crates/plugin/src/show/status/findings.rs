@@ -16,10 +16,11 @@ use crate::agent::Agents;
 use crate::members;
 
 /// These conditions are good when they are True. All others are good when they are False.
-const GOOD_WHEN_TRUE: [&str; 9] = [
+const GOOD_WHEN_TRUE: [&str; 10] = [
     types::READY,
     types::QUORUM_AVAILABLE,
     types::SURVIVES_ZONE_LOSS,
+    types::LOGICAL_SLOTS_PROTECTED,
     types::SPEC_VALID,
     types::BACKUP_HEALTHY,
     types::RESTORED,
@@ -37,12 +38,13 @@ const HARMLESS_TYPES: [&str; 8] = [
     types::PENDING_RESTART,
     types::SUPERUSER_OVER_NETWORK,
 ];
-const HARMLESS_REASONS: [&str; 5] = [
+const HARMLESS_REASONS: [&str; 6] = [
     reasons::FIRST_BACKUP,
     reasons::NO_RESTORE_DRILL,
     reasons::CHANGED_LATER,
     reasons::ORIGIN_UNKNOWN,
     reasons::REVISION_UNKNOWN,
+    reasons::VERSION_TOO_OLD,
 ];
 
 #[derive(Serialize)]

@@ -13,6 +13,10 @@ pub(super) fn of_one(overview: &Overview) -> String {
         let header = ["MEMBER", "ROLE", "STATE", "LAG", "NODE", "VERSION", "VOLUME"];
         lines.push(format!("\n{}", table(header, overview.members.iter().map(row))));
     }
+    if let Some(slots) = overview.logical_slots.as_ref().filter(|slots| !slots.is_empty()) {
+        let header = ["SLOT", "DATABASE", "STATE", "RETAINED", "READY ON"];
+        lines.push(format!("\n{}", table(header, slots.iter().map(slot_row))));
+    }
     for (title, needs_attention) in [(style("Needs attention").red(), true), (style("Notes").yellow(), false)]
     {
         let mut findings =
@@ -97,4 +101,16 @@ fn row(member: &Member) -> [String; 7] {
         cell(member.version.as_ref()),
         cell(volume.map(|(used, size)| format!("{}% of {}", used.saturating_mul(100) / size, bytes(size)))),
     ]
+}
+
+fn slot_row(slot: &api::LogicalSlotStatus) -> [String; 5] {
+    let retained = cell(slot.retained_bytes.map(|count| bytes(count.unsigned_abs())));
+    let (state, retained) = match slot.lost {
+        Some(_) => (style("lost").red(), "-".to_owned()),
+        None if slot.active => (style("active").green(), retained),
+        None => (style("inactive").yellow(), retained),
+    };
+    let ready =
+        if slot.ready_members.is_empty() { "-".to_owned() } else { plain(&slot.ready_members.join(", ")) };
+    [plain(&slot.name), cell(slot.database.as_ref()), state.to_string(), retained, ready]
 }
