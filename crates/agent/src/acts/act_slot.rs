@@ -40,7 +40,7 @@ impl SlotAct {
     pub(crate) fn is_periodic(self) -> bool {
         matches!(
             self,
-            Self::Upkeep(Upkeep::Slots | Upkeep::Inspect | Upkeep::Databases | Upkeep::PausedReplay)
+            Self::Upkeep(task) if task.is_periodic()
         )
     }
 

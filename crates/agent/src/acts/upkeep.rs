@@ -10,10 +10,9 @@ mod passive_replay;
 pub(crate) mod passwords;
 mod removed_members;
 mod replication_slots;
+mod tasks;
 
-use std::time::Duration;
-
-use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, Role, ServerAction, StopMode, View};
+use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, Role, StopMode, View};
 
 use super::context::Context;
 use crate::acts::replication::{gate, seal};
@@ -21,130 +20,14 @@ use crate::acts::stop;
 use crate::configuration::parameters::LoadedConfiguration;
 use crate::databases::apply::{DatabasesContext, apply_databases};
 use inspect::inspect_server;
-
-const SLOTS_INTERVAL: Duration = Duration::from_secs(10);
-/// The time between two attempts to write the first checkpoint of a timeline.
-const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
-/// The minimum time between two attempts to apply passwords.
-const PASSWORDS_INTERVAL: Duration = Duration::from_secs(5);
-const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
-const BLOCKED_REPLAY_INTERVAL: Duration = Duration::from_millis(500);
-const PAUSED_REPLAY_INTERVAL: Duration = Duration::from_secs(10);
-
-/// When each regular task was last started.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct UpkeepTimes {
-    /// The `u64` identifies the run of PostgreSQL (`ServerFacts::run`). In a new run the task is due at once,
-    /// because the replication slots may retain WAL that is no longer needed.
-    slots: Option<(u64, Instant)>,
-    inspected: Instant,
-    passwords: Option<Instant>,
-    databases: Option<Instant>,
-    /// The `u64` identifies the run of PostgreSQL.
-    checkpoint: Option<(u64, Instant)>,
-    /// When the next task for a blocked or paused replay may start.
-    replay_due: Instant,
-}
-
-impl UpkeepTimes {
-    pub(crate) fn set_started(&mut self, due: Upkeep, run: u64, now: Instant) {
-        match due {
-            Upkeep::Checkpoint => self.checkpoint = Some((run, now)),
-            Upkeep::Slots => self.slots = Some((run, now)),
-            Upkeep::Inspect => self.inspected = now,
-            Upkeep::Passwords => self.passwords = Some(now),
-            Upkeep::Databases => self.databases = Some(now),
-            Upkeep::BlockedReplay => self.replay_due = now.after(BLOCKED_REPLAY_INTERVAL),
-            Upkeep::PausedReplay => self.replay_due = now.after(PAUSED_REPLAY_INTERVAL),
-            _ => {}
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Upkeep {
-    /// Find the end of the WAL of a standby that has no upstream.
-    EndOfLog,
-    /// Load the newest parameters and certificates.
-    Configure,
-    /// Write the first checkpoint of a timeline. Until then, no member can rewind to this primary (P22).
-    Checkpoint,
-    /// Apply the passwords in the Secrets, after a Secret has changed or PostgreSQL has started.
-    Passwords,
-    /// Restart PostgreSQL to apply parameters that need a restart: at the operator's request, or because a
-    /// passive member cannot replay without them.
-    Restart,
-    /// End the queries that block the replay of a reporting member.
-    BlockedReplay,
-    /// Find out why the replay of a passive member is paused.
-    PausedReplay,
-    /// Maintain the other members' replication slots.
-    Slots,
-    /// Open a standby's gate for readers. A former leader waits until `pgwrite` stops sending it writers.
-    Readers,
-    /// Close this standby's gate if it is the successor in a switchover, so that its promotion is faster.
-    Succession,
-    /// Inspect the server for problems that the user should know about.
-    Inspect,
-    /// Apply the PostgresRole and PostgresDatabase resources.
-    Databases,
-}
-
-impl Upkeep {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::EndOfLog => "end-of-log",
-            Self::Configure => "configure",
-            Self::Checkpoint => "first-checkpoint",
-            Self::Passwords => "passwords",
-            Self::Restart => "restart",
-            Self::BlockedReplay => "unblock-replay",
-            Self::PausedReplay => "check-pause",
-            Self::Slots => "slots",
-            Self::Readers => "admit-readers",
-            Self::Succession => "succession",
-            Self::Inspect => "inspect",
-            Self::Databases => "databases",
-        }
-    }
-
-    /// What the task does, for users. It fits into "… fails".
-    pub(crate) fn activity(self) -> &'static str {
-        match self {
-            Self::EndOfLog => "finding the end of the WAL",
-            Self::Configure => "reloading the configuration",
-            Self::Checkpoint => "the first checkpoint after the promotion",
-            Self::Passwords => "applying the passwords",
-            Self::Restart => "restarting PostgreSQL",
-            Self::BlockedReplay => "ending the queries that block replay",
-            Self::PausedReplay => "checking why replay is paused",
-            Self::Slots => "maintaining the replication slots",
-            Self::Readers => "admitting read-only clients",
-            Self::Succession => "disconnecting clients before a switchover",
-            Self::Inspect => "checking the server's settings",
-            Self::Databases => "applying PostgresRoles and PostgresDatabases",
-        }
-    }
-
-    /// Returns the protocol actions from which the driver computes this task's urgency.
-    ///
-    /// The driver runs one act or task at a time, and a more urgent one replaces the one that is running.
-    /// A restart stops PostgreSQL, so it is as urgent as a fast stop. All other tasks return an empty list,
-    /// which has the lowest urgency. So any action of the protocol can interrupt them.
-    pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
-        match self {
-            Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],
-            _ => Vec::new(),
-        }
-    }
-}
+pub(crate) use tasks::{Upkeep, UpkeepTimes};
 
 /// Returns the most important due task. `is_rewind_source` means that peers may rewind to this primary.
 pub(crate) fn next_upkeep(
     context: &Context,
     view: &View,
     is_rewind_source: bool,
-    times: UpkeepTimes,
+    times: &UpkeepTimes,
     now: Instant,
 ) -> Option<Upkeep> {
     let first = urgent_upkeep(context, view, is_rewind_source, times, now);
@@ -157,12 +40,14 @@ pub(crate) fn next_upkeep(
     // An inspection compares the server with its configuration, so it waits until `Configure` has run.
     let run = context.server.facts.get().run;
     let given = context.parameters.get().given.is_some_and(|given| given.run == run);
-    let due = is_serving && given && now.since(times.inspected) >= INSPECT_INTERVAL;
+    let due = is_serving && given && times.may_start(Upkeep::Inspect, run, now);
     let databases = || {
         let Postgres::Primary(primary) = &view.postgres else { return false };
         let serves = primary.gate == Gate::Open;
         let wanted = context.cluster_config.get().databases.filter(|_| serves);
-        wanted.is_some_and(|version| context.databases.is_due(run, &version, times.databases, now))
+        wanted.is_some_and(|version| {
+            context.databases.is_due(run, &version, times.last_start(Upkeep::Databases), now)
+        })
     };
     first.or(due.then_some(Upkeep::Inspect)).or_else(|| databases().then_some(Upkeep::Databases))
 }
@@ -171,7 +56,7 @@ fn urgent_upkeep(
     context: &Context,
     view: &View,
     is_rewind_source: bool,
-    times: UpkeepTimes,
+    times: &UpkeepTimes,
     now: Instant,
 ) -> Option<Upkeep> {
     let facts = context.server.facts.get();
@@ -228,14 +113,13 @@ fn urgent_upkeep(
         && wanted.restart.contains(&view.member.name.0)
         && !state.pending_restart.is_empty()
         && (others_serve || view.role.is_passive());
-    let checkpoint_started = times
-        .checkpoint
-        .is_some_and(|(run, at)| run == facts.run && now.since(at) < CHECKPOINT_RETRY_INTERVAL);
-    let slots_fresh = times.slots.is_some_and(|(run, at)| run == facts.run && now.since(at) < SLOTS_INTERVAL);
-    let slots = (!slots_fresh).then_some(Upkeep::Slots);
+    let may_start = |task| times.may_start(task, facts.run, now);
+    let slots = may_start(Upkeep::Slots).then_some(Upkeep::Slots);
     match &view.postgres {
         Postgres::Primary(primary)
-            if is_rewind_source && primary.control_timeline != primary.timeline && !checkpoint_started =>
+            if is_rewind_source
+                && primary.control_timeline != primary.timeline
+                && may_start(Upkeep::Checkpoint) =>
         {
             Some(Upkeep::Checkpoint)
         }
@@ -247,14 +131,15 @@ fn urgent_upkeep(
             }
             let changed =
                 known.secrets().is_some_and(|secrets| !context.is_compared_with(facts.run, &secrets));
-            let tried = times.passwords.is_some_and(|at| now.since(at) < PASSWORDS_INTERVAL);
-            slots.or((changed && !tried).then_some(Upkeep::Passwords))
+            slots.or((changed && may_start(Upkeep::Passwords)).then_some(Upkeep::Passwords))
         }
         Postgres::Standby(_) if view.role.is_passive() && (restart_due || facts.is_below_floors) => {
             Some(Upkeep::Restart)
         }
         Postgres::Standby(standby) if view.role.is_passive() => {
-            passive_replay::needed_task(context, view, standby).filter(|_| now >= times.replay_due).or(slots)
+            passive_replay::needed_task(context, view, standby)
+                .filter(|_| may_start(Upkeep::BlockedReplay) && may_start(Upkeep::PausedReplay))
+                .or(slots)
         }
         Postgres::Standby(standby) if standby.streaming => restart_due.then_some(Upkeep::Restart).or(slots),
         _ => None,

@@ -88,7 +88,7 @@ impl Driver {
             return;
         }
         let run = self.context.server.facts.get().run;
-        let Some(due) = upkeep::next_upkeep(&self.context, view, is_rewind_source, self.upkeep_times, now)
+        let Some(due) = upkeep::next_upkeep(&self.context, view, is_rewind_source, &self.upkeep_times, now)
         else {
             return;
         };
