@@ -141,6 +141,7 @@ capabilities! {
     MonitoringQueries: 2, Reported, "run your queries for metrics", ["monitoring"];
     DivergedWal: 3, Awaited, "remove harmless diverged WAL, and show and discard the rest", [];
     Collations: 3, Awaited, "compare the versions of collations", ["update.acceptCollationChangeOf"];
+    ReplicationTimeouts: 3, Awaited, "give subscriptions and consumers longer timeouts than members", [];
     NewestRecord: 3, Awaited, "confirm the record before a volume is replaced", [];
     VolumeUsage: 3, Awaited, "report whether its data fits into a smaller volume", [];
     ProxyLimits: 3, Reported, "allow pinned connections beyond a pool, and let clients leave a terminating proxy",

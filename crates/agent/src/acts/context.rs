@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::settings::PostgresSettings;
-use api::{MemberSettings, SuperuserLogin};
-use ha::{Bootstrap, Incarnation, MemberId, Names, Upstream};
+use api::{Capability, MemberSettings, SuperuserLogin};
+use ha::{Bootstrap, Gate, Incarnation, MemberId, Names, Upstream};
 use kubernetes::Calls;
 use postgres::command::process_work::ProcessWork;
 use postgres::command::stall::Sample;
 use postgres::files::binaries::Binaries;
-use postgres::settings::{GateState, Hba, Protocol, ServerSettings};
+use postgres::settings::{GateState, Hba, Protocol, ServerSettings, TimeoutsFor};
 
 use super::act_progress::ActProgress;
 use super::bootstrap::init_attempt::FailedAttempt;
@@ -190,6 +190,18 @@ impl Context {
         members
     }
 
+    /// Upkeep applies a change after the gate has opened, so that it does not delay a failover.
+    pub(crate) fn replication_timeouts(&self) -> TimeoutsFor {
+        let facts = self.server.facts.get();
+        if !self.settings().is_ok_and(|it| it.oldest_agent.supports(Capability::ReplicationTimeouts)) {
+            TimeoutsFor::Members
+        } else if facts.primary_started.is_some() && facts.gate == Gate::Open {
+            TimeoutsFor::ConsumersAndSubscriptions
+        } else {
+            TimeoutsFor::Consumers
+        }
+    }
+
     /// Builds PostgreSQL's whole configuration for this upstream, `synchronous_standby_names` and gate.
     ///
     /// If `names` is unknown, the setting gets a placeholder that matches no standby. An empty value would
@@ -216,6 +228,7 @@ impl Context {
         protocol.listen_addresses.clone_from(&self.config.pg_listen);
         protocol.tls = Some(self.cluster_config.server_tls());
         protocol.names = if *names == Names::Unknown { Names::Placeholder } else { names.clone() };
+        protocol.timeouts = self.replication_timeouts();
         protocol.passive = self.config.is_passive();
         // A passive member never leads, so it need not keep WAL for the archive.
         if !protocol.passive {

@@ -93,6 +93,7 @@ fn urgent_upkeep(
         user_settings: state.newest(&wanted.postgres),
         tls_generation: known.tls_generation,
         hba_secret: known.hba_secret.clone(),
+        timeouts: context.replication_timeouts(),
         retention: context.server.retention(),
         logical_mode: crate::acts::replication::logical_slots::wanted_mode(context),
     };

@@ -14,7 +14,7 @@ use postgres::server::log_line::without_prefix;
 pub(crate) use postgres::settings::parameters::ValidationExtent;
 use postgres::settings::parameters::validate;
 use postgres::settings::reload::FileErrors;
-use postgres::settings::{HbaLine, UserParameters, WalRetention};
+use postgres::settings::{HbaLine, TimeoutsFor, UserParameters, WalRetention};
 use postgres::{Binaries, Layout};
 
 use super::cluster_config::{ClusterConfig, ClusterConfigWatch, write_private};
@@ -74,6 +74,7 @@ pub(crate) struct LoadedConfiguration {
     /// The WAL limits that follow from the volume's size.
     pub(crate) retention: Option<WalRetention>,
     pub(crate) logical_mode: LogicalMode,
+    pub(crate) timeouts: TimeoutsFor,
 }
 
 impl ParameterState {

@@ -91,6 +91,7 @@ impl UpstreamServer {
             set("keepalives_interval", "1");
             set("keepalives_count", "3");
             set("tcp_user_timeout", "5000");
+            set("options", "-c wal_sender_timeout=5s");
         } else {
             set("keepalives_idle", "30");
             set("keepalives_interval", "10");
@@ -124,7 +125,10 @@ mod tests {
         );
         assert!(stream.contains(r"sslkey='/k\'' sslrootcert='/x\\y'"), "{stream}");
         assert!(stream.contains("application_name='m_00000000000000ab'"));
-        assert!(!stream.contains("wal_sender_timeout"), "a standby that does not answer is noticed soon");
+        for purpose in [ConnectionPurpose::Stream, ConnectionPurpose::PassiveStream] {
+            let stream = upstream.conninfo(Incarnation(0xAB), purpose, None);
+            assert!(stream.contains("options='-c wal_sender_timeout=5s'"), "a silent member is noticed soon");
+        }
         let clone = upstream.conninfo(Incarnation(0xAB), ConnectionPurpose::Clone, Some("postgres"));
         assert!(
             clone.contains("application_name='c_00000000000000ab'") && clone.contains("dbname='postgres'")

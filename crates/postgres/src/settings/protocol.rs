@@ -25,6 +25,17 @@ pub enum WalLevel {
     Logical,
 }
 
+/// Whom the timeouts of replication suit. Members must notice a failure soon. A consumer or a publisher can be
+/// silent for much longer, while its sink stalls or it decodes a large transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeoutsFor {
+    /// Some members may not ask for a `wal_sender_timeout` of their own.
+    Members,
+    Consumers,
+    /// Only for a primary, because a walreceiver uses the same parameters as a subscription.
+    ConsumersAndSubscriptions,
+}
+
 /// The settings with which logical slots survive a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SlotFailover {
@@ -67,6 +78,7 @@ pub struct Protocol {
     pub cluster_name: String,
     /// `None` only in tests.
     pub tls: Option<ServerTls>,
+    pub timeouts: TimeoutsFor,
     pub wal_level: WalLevel,
     pub slot_failover: Option<SlotFailover>,
     /// The standbys for which a commit waits. [`Names::Unknown`] cannot be rendered.
@@ -99,6 +111,7 @@ impl Protocol {
             layout,
             cluster_name: cluster_name.into(),
             tls: None,
+            timeouts: TimeoutsFor::Members,
             wal_level: WalLevel::Replica,
             slot_failover: None,
             names: Names::Placeholder,
@@ -136,6 +149,11 @@ impl Protocol {
     /// All parameters except those in `self.floors`, in the order in which they are rendered.
     pub fn lines(&self) -> Result<Vec<(&'static str, String)>, UnknownNames> {
         let fixed = |value: &str| value.to_owned();
+        let (sender_timeout, receiver_timeout, retry_interval) = match self.timeouts {
+            TimeoutsFor::Members => ("5s", "5s", self.retry_interval()),
+            TimeoutsFor::Consumers => ("60s", "5s", self.retry_interval()),
+            TimeoutsFor::ConsumersAndSubscriptions => ("60s", "60s", "1s"),
+        };
         let mut lines = vec![
             ("cluster_name", fixed(truncate_name(&self.cluster_name))),
             ("listen_addresses", self.listen_addresses.clone()),
@@ -155,9 +173,9 @@ impl Protocol {
             ("wal_level", fixed(if self.wal_level == WalLevel::Logical { "logical" } else { "replica" })),
             ("hot_standby", fixed("on")),
             ("wal_log_hints", fixed("on")),
-            ("wal_sender_timeout", fixed("5s")),
-            ("wal_receiver_timeout", fixed("5s")),
-            ("wal_retrieve_retry_interval", fixed(self.retry_interval())),
+            ("wal_sender_timeout", fixed(sender_timeout)),
+            ("wal_receiver_timeout", fixed(receiver_timeout)),
+            ("wal_retrieve_retry_interval", fixed(retry_interval)),
             ("wal_receiver_status_interval", fixed("1s")),
             ("archive_mode", fixed(if self.archive == ArchiveMode::Off { "off" } else { "always" })),
             (

@@ -17,11 +17,28 @@ use crate::common::{
 /// Much shorter than [`LONG_TIMEOUT`], which is how long a frozen standby delays a stop.
 const SOON: Duration = Duration::from_secs(20);
 /// With the usual 5 s, a slow machine drops the frozen standby before the test has looked at it.
-const LONG_TIMEOUT: &str = "wal_sender_timeout = '10min'";
+const LONG_TIMEOUT: &str = "wal_sender_timeout=10min";
+
+async fn stream_with_long_timeout(primary: &PgMember, standby: &PgMember) {
+    let session = primary.session().await;
+    let find_stream = async || {
+        let senders = walsenders(&session).await.unwrap();
+        senders
+            .iter()
+            .find(|it| it.is_streaming() && it.member() == Some(standby.incarnation))
+            .map(|it| it.pid)
+    };
+    wait_until("a stream", async || find_stream().await.is_some()).await;
+    let first = find_stream().await;
+    let conninfo: String = standby.session().await.get("SHOW primary_conninfo").await;
+    let conninfo = conninfo.replace("wal_sender_timeout=5s", LONG_TIMEOUT).replace('\'', "''");
+    standby.override_setting(&format!("primary_conninfo = '{conninfo}'")).await;
+    wait_until("a new stream", async || ![None, first].contains(&find_stream().await)).await;
+}
 
 each_major!(p17_a_frozen_standby_holds_a_fast_stop_up, async |lab| {
     let (mut one, two) = PgMember::pair(&lab).await;
-    one.override_setting(LONG_TIMEOUT).await;
+    stream_with_long_timeout(&one, &two).await;
     let receiver = two.process("walreceiver").await;
     send_signal(receiver, Signal::STOP);
     one.request_stop(ShutdownMode::Fast);
@@ -44,7 +61,8 @@ async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     let (mut one, two) = PgMember::pair(lab).await;
     let three = PgMember::standby_of(&mut one, 3).await;
     one.set_names(any_of(&[&two, &three])).await;
-    one.override_setting(LONG_TIMEOUT).await;
+    stream_with_long_timeout(&one, &two).await;
+    stream_with_long_timeout(&one, &three).await;
     send_signal(three.process("walreceiver").await, Signal::STOP);
     one.commit(statements).await;
     let session = one.session().await;

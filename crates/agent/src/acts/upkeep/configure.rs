@@ -26,6 +26,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let binaries = context.server.binaries()?;
     context.server.segment_size().await?;
     let retention = context.server.retention();
+    let timeouts = context.replication_timeouts();
     let accepted = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     let session = context.server.session().await?;
     let logical_mode = logical_slots::adopt_wanted_mode(context);
@@ -67,11 +68,12 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
         let ClusterConfig { tls_generation, hba_secret, .. } = known;
         state.given = Some(LoadedConfiguration {
             run,
-            logical_mode,
             user_settings,
             tls_generation,
             hba_secret,
             retention,
+            logical_mode,
+            timeouts,
         });
     });
     Ok(())
