@@ -6,3 +6,4 @@ pub mod slots;
 pub mod spool;
 pub mod standby_names;
 pub mod standbys;
+pub mod subscriptions;

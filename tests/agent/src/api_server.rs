@@ -36,6 +36,8 @@ struct StoreContent {
     events: Vec<WatchEvent>,
     /// Describes the last write for each writer and operation. An example of an operation is `update leases`.
     last_writes: BTreeMap<(String, String), String>,
+    /// The writer and the reason of each Kubernetes Event.
+    sent_events: Vec<(String, String)>,
 }
 
 #[derive(Clone)]
@@ -73,6 +75,10 @@ impl FakeApiServer {
     /// Creates or replaces an object, as the operator or a user would.
     pub fn put(&self, resource: &str, object: Value) {
         self.store.put(resource, object);
+    }
+
+    pub fn has_event(&self, writer: &str, reason: &str) -> bool {
+        self.store.state.lock().unwrap().sent_events.contains(&(writer.to_owned(), reason.to_owned()))
     }
 
     /// Describes the last write by `writer` that matches `what`, a verb and a resource: `update leases`.
@@ -146,12 +152,9 @@ async fn handle_request(
         ("GET", _) if request.name.is_none() => list(&store, &request),
         ("GET", Some(stored)) => axum::Json(stored).into_response(),
         ("POST", _) if request.resource == "events" => {
-            store.record_write(
-                writer,
-                "send",
-                "events",
-                sent["reason"].as_str().unwrap_or_default().to_owned(),
-            );
+            let reason = sent["reason"].as_str().unwrap_or_default();
+            store.record_write(writer, "send", "events", reason.to_owned());
+            store.state.lock().unwrap().sent_events.push((writer.to_owned(), reason.to_owned()));
             axum::Json(sent).into_response()
         }
         ("POST", None) => {

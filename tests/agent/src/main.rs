@@ -23,6 +23,7 @@ mod proxy;
 mod slow;
 mod state;
 mod strangers;
+mod subscriptions;
 mod suite;
 mod test_cluster;
 mod writer;

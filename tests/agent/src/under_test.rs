@@ -45,7 +45,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Programs that only read. Running one of them is not a step.
-const READ_ONLY_PROGRAMS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
+const READ_ONLY_PROGRAMS: [&str; 4] = ["pg_config ", "pg_controldata ", "pg_waldump ", "postgres "];
 /// Messages with which `pg_rewind` begins a new phase of its work. The agent reports a program's output lines
 /// as `<program> says …`. Such a line is a step only if it contains one of these messages.
 const PHASE_MESSAGES: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];

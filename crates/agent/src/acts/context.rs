@@ -234,6 +234,7 @@ impl Context {
         if !protocol.passive {
             protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
         }
+        protocol.has_outgoing_gate = self.server.facts.get().has_outgoing_gate;
         protocol.is_shadow = is_shadow(self);
         protocol.floors = self.server.facts.get().floors;
         protocol.upstream = upstream.map(|upstream| self.upstream(upstream)).transpose()?;

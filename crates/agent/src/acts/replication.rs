@@ -9,3 +9,4 @@ pub(crate) mod promote;
 mod rejecting_standby;
 pub(crate) mod seal;
 pub(crate) mod standby_names;
+pub(crate) mod subscriptions;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::names::{paths, ports};
 use clap::Args;
 use ha::MemberName;
+use postgres::failover::outgoing_gate::OutgoingGate;
 
 /// Flags and environment of `matriarch-agent run`.
 #[derive(Debug, Clone, Args)]
@@ -101,6 +102,10 @@ impl Directories {
     /// The pipes of PostgreSQL's log are on the memory volume, because the data volume may be full.
     pub fn log_pipes(&self) -> PathBuf {
         self.tls.join("log")
+    }
+
+    pub(crate) fn outgoing_gate(&self) -> OutgoingGate {
+        OutgoingGate { directory: self.tls.join("libpq") }
     }
 }
 

@@ -30,6 +30,8 @@ pub struct PostmasterCommand {
     pub cwd: PathBuf,
     /// Where the pipes of the logging collector go. Without it, the program logs to its standard error.
     pub log_directory: Option<PathBuf>,
+    /// The directory of the server's [`postgres::failover::outgoing_gate`], if it has one.
+    pub outgoing_gate: Option<PathBuf>,
 }
 
 /// A signal that is sent only to the postmaster, not to its children.

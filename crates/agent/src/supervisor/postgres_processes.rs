@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ha::Instant;
 use postgres::command::environment::server_environment;
+use postgres::failover::outgoing_gate::OutgoingGate;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::child_log::ChildLog;
@@ -92,11 +93,15 @@ impl PostgresProcesses {
     }
 
     pub(super) fn start(&mut self, command: &PostmasterCommand, log: &ChildLog) -> io::Result<u32> {
+        let mut environment = server_environment(std::env::vars_os(), &command.program);
+        if let Some(directory) = command.outgoing_gate.clone() {
+            OutgoingGate { directory }.add_to_environment(&mut environment);
+        }
         let child = Command::new(&command.program)
             .args(&command.args)
             .args(log.collector().into_iter().flat_map(Collector::postmaster_arguments))
             .env_clear()
-            .envs(server_environment(std::env::vars_os(), &command.program))
+            .envs(environment)
             .current_dir(&command.cwd)
             .stdin(Stdio::null())
             .stdout(log.stdio()?)

@@ -26,7 +26,7 @@ fn command() -> PostmasterCommand {
     let program = std::env::var("PROGRAM").map_or_else(|_| dir.join("postgres"), PathBuf::from);
     // Only a real server has a logging collector.
     let log_directory = dir.join("pgdata/PG_VERSION").exists().then(|| dir.join("log"));
-    PostmasterCommand { program, args, cwd: dir.join("pgdata"), log_directory }
+    PostmasterCommand { program, args, cwd: dir.join("pgdata"), log_directory, outgoing_gate: None }
 }
 
 async fn play(scene: &str) {

@@ -13,6 +13,7 @@ use ha::{Incarnation, Names};
 use super::standby_names::{UnknownNames, render_awaited_slots, render_names};
 use super::{ServerSettingsError, line};
 use crate::command::controldata::ControlData;
+use crate::failover::outgoing_gate;
 use crate::files::binaries::Major;
 use crate::files::layout::Layout;
 use crate::server::log_line::LINE_PREFIX;
@@ -89,6 +90,8 @@ pub struct Protocol {
     pub passive: bool,
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<UpstreamServer>,
+    /// Whether the postmaster runs with an [`outgoing_gate`], which the stream must bypass.
+    pub has_outgoing_gate: bool,
     pub archive: ArchiveMode,
     /// Whether the agent puts this server's WAL into `pg_wal`, and wakes replay when there is more.
     pub is_shadow: bool,
@@ -118,6 +121,7 @@ impl Protocol {
             incarnation,
             passive: false,
             upstream: None,
+            has_outgoing_gate: false,
             archive: ArchiveMode::Off,
             is_shadow: false,
             floors: BTreeMap::new(),
@@ -225,14 +229,23 @@ impl Protocol {
             lines.push(("hot_standby_feedback", fixed("off")));
         }
         lines.extend(self.slot_failover_lines());
-        // The slot sync worker needs a database.
-        let database = self.slot_failover.map(|_| super::SUPERUSER);
-        let purpose = if self.passive { ConnectionPurpose::PassiveStream } else { ConnectionPurpose::Stream };
-        let stream = |u: &UpstreamServer| u.conninfo(self.incarnation, purpose, database);
-        lines.push(("primary_conninfo", self.upstream.as_ref().map(stream).unwrap_or_default()));
+        lines.push(("primary_conninfo", self.primary_conninfo()));
         let slot = self.upstream.as_ref().map(|_| ha::types::application_name(self.incarnation));
         lines.push(("primary_slot_name", slot.unwrap_or_default()));
         Ok(lines)
+    }
+
+    fn primary_conninfo(&self) -> String {
+        let Some(upstream) = &self.upstream else { return String::new() };
+        // The slot sync worker needs a database.
+        let database = self.slot_failover.map(|_| super::SUPERUSER);
+        let purpose = if self.passive { ConnectionPurpose::PassiveStream } else { ConnectionPurpose::Stream };
+        let conninfo = upstream.conninfo(self.incarnation, purpose, database);
+        if self.has_outgoing_gate {
+            format!("{conninfo} service='{}'", outgoing_gate::MEMBER_SERVICE)
+        } else {
+            conninfo
+        }
     }
 
     fn slot_failover_lines(&self) -> Vec<(&'static str, String)> {

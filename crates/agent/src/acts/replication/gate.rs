@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 use ha::Gate;
 use postgres::settings::{GateState, ServerSettings};
 
+use super::subscriptions::set_outgoing_gate;
 use crate::acts::collations::check_new_image;
 use crate::acts::context::Context;
 use crate::proxies::Transition;
@@ -41,6 +42,7 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     }
     Box::pin(super::logical_slots::prepare_opening(context, record)).await?;
     postgres::files::tablespaces::refuse(&context.server.layout).await?;
+    set_outgoing_gate(context, GateState::Open).await?;
     let mut opening = Opening { context, proxies_wait: Some(context.proxies.begin_opening()) };
     // From here on clients may connect.
     context.server.facts.update(|facts| facts.gate = Gate::Open);
@@ -74,6 +76,8 @@ pub(crate) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     ensure!(postgres::failover::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server.facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
+    // A promotion that was given up has closed it.
+    set_outgoing_gate(context, GateState::Open).await?;
     // `closed_by_this_agent` tells a promotion that there are no client sessions to terminate. So clear it
     // before any client can get in.
     //

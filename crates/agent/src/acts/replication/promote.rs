@@ -22,6 +22,7 @@ use postgres::replication::slots::slots;
 use postgres::settings::{GateState, ServerSettings};
 
 use super::rejecting_standby;
+use super::subscriptions::set_outgoing_gate;
 use crate::acts::collations::check_new_image;
 use crate::acts::context::Context;
 use crate::acts::promises::keep_won_record;
@@ -65,6 +66,7 @@ pub(crate) async fn promote(
     // Probe PostgreSQL now. Once the main loop sees the closed gate, it points the write Service at this pod.
     context.server.probe_now.notify_one();
     let closed = clock::now();
+    set_outgoing_gate(context, GateState::Closed).await?;
     plant_history(&context.server, end, timeline).await?;
     // Check this last, because another member may have won while a slow disk delayed the steps above.
     ensure_still_won(context, fence).await?;

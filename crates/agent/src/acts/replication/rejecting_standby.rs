@@ -19,6 +19,7 @@ use postgres::server::session::ConnectError;
 use postgres::settings::GateState;
 
 use super::standby_names;
+use super::subscriptions::set_outgoing_gate;
 use crate::acts::context::Context;
 use crate::acts::promises::{keep_won_record, promise_seal};
 use crate::acts::record_checks::{ensure_still_won, known_won_record};
@@ -78,6 +79,7 @@ pub(super) async fn promote(
         has_processed_requests(&context.server.layout, RESPONSE_TIMEOUT).await,
         "the postmaster does not confirm the pg_hba.conf that keeps clients out"
     );
+    set_outgoing_gate(context, GateState::Closed).await?;
     plant_history(&context.server, end, fence.timeline()).await?;
     ensure_still_won(context, fence).await?;
     ensure!(

@@ -13,13 +13,14 @@ use ha::{Announcement, Condition, Names};
 use postgres::Session;
 use postgres::failover::promote::in_recovery;
 use postgres::server::subtransactions::find_overflowed;
-use postgres::settings::parameters::{in_use, lowered_synchronous_commit};
+use postgres::settings::parameters::in_use;
 use postgres::settings::reload::reload;
 use postgres::settings::render_names;
 
 use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
 use crate::acts::context::Context;
+use crate::acts::replication::subscriptions::describe_lowered_durability;
 use crate::acts::shadow::is_shadow;
 use crate::reporting::findings::list_diverged_wal;
 
@@ -76,12 +77,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         // its value, the standby can now do so too, at its next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
-    let lowered_durability = if is_standby {
-        Vec::new()
-    } else {
-        let lowered = lowered_synchronous_commit(&session).await?;
-        lowered.iter().map(ToString::to_string).collect()
-    };
+    let lowered_durability =
+        if is_standby { Vec::new() } else { describe_lowered_durability(context, &session).await? };
     let passwords_differ =
         if is_standby { None } else { describe_password_differences(context, &session).await? };
     let is_rejecting = context.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));

@@ -1,0 +1,195 @@
+//! A subscription confirms only what every later primary has (S10). The same faults hit one cluster twice: they
+//! lose a row without `logicalReplication`, and none with it.
+
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use postgres::command::program::PgProgram;
+use postgres::{Layout, Session};
+use serde_json::json;
+
+use crate::member::LocalMember;
+use crate::objects::LONG_TIMEOUT;
+use crate::test_cluster::{TestCluster, postgres_binaries, until};
+
+const TABLE: &str = "CREATE TABLE public.copied (i int PRIMARY KEY)";
+const ROWS: &str = "SELECT array_agg(i ORDER BY i)::text FROM public.copied";
+const LEVELS: &str = "SELECT string_agg(subsynccommit, ' ' ORDER BY subname) FROM pg_subscription";
+const TIMEOUTS: &str = "SELECT concat_ws(' ', current_setting('wal_sender_timeout'),
+    current_setting('wal_receiver_timeout'), current_setting('wal_retrieve_retry_interval'))";
+
+pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
+    cluster.writer.stop();
+    let (publisher, ()) = tokio::try_join!(Publisher::start(cluster), cluster.start_both())?;
+    let (first, second) = (cluster.member("pg-0"), cluster.member("pg-1"));
+    subscribe(first, &publisher).await?;
+    wait_for(&first.layout, TIMEOUTS, "5s 5s 100ms").await?;
+    cluster.change_settings(&json!({"oldestAgent": 3}));
+    wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
+    wait_for(&second.layout, TIMEOUTS, "1min 5s 100ms").await?;
+
+    // The control: `synchronous_commit = on` is not enough.
+    restart_with_unreplicated_row(cluster, &publisher, first, second, 2).await?;
+    let is_confirmed = "SELECT (confirmed_flush_lsn > lsn)::text FROM pg_replication_slots, public.last_row";
+    wait_for(&publisher.layout, is_confirmed, "true").await?;
+    fail_over(cluster, first, second).await?;
+    publisher.insert(3).await?;
+    wait_for(&second.layout, ROWS, "{1,3}").await?;
+    wait_for_log(second, "a failover can lose its rows, unless you enable").await?;
+    wait_for_event(cluster, second, "DurabilityLowered").await?;
+
+    run(&second.layout, r#"ALTER SUBSCRIPTION "A copy" SET (synchronous_commit = off)"#).await?;
+    cluster.change_settings(&json!({"logicalReplication": true}));
+    first.start();
+    cluster.wait_for_roles("the former leader's return", "pg-1", Some("pg-0")).await?;
+    wait_for(&second.layout, LEVELS, "on local").await?;
+    wait_for_event(cluster, second, "SubscriptionChanged").await?;
+    wait_for(&first.layout, TIMEOUTS, "1min 5s 100ms").await?;
+
+    restart_with_unreplicated_row(cluster, &publisher, second, first, 5).await?;
+    let refusal = r#"definition of service \"matriarch\" not found"#;
+    wait_for_log(second, refusal).await?;
+    second.kill();
+    first.start();
+    // The promoted member keeps its gate closed while it has no standby. Another agent process must open it.
+    cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
+    wait_for_log(first, refusal).await?;
+    first.kill_agent();
+    cluster.change_settings(&json!({"durability": {"whenShort": "continue"}}));
+    publisher.insert(6).await?;
+    wait_for(&first.layout, ROWS, "{1,3,4,5,6}").await?;
+    wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
+    ensure!(
+        cluster.members.iter().all(|it| !it.log(true).contains("somebody had changed")),
+        "a false report"
+    );
+    Ok(())
+}
+
+async fn subscribe(leader: &LocalMember, publisher: &Publisher) -> Result<()> {
+    let source = format!(
+        "CONNECTION 'host={} user=postgres dbname=app' PUBLICATION copied",
+        publisher.layout.socket_directory().display()
+    );
+    run(&leader.layout, TABLE).await?;
+    for (name, options) in [
+        ("A copy", "synchronous_commit = on, slot_name = copied, copy_data = false, disable_on_error"),
+        ("lossy", "synchronous_commit = local, connect = false"),
+    ] {
+        run(&leader.layout, &format!(r#"CREATE SUBSCRIPTION "{name}" {source} WITH ({options})"#)).await?;
+    }
+    Ok(())
+}
+
+/// Afterwards both members have the row before `row`, and only the leader has `row`. Its gate stays closed.
+async fn restart_with_unreplicated_row(
+    cluster: &TestCluster,
+    publisher: &Publisher,
+    leader: &LocalMember,
+    standby: &LocalMember,
+    row: i32,
+) -> Result<()> {
+    const LAST_ROW: &str = "SELECT max(i)::text FROM public.copied";
+    cluster.change_settings(&json!({"durability": {"whenShort": "block"}}));
+    publisher.insert(row - 1).await?;
+    for member in [standby, leader] {
+        wait_for(&member.layout, LAST_ROW, &(row - 1).to_string()).await?;
+    }
+    standby.kill();
+    publisher.insert(row).await?;
+    let waits = "SELECT wait_event FROM pg_stat_activity JOIN pg_stat_subscription USING (pid)";
+    wait_for(&leader.layout, waits, "SyncRep").await?;
+    leader.kill();
+    leader.start();
+    wait_for(&leader.layout, LAST_ROW, &row.to_string()).await
+}
+
+async fn fail_over(cluster: &TestCluster, leader: &LocalMember, standby: &LocalMember) -> Result<()> {
+    leader.kill();
+    cluster.change_settings(
+        &json!({"durability": {"whenShort": "continue"}, "failover": {"detectionMs": 2000}}),
+    );
+    standby.start();
+    cluster.wait_for_roles("the failover", &standby.name, None).await?;
+    cluster.change_settings(&json!({"failover": {"detectionMs": LONG_TIMEOUT.as_millis()}}));
+    Ok(())
+}
+
+/// A plain server that listens only on its socket.
+struct Publisher {
+    layout: Layout,
+    postmaster: Child,
+}
+
+impl Publisher {
+    async fn start(cluster: &TestCluster) -> Result<Self> {
+        let (binaries, directory) = (postgres_binaries(), cluster.root().join("publisher"));
+        let layout = Layout::new(&directory).with_socket(&directory, api::names::ports::POSTGRES);
+        let initdb = PgProgram::new(binaries.program("initdb")).option("-D", layout.data());
+        initdb.option("-U", "postgres").arg("--no-sync").run(LONG_TIMEOUT, |_| {}).await?;
+        let postmaster = Command::new(binaries.program("postgres"))
+            .args(["--wal_level=logical", "--listen_addresses=", "--fsync=off", "-k"])
+            .arg(directory)
+            .env("PGDATA", layout.data())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        let publisher = Self { layout, postmaster };
+        let session = retry(async || Ok(Session::open(&publisher.layout, LONG_TIMEOUT).await?)).await?;
+        session.batch("create the database", "CREATE DATABASE app").await?;
+        let publish = "CREATE PUBLICATION copied FOR TABLE public.copied;
+            CREATE TABLE public.last_row AS SELECT NULL::pg_lsn AS lsn";
+        run(&publisher.layout, &format!("{TABLE}; {publish}")).await?;
+        Ok(publisher)
+    }
+
+    /// Also notes a position of the WAL within the transaction.
+    async fn insert(&self, row: i32) -> Result<()> {
+        let note = "UPDATE public.last_row SET lsn = pg_current_wal_insert_lsn()";
+        run(&self.layout, &format!("INSERT INTO public.copied VALUES ({row}); {note}")).await
+    }
+}
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        let _ = self.postmaster.kill();
+        let _ = self.postmaster.wait();
+    }
+}
+
+async fn run(server: &Layout, statement: &str) -> Result<()> {
+    Ok(Session::open_database(server, "app", LONG_TIMEOUT).await?.batch("run a statement", statement).await?)
+}
+
+async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let start = Instant::now();
+    loop {
+        let outcome = attempt().await;
+        if outcome.is_ok() || start.elapsed() > LONG_TIMEOUT {
+            return outcome;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn wait_for(server: &Layout, query: &'static str, expected: &str) -> Result<()> {
+    retry(async || {
+        let session = Session::open_database(server, "app", LONG_TIMEOUT).await?;
+        let found: String = session.value(query, query, &[]).await?;
+        ensure!(found == expected, "{query}: {found} instead of {expected}");
+        Ok(())
+    })
+    .await
+}
+
+async fn wait_for_log(member: &LocalMember, text: &str) -> Result<()> {
+    until(text, || member.log(true).contains(text).then_some(()).ok_or_else(|| member.name.clone())).await
+}
+
+async fn wait_for_event(cluster: &TestCluster, member: &LocalMember, reason: &str) -> Result<()> {
+    until(reason, || {
+        cluster.api.has_event(&member.name, reason).then_some(()).ok_or_else(|| "no Event".to_owned())
+    })
+    .await
+}
