@@ -79,7 +79,16 @@ impl EventSender {
         self.send(cluster_uid, Severity::Warning, reason, "inspect", note);
     }
 
-    fn send(&self, uid: &str, severity: Severity, reason: &'static str, action: &'static str, note: String) {
+    /// The action names the slot, because Events with the same reason and action are merged.
+    pub(crate) fn send_slot_lost(&self, cluster_uid: &str, slot: &api::LogicalSlotStatus) {
+        if let Some(note) = slot.describe_loss() {
+            let (reason, action) =
+                (api::conditions::reasons::LOGICAL_SLOT_LOST, format!("inspect {}", slot.name));
+            self.send(cluster_uid, Severity::Warning, reason, &action, note);
+        }
+    }
+
+    fn send(&self, uid: &str, severity: Severity, reason: &'static str, action: &str, note: String) {
         let metadata = ObjectMeta {
             name: Some(self.config.cluster.clone()),
             namespace: Some(self.config.namespace.clone()),
@@ -87,10 +96,10 @@ impl EventSender {
             ..ObjectMeta::default()
         };
         let on: PartialObjectMeta<PostgresCluster> = metadata.into_request_partial();
-        let events = Arc::clone(&self.events);
+        let (events, action) = (Arc::clone(&self.events), action.to_owned());
         tokio::spawn(async move {
             tokio::time::sleep(SEND_DELAY).await;
-            events.publish(&on, severity, reason, action, &note).await;
+            events.publish(&on, severity, reason, &action, &note).await;
         });
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use api::conditions::reasons;
 use api::{BackupStatus, LogicalSlotStatus, MemberSettings};
 use ha::{Announcement, Decision, Instant, View};
 use postgres::files::volume::VolumeSpace;
@@ -106,8 +105,8 @@ impl Reporter {
             self.reported_slots = ReportedSlots::default();
             return None;
         };
-        for loss in self.reported_slots.new_losses(&slots) {
-            self.event_sender.send_warning(cluster_uid, reasons::LOGICAL_SLOT_LOST, &loss);
+        for slot in self.reported_slots.new_losses(&slots) {
+            self.event_sender.send_slot_lost(cluster_uid, slot);
         }
         Some(self.reported_slots.update(slots, now))
     }

@@ -186,7 +186,7 @@ impl ClusterAddress {
     pub(crate) fn bypassing_proxy(&self, cluster: &api::PostgresCluster) -> Self {
         let service = cluster.spec.services.write_name(cluster.metadata.name.as_deref().unwrap_or_default());
         let namespace = cluster.metadata.namespace.as_deref().unwrap_or_default();
-        Self { ordinary: Destination::direct(format!("{service}.{namespace}.svc")), ..self.clone() }
+        Self { ordinary: Destination::direct(names::service_host(&service, namespace)), ..self.clone() }
     }
 }
 

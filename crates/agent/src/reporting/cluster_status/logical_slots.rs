@@ -65,15 +65,11 @@ pub(crate) struct ReportedSlots {
 }
 
 impl ReportedSlots {
-    /// A message for each loss that [`Self::update`] has not seen yet.
-    pub(crate) fn new_losses(&self, slots: &[LogicalSlotStatus]) -> Vec<String> {
+    /// The slots whose loss [`Self::update`] has not seen yet.
+    pub(crate) fn new_losses<'a>(&self, slots: &'a [LogicalSlotStatus]) -> Vec<&'a LogicalSlotStatus> {
         let known: BTreeSet<_> =
             self.slots.iter().filter(|it| it.lost.is_some()).map(|it| &it.name).collect();
-        slots
-            .iter()
-            .filter(|it| !known.contains(&it.name))
-            .filter_map(LogicalSlotStatus::describe_loss)
-            .collect()
+        slots.iter().filter(|it| it.lost.is_some() && !known.contains(&it.name)).collect()
     }
 
     /// Returns the slots for the status.

@@ -61,10 +61,7 @@ struct SlotLabels {
 
 impl SlotLabels {
     fn of(slot: &LogicalSlotStatus) -> Self {
-        // The encoder does not escape values, and a database can have any name.
-        let database = slot.database.as_deref().unwrap_or_default();
-        let database = database.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-        Self { slot: slot.name.clone(), database }
+        Self { slot: slot.name.clone(), database: slot.database.clone().unwrap_or_default() }
     }
 }
 
