@@ -146,6 +146,7 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
         backup,
         wal_switch,
         proxies,
+        logical_slots,
         last_failover,
         ..
     } = stored;
@@ -176,6 +177,7 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
         backup,
         wal_switch,
         proxies,
+        logical_slots,
         last_failover,
         ..PostgresClusterStatus::default()
     }
