@@ -7,8 +7,9 @@ mod debezium;
 mod feeds;
 
 use anyhow::{Context, Result, ensure};
-use api::names;
+use api::conditions::types;
 use api::requests::{Reclone, Request as _, RequestReason};
+use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde_json::json;
@@ -71,6 +72,11 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     let outcome = Box::pin(change_leaders_under_load(world, &cluster, &partner, &feeds, &node)).await;
     outcome.inspect_err(|_| world.say(format!("Debezium's log:\n{}", feeds.debezium.end_of_log())))?;
 
+    let are_active =
+        |it: &PostgresCluster| it.logical_slots().iter().filter(|slot| slot.active).count() == SLOTS.len();
+    cluster
+        .wait_until(world, "active slots", HEAL_TIMEOUT, |seen| seen.cluster.as_ref().is_some_and(are_active))
+        .await?;
     let status = manual.run(&cluster.namespace, "matriarch status").await?;
     ensure!(SLOTS.iter().all(|slot| status.contains(slot)), "the plugin does not show all slots: {status}");
     world.say(status);
@@ -179,21 +185,18 @@ impl LeaderChange {
     }
 }
 
-/// Waits until the cluster is whole, and its status shows both slots as active and ready on both standbys.
+/// Waits until the cluster is whole, and its status shows both slots as ready on both standbys.
 async fn wait_until_protected(world: &E2eWorld, cluster: &Cluster) -> Result<ClusterSnapshot> {
     let problem = |seen: &ClusterSnapshot| {
-        let status = json!(seen.status());
-        let (slots, condition) = (&status["logicalSlots"], seen.condition("LogicalSlotsProtected"));
-        let standbys = json!(seen.standbys().map(|it| &it.name).collect::<Vec<_>>());
-        let are_ready = SLOTS.iter().enumerate().all(|(index, name)| {
-            let slot = &slots[index];
-            slot["name"] == *name
-                && slot["database"] == "app"
-                && slot["active"] == true
-                && slot["readyMembers"] == standbys
-        });
+        let slots = seen.cluster.as_ref().map(PostgresCluster::logical_slots).unwrap_or_default();
+        let condition = seen.condition(types::LOGICAL_SLOTS_PROTECTED);
+        let are_ready = slots.iter().map(|slot| slot.name.as_str()).eq(SLOTS)
+            && slots.iter().all(|slot| {
+                slot.database.as_deref() == Some("app")
+                    && seen.standbys().all(|it| slot.ready_members.contains(&it.name))
+            });
         let is_protected = are_ready && condition.is_some_and(|it| it.status == "True");
-        seen.deficiency(3).or_else(|| (!is_protected).then(|| format!("{slots}, {condition:?}")))
+        seen.deficiency(3).or_else(|| (!is_protected).then(|| format!("{slots:?}, {condition:?}")))
     };
     cluster.wait_while(world, "the slots are protected", HEAL_TIMEOUT, problem).await
 }
