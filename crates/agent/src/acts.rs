@@ -28,7 +28,7 @@ use ha::ServerAction;
 use bootstrap::{initialise, provision};
 use context::Context;
 use repair::{clone, rewind};
-use replication::{follow, gate, prepare_members, promote, seal, standby_names};
+use replication::{follow, gate, logical_slots, prepare_members, promote, seal, standby_names};
 
 pub(crate) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {
     let _acting = context.begin_act();
@@ -57,6 +57,7 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
             Box::pin(promote::promote(context, &fence, timeline, &names)).await
         }
         ServerAction::SetNames { names } => standby_names::set_standby_names(context, &names).await,
+        ServerAction::HaltDecoding { halt } => logical_slots::halt_decoding(context, halt).await,
         ServerAction::Prepare { members } => prepare_members::prepare_members(context, &members).await,
         ServerAction::Provision => provision::provision(context).await,
         ServerAction::OpenGate => gate::open_to_clients(context).await,

@@ -241,6 +241,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
         | ServerActionKind::Seal
         | ServerActionKind::Promote
         | ServerActionKind::SetNames
+        | ServerActionKind::HaltDecoding
         | ServerActionKind::Prepare
         | ServerActionKind::Provision
         | ServerActionKind::OpenGate
@@ -265,6 +266,7 @@ fn urgency(actions: &[ServerAction]) -> u8 {
         | ServerAction::Follow { .. }
         | ServerAction::Promote { .. }
         | ServerAction::SetNames { .. }
+        | ServerAction::HaltDecoding { .. }
         | ServerAction::Prepare { .. }
         | ServerAction::Provision
         | ServerAction::OpenGate

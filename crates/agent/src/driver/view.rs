@@ -9,6 +9,7 @@ use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
 use ha::{MemberName, Postgres, Role, Route, Settings, View};
 
 use crate::acts::context::Context;
+use crate::acts::replication::logical_slots;
 use crate::acts::shadow;
 
 /// In asynchronous mode, how long the leader may keep serving after a renewal of the Lease (§1).
@@ -38,6 +39,7 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
         settings: protocol_settings(wanted),
         record: context.record.get().view().clone(),
         promise: context.promise.get(),
+        logical: logical_slots::observe(context, &loop_state.postgres),
         postgres: loop_state.postgres,
         peers: context.channel.heard(),
         route: loop_state.route,

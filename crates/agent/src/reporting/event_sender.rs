@@ -51,6 +51,7 @@ impl EventSender {
                 | ServerActionKind::Stop
                 | ServerActionKind::Seal
                 | ServerActionKind::SetNames
+                | ServerActionKind::HaltDecoding
                 | ServerActionKind::Prepare
                 | ServerActionKind::Provision
                 | ServerActionKind::OpenGate

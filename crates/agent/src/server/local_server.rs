@@ -108,6 +108,11 @@ impl LocalServer {
         Ok(known.insert(found).clone())
     }
 
+    /// The last result of [`Self::binaries`]. Unlike that function, this reads no file.
+    pub(crate) fn known_binaries(&self) -> Option<Binaries> {
+        self.known_binaries.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     pub(crate) async fn read_control_file(&self, binaries: &Binaries) -> anyhow::Result<ControlData> {
         Ok(controldata::read(binaries, &self.layout.data(), CONTROL_FILE_TIMEOUT).await?)
     }

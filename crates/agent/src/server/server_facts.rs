@@ -95,8 +95,10 @@ pub(crate) struct ServerFacts {
     pub(crate) logical_mode: Option<LogicalMode>,
     /// This standby runs with `wal_level = logical`, and has no slot that is in the way of a copy.
     pub(crate) may_sync_slots: bool,
-    /// Whether the configuration halts logical decoding.
+    /// Whether the configuration halts logical decoding. It does until the leader resumes it.
     pub(crate) lists_halt: bool,
+    /// Whether the server is known to have read `lists_halt`.
+    pub(crate) is_halt_verified: bool,
 }
 
 impl ServerFacts {
@@ -134,7 +136,8 @@ impl ServerFacts {
             logical_slots: None,
             logical_mode: None,
             may_sync_slots: false,
-            lists_halt: false,
+            lists_halt: true,
+            is_halt_verified: false,
         }
     }
 }

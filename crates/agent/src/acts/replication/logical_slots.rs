@@ -8,16 +8,20 @@ mod walsenders;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use ha::{Epoch, Gate, Record};
+use ha::{Epoch, Gate, Logical, Names, Postgres, Record};
 use postgres::Session;
 use postgres::replication::logical_slots::files::{needs_level_logical, remove_logical_slots};
 use postgres::replication::logical_slots::lost::{block_lost_slots, store_names};
 use postgres::replication::logical_slots::{SlotSurvey, consumers, survey};
+use postgres::settings::reload::reload;
 use postgres::settings::{ServerSettings, SlotFailover, WalLevel};
 
 use crate::acts::context::Context;
 use crate::server::server_facts::LogicalMode;
+
+const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct SlotMemory {
@@ -42,8 +46,8 @@ async fn check_whether_rules_apply(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Whether this member copies slots as a standby, and lets decoding wait for its standbys as the leader.
-pub(crate) fn can_fail_over(context: &Context) -> bool {
-    !context.config.is_passive() && context.server.binaries().is_ok_and(|it| it.slots_can_fail_over())
+fn can_fail_over(context: &Context) -> bool {
+    !context.config.is_passive() && context.server.known_binaries().is_some_and(|it| it.slots_can_fail_over())
 }
 
 pub(crate) fn wanted_mode(context: &Context) -> LogicalMode {
@@ -59,7 +63,12 @@ pub(crate) fn wanted_mode(context: &Context) -> LogicalMode {
 /// Lets the configuration have the wanted mode from now on.
 pub(crate) fn adopt_wanted_mode(context: &Context) -> LogicalMode {
     let mode = wanted_mode(context);
-    context.server.facts.update(|facts| facts.logical_mode = Some(mode));
+    context.server.facts.update(|facts| {
+        facts.logical_mode = Some(mode);
+        if mode == LogicalMode::Off {
+            (facts.lists_halt, facts.is_halt_verified) = (true, false);
+        }
+    });
     mode
 }
 
@@ -83,7 +92,42 @@ pub(crate) async fn prepare_start(context: &Context) -> anyhow::Result<()> {
         remove_logical_slots(&context.server.layout).await?;
         check_whether_rules_apply(context).await?;
     }
-    adopt_wanted_mode(context);
+    let mode = adopt_wanted_mode(context);
+    context.server.facts.update(|facts| facts.is_halt_verified = mode != LogicalMode::Off);
+    Ok(())
+}
+
+/// The protocol's view of the slots.
+pub(crate) fn observe(context: &Context, postgres: &Postgres) -> Option<Logical> {
+    if !rules_apply(context) {
+        return None;
+    }
+    let facts = context.server.facts.get();
+    let of_primary = facts.logical_slots.as_ref().filter(|_| matches!(postgres, Postgres::Primary(_)));
+    let of_standby = facts.logical_slots.iter().filter(|_| matches!(postgres, Postgres::Standby(_)));
+    Some(Logical {
+        can_fail_over: can_fail_over(context),
+        is_halted: facts.is_halt_verified.then_some(facts.lists_halt),
+        valid_slots: of_primary.map(|slots| slots.valid().map(|slot| slot.name.clone()).collect()),
+        ready_slots: of_standby.flat_map(|slots| slots.ready()).map(|slot| slot.name.clone()).collect(),
+    })
+}
+
+/// Halts or resumes a primary's decoding. Consumers stay connected.
+pub(crate) async fn halt_decoding(context: &Context, halt: bool) -> anyhow::Result<()> {
+    let facts = context.server.facts.get();
+    if facts.names == Names::Unknown || adopt_wanted_mode(context) == LogicalMode::Off {
+        return Ok(());
+    }
+    let session = context.server.session().await?;
+    context.server.facts.update(|facts| (facts.lists_halt, facts.is_halt_verified) = (halt, false));
+    context
+        .configuration(None, &facts.names, facts.gate_state())?
+        .write_protocol(&context.server.layout)
+        .await?;
+    reload(&context.server.layout, &session, SQL_TIMEOUT).await?;
+    context.server.facts.update(|facts| facts.is_halt_verified = true);
+    tracing::info!(halt, "set whether logical decoding is halted");
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use ha::{Names, Record};
+use postgres::replication::logical_slots::consumers::end_slot_holders;
 use postgres::replication::standby_names::apply_standby_names;
 use postgres::replication::standbys::end_walsenders;
 
@@ -68,6 +69,9 @@ async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::
     // Each walsender picks up the new `synchronous_standby_names` at an unknown time. So terminate the
     // walsenders: their replacements start with the new value (§6).
     end_walsenders(&session).await?;
+    if settings.protocol.slot_failover.is_some() && ha::must_end_consumers(from, names) {
+        end_slot_holders(&session, RELOAD_TIMEOUT).await?;
+    }
     context.server.facts.update(|facts| facts.names = names.clone());
     Ok(())
 }

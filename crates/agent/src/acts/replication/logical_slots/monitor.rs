@@ -25,6 +25,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
     // PostgreSQL may have kept running while the agent restarted.
     check_whether_rules_apply(context).await?;
+    if context.server.postmaster.current_state().pid().is_some() {
+        // The first decision needs to know the server's version.
+        context.server.binaries()?;
+    }
     tokio::spawn(run(Arc::clone(context)));
     Ok(())
 }
@@ -125,12 +129,12 @@ async fn keep_copies(
     Ok(())
 }
 
-/// Until then, this member may lead again, and serve its own slots.
 fn follows_committed_leader(context: &Context) -> bool {
     let (state, facts) = (context.record.get(), context.server.facts.get());
-    state.record().zip(facts.upstream).is_some_and(|(record, upstream)| {
-        facts.is_streaming && record.names(&upstream.member) && record.fence_xid.is_some()
-    })
+    state
+        .record()
+        .zip(facts.upstream)
+        .is_some_and(|(record, upstream)| facts.is_streaming && ha::drops_own_slots(record, &upstream))
 }
 
 /// Paces a step that helps standbys to get slots: often while the slots are new, and then more rarely.
