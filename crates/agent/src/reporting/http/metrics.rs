@@ -169,7 +169,7 @@ impl Default for AgentMetrics {
                 .gauge("peers_heard", "members heard on the peer channel within the detection time"),
             lowered: metrics.gauge(
                 "durability_lowered",
-                "the leader: roles and databases with a lower synchronous_commit",
+                "the leader: roles, databases and subscriptions whose commits a failover can lose",
             ),
             foreign: metrics.gauge(
                 "settings_foreign",
