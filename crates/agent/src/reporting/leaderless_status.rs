@@ -248,6 +248,12 @@ mod tests {
     }
 
     #[test]
+    fn the_leaders_logical_slots_stay() {
+        let stored = PostgresClusterStatus { logical_slots: Some(Vec::new()), ..Default::default() };
+        assert_eq!(with_problems(stored.clone(), ProblemsByMember::new()), stored);
+    }
+
+    #[test]
     fn before_there_is_data_refused_parameters_are_written_at_once() {
         let mut view = heard(&[], seconds(0));
         view.record = fixtures::known(ha::Record::uninitialised("cluster"));
