@@ -1,6 +1,7 @@
 //! A logical slot delivers exactly the commits that last (S9), or its consumer fails.
 
 mod consumer;
+mod guards;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,6 +29,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_new_cluster("logical-slots::forced", is_lost_in_a_forced_promotion).with_kind("long major=17"),
         on_new_cluster("logical-slots::old-version", ends_with_its_leader).with_kind("long major=15"),
         on_new_cluster("logical-slots::switched-off", prevents_switching_off).with_kind("long major=17"),
+        on_new_cluster("logical-slots::halt", guards::waits_for_a_clone).with_kind("long major=17"),
+        on_new_cluster("logical-slots::careless", guards::survives_careless_consumers)
+            .with_kind("long major=17"),
     ]
 }
 

@@ -127,6 +127,26 @@ pub(super) async fn newest_rows_return(cluster: &BackedUpCluster) -> anyhow::Res
     it.expect_restored("second", Some("third"))
 }
 
+pub(super) async fn logical_slot_is_blocked(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    const CREATE: &str = "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')::text";
+    const STORED: &str = "SELECT shobj_description('matriarch_slots'::regrole, 'pg_authid')";
+    cluster.writer.stop();
+    let it = Recreated::prepare(cluster).await?;
+    cluster.enable_logical_replication();
+    it.live("0").await?;
+    cluster.query("pg-0", CREATE).await?;
+    while cluster.query("pg-0", STORED).await.is_err() {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    cluster.archive_all("pg-0").await?;
+    it.lose("second")?;
+    it.live("0,1").await?;
+    let slots = &cluster.status()["logicalSlots"];
+    ensure!(slots[0]["lost"] == "Blocked", "{slots}");
+    ensure!(cluster.query("pg-0", CREATE).await.is_err(), "the slot can be made anew");
+    Ok(())
+}
+
 pub(super) async fn doubts_are_not_none(cluster: &BackedUpCluster) -> anyhow::Result<()> {
     let it = Recreated::prepare(cluster).await?;
     it.live("0").await?;
