@@ -88,6 +88,7 @@ impl World {
             }
             ServerAction::Seal { .. }
             | ServerAction::SetNames { .. }
+            | ServerAction::HaltDecoding { .. }
             | ServerAction::Prepare { .. }
             | ServerAction::Provision
             | ServerAction::OpenGate
@@ -278,6 +279,7 @@ impl World {
         let needs_session = matches!(
             action,
             ServerAction::SetNames { .. }
+                | ServerAction::HaltDecoding { .. }
                 | ServerAction::Prepare { .. }
                 | ServerAction::Provision
                 | ServerAction::OpenGate
@@ -335,6 +337,13 @@ impl World {
                     self.set_names(m, names.clone());
                 }
             }
+            ServerAction::HaltDecoding { halt } => {
+                if agent.doing.remove(&short)
+                    && let Some(primary) = member.primary_mut()
+                {
+                    (primary.decoding.is_halted, primary.decoding.set_by) = (*halt, Some(life));
+                }
+            }
             ServerAction::Prepare { members } => {
                 agent.doing.remove(&short);
                 if let Some(primary) = member.primary_mut() {
@@ -359,6 +368,7 @@ impl World {
                     if let Some(data) = &mut member.data {
                         data.gate_open = true;
                     }
+                    self.block_lost_slot(m);
                     self.say(|| format!("pg-{m} opens its gate"));
                     self.judge_opened(m);
                 }

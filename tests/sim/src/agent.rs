@@ -138,6 +138,7 @@ impl World {
             role: pod.role,
             spool: self.spool_view(m),
             held: self.is_held(m),
+            logical: self.logical_view(member),
         })
     }
 
@@ -218,6 +219,9 @@ impl World {
             return;
         };
         let clock = member.clock(now);
+        if self.outside.is_some() {
+            self.advance_member_slots(m);
+        }
         let Some(view) = self.view(m) else { return };
         let Some(agent) = self.agent_mut(m, life) else { return };
         let decision = ha::decide(&mut agent.memory, &view, clock);

@@ -78,6 +78,9 @@ struct Arguments {
     /// Set `acrossZones`, and lose each zone once the cluster has settled.
     #[arg(long, conflicts_with_all = ["asynchronous", "pools"])]
     zones: bool,
+    /// Add a consumer of a logical slot, and a subscription (S9, S10).
+    #[arg(long, conflicts_with = "asynchronous")]
+    logical: bool,
     /// Inject these kinds of faults much more often.
     #[arg(long, value_delimiter = ',', value_parser = FAULTS.map(|(name, ..)| name))]
     focus: Vec<String>,
@@ -101,6 +104,7 @@ impl Arguments {
             ("--proxies", self.proxies),
             ("--pools", self.pools),
             ("--zones", self.zones),
+            ("--logical", self.logical),
         ] {
             if given {
                 command.extend([" ", flag]);
@@ -136,6 +140,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         proxies: arguments.proxies,
         pools: arguments.pools,
         zones: arguments.zones,
+        logical: arguments.logical,
         focus: &[],
     };
     let (mut rules, mut world_rules) = (Rules::default(), WorldRules::default());
@@ -149,6 +154,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         kind.asynchronous |= mutation.asynchronous;
         kind.pools |= mutation.pools;
         kind.zones |= mutation.zones;
+        kind.logical |= mutation.logical;
         mutation.switch_off(&mut rules, &mut world_rules);
     }
     if !arguments.focus.is_empty() {
@@ -206,6 +212,14 @@ fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: See
         sum(|outcome| outcome.forced),
         hours / (processor / 60.0)
     );
+    if kind.logical {
+        println!(
+            "{} slots failed over, {} blocked, {} rows confirmed",
+            sum(|outcome| outcome.logical.slots_failed_over),
+            sum(|outcome| outcome.logical.slots_blocked),
+            sum(|outcome| outcome.logical.rows_confirmed),
+        );
+    }
     if kind.pools {
         println!(
             "{} leading spares removed, {} passive members started while the record named them, {} spools trimmed, {} shadows cloned anew, {} advances",

@@ -242,6 +242,8 @@ pub enum Event {
     PoolTurn,
     /// All faults end.
     Calm,
+    /// The consumer, the publisher and the slot sync workers each take a step.
+    LogicalTurn,
 }
 
 #[derive(Debug)]

@@ -9,6 +9,7 @@ mod authority;
 mod clients;
 mod electorate;
 mod forced_promotion;
+mod logical;
 pub(crate) mod pools;
 mod record;
 mod report;

@@ -19,6 +19,7 @@ pub mod event;
 pub mod faults;
 pub mod invariants;
 pub mod labels;
+pub mod logical;
 pub mod lost_record;
 pub mod member;
 pub mod misreading;

@@ -14,6 +14,7 @@ use ha::{
 };
 
 use crate::api_server::Hidden;
+use crate::logical::slots::{Decoding, Slot};
 use crate::pools::shadow::Receiver;
 use crate::wal::Wal;
 
@@ -49,6 +50,7 @@ pub struct Data {
     pub unstartable: bool,
     /// The log that a shadow has received, from its very beginning. `wal` is the part that was released.
     pub spool: Option<Wal>,
+    pub slot: Option<Slot>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -119,6 +121,7 @@ pub struct PrimaryState {
     /// The epoch in which this server became a primary, according to the member's promise. The simulator
     /// checks with it that an old primary stops acknowledging commits before a new one starts (A1).
     pub epoch: Epoch,
+    pub decoding: Decoding,
 }
 
 #[derive(Debug, Clone)]

@@ -46,6 +46,8 @@ pub struct Mutation {
     pub pools: bool,
     /// The mutation is tested in worlds with zones.
     pub zones: bool,
+    /// The mutation is tested in worlds with logical replication.
+    pub logical: bool,
     /// With the rule off, the cluster only stalls (L1), because other rules prevent data loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
@@ -60,6 +62,7 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
         asynchronous: false,
         pools: false,
         zones: false,
+        logical: false,
         stands_still: false,
         switch,
     }
@@ -83,6 +86,7 @@ impl Mutation {
             proxies: false,
             pools: self.pools,
             zones: self.zones,
+            logical: self.logical,
             focus: self.focus,
         }
     }
@@ -109,6 +113,10 @@ impl Mutation {
 
     const fn with_zones(self) -> Self {
         Self { zones: true, ..self }
+    }
+
+    const fn with_logical(self) -> Self {
+        Self { logical: true, ..self }
     }
 
     pub const ALL: &'static [Self] = &[
@@ -507,6 +515,29 @@ impl Mutation {
         })
         .with_zones()
         .standing_still(),
+        safety("short-slot-list", "decoding waits for fewer standbys than a commit does (§10)", |_, w| {
+            w.list_all_slots = false;
+        })
+        .with_logical(),
+        safety("stale-walsender", "a consumer goes on with a list that lacks a quorum of the new one (§10)", |_, w| {
+            w.end_stale_consumers = false;
+        })
+        .with_logical(),
+        safety("clone-without-halt", "decoding goes on while a clone advances a listed member's slot (§10)", |r, w| {
+            r.switch_off(Rule::CloneAfterHalt);
+            w.halt_for_clones = false;
+        })
+        .focused(&["pod"])
+        .with_logical(),
+        safety("no-blocker", "a consumer can make its lost slot anew (§10)", |_, w| {
+            w.block_lost_slots = false;
+        })
+        .with_logical(),
+        safety("confirm-behind-gate", "a subscription connects while the gate is closed (§10)", |_, w| {
+            w.gate_subscriptions = false;
+        })
+        .focused(&["postgres", "pod"])
+        .with_logical(),
         safety("no-pre-vote", "a member seals on its own suspicion alone (§4 step 2)", |r, _| r.switch_off(Rule::PreVote))
             .focused(&["lonely"])
             .serving(Serves::Progress(Cost::Epochs)),

@@ -6,6 +6,7 @@ use ha::{Gate, Names};
 
 use crate::dice::{Dice, MS, SECOND};
 use crate::event::Event;
+use crate::logical::slots::Decoding;
 use crate::member::{LongAct, PostgresState, PrimaryState, Sender, StandbyState};
 use crate::misreading::Misreading;
 use crate::world::World;
@@ -193,6 +194,7 @@ impl World {
             waiting: std::collections::BTreeSet::new(),
             stopping: false,
             epoch,
+            decoding: Decoding::halted_by(pod.agent.as_ref().map(|agent| agent.life)),
         }));
         self.say(|| format!("pg-{m} is out of recovery on timeline {timeline} at {end}"));
         self.judge_started(m, record, &from_the_start);

@@ -11,6 +11,7 @@ use crate::dice::{Dice, SECOND};
 use crate::event::Event;
 use crate::faults;
 use crate::invariants::asynchronous::max_lag;
+use crate::logical::LogicalCounts;
 use crate::member::Member;
 use crate::mutation::WorldRules;
 use crate::pools::PoolCounts;
@@ -58,6 +59,7 @@ pub struct SeedOutcome {
     pub faults: Vec<String>,
     pub fault_count: u64,
     pub pools: PoolCounts,
+    pub logical: LogicalCounts,
 }
 
 /// The options of a simulated world, apart from its seed.
@@ -72,13 +74,23 @@ pub struct SeedKind {
     pub pools: bool,
     /// Whether commits must reach another zone, and each zone is lost at the end.
     pub zones: bool,
+    /// Whether a consumer reads a logical slot, and the cluster subscribes to a publisher.
+    pub logical: bool,
     /// Faults that are made much more frequent. If any are listed, an even seed gets only these faults.
     pub focus: &'static [&'static str],
 }
 
 impl Default for SeedKind {
     fn default() -> Self {
-        Self { faults: true, asynchronous: false, proxies: false, pools: false, zones: false, focus: &[] }
+        Self {
+            faults: true,
+            asynchronous: false,
+            proxies: false,
+            pools: false,
+            zones: false,
+            logical: false,
+            focus: &[],
+        }
     }
 }
 
@@ -145,6 +157,9 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
     if kind.zones {
         zones::assign_zones(&mut world);
     }
+    if kind.logical {
+        world.start_logical_replication();
+    }
     if kind.proxies {
         world.proxy_wait = proxy_wait(&mut world.dice);
     }
@@ -158,7 +173,7 @@ fn run_to_end(world: &mut World) -> SeedOutcome {
     let waits_for_human = leader_has_last_copy(world) || world.lost_leader || world.lost_too_much();
     if world.violation.is_none() && !waits_for_human {
         check_recovered(world);
-        if let Some(wrong) = world.client_violation() {
+        if let Some(wrong) = world.client_violation().or_else(|| world.logical_stall()) {
             world.report_violation(wrong);
         }
     }
@@ -184,6 +199,7 @@ fn run_to_end(world: &mut World) -> SeedOutcome {
         fault_count: world.fault_count,
         late_writes,
         pools: world.pools.as_ref().map(|pools| pools.counts).unwrap_or_default(),
+        logical: world.outside.as_ref().map(|outside| outside.counts).unwrap_or_default(),
     }
 }
 

@@ -119,6 +119,7 @@ impl Data {
         // flushed yet is not copied, and must be streamed.
         self.consistent_at = source.wal.end();
         self.control = source.control;
+        self.slot = None;
         // `pg_rewind` copies all of `pg_wal`, including history files that the agent wrote for a promotion.
         self.planted.clone_from(&source.planted);
     }
@@ -135,6 +136,7 @@ impl Data {
         self.begins = self.wal.flushed;
         self.gate_open = false;
         self.backup_label = None;
+        self.slot = None;
         self
     }
 }

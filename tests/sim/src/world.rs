@@ -12,6 +12,7 @@ use crate::event::{Event, Queue};
 use crate::faults::FAULTS;
 use crate::faults::triggered::{Moment, Trigger};
 use crate::invariants::Oracle;
+use crate::logical::Outside;
 use crate::lost_record::Rebuild;
 use crate::member::{Agent, Data, Member, Pod, PostgresState, PrimaryState, StandbyState};
 use crate::misreading::Misreading;
@@ -79,6 +80,8 @@ pub struct World {
     pub operators: Option<Operators>,
     /// `None` in a world that has only default members.
     pub pools: Option<Pools>,
+    /// The consumer and the publisher. `None` in a world without logical replication.
+    pub outside: Option<Outside>,
     pub seed: u64,
     pub fault_count: u64,
     /// The sequence numbers of faults to skip. Used to shrink a failing run to the faults that cause it.
@@ -203,6 +206,7 @@ impl World {
             weak_usually: weak_commits,
             operators: None,
             pools: None,
+            outside: None,
             seed,
             fault_count: 0,
             skip: BTreeSet::new(),
@@ -461,6 +465,7 @@ impl World {
             Event::PodStart { m } => self.start_pod(m),
             Event::AgentStart { m, pod } => self.start_agent(m, pod),
             Event::PoolTurn => self.run_pool_turn(),
+            Event::LogicalTurn => self.run_logical_turn(),
             Event::Calm => self.calm_down(),
         }
     }

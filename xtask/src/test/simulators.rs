@@ -9,7 +9,7 @@ use super::fixtures::Need;
 use crate::checkout;
 
 /// Each test with its arguments of `cargo xtask sim`.
-const FIXED: [(&str, Tier, &str); 21] = [
+const FIXED: [(&str, Tier, &str); 23] = [
     ("protocol::seeds", Tier::Ci, "--seeds 600"),
     ("protocol::more-seeds", Tier::Long, "--seeds 1200 --from 601"),
     ("protocol::asynchronous", Tier::Ci, "--asynchronous --seeds 300"),
@@ -20,6 +20,8 @@ const FIXED: [(&str, Tier, &str); 21] = [
     ("protocol::asynchronous-pools", Tier::Check, "--pools --asynchronous --seeds 75"),
     ("protocol::zones", Tier::Check, "--zones --seeds 40"),
     ("protocol::more-zones", Tier::Long, "--zones --seeds 400 --from 41"),
+    ("protocol::logical", Tier::Check, "--logical --seeds 60"),
+    ("protocol::more-logical", Tier::Long, "--logical --seeds 600 --from 61"),
     ("protocol::mutations", Tier::Check, "--mutations --check"),
     ("model::states", Tier::Ci, "--exhaustive"),
     ("model::two-members", Tier::Long, "--exhaustive --bound two"),

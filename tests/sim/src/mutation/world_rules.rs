@@ -74,6 +74,16 @@ pub struct WorldRules {
     pub passive_name: bool,
     /// A shadow keeps its delay when its volume is nearly full (§9).
     pub delay_when_full: bool,
+    /// Decoding waits for the slots of all standby names (§10).
+    pub list_all_slots: bool,
+    /// A change of the names ends a consumer whose list lacks a quorum of the new one (§10).
+    pub end_stale_consumers: bool,
+    /// Decoding stays halted while a member clones (§10).
+    pub halt_for_clones: bool,
+    /// A leader makes a blocker for a lost slot before its gate opens (§10).
+    pub block_lost_slots: bool,
+    /// A closed gate keeps subscriptions from connecting (§10).
+    pub gate_subscriptions: bool,
 }
 
 impl Default for WorldRules {
@@ -111,6 +121,11 @@ impl Default for WorldRules {
             keep_counted_copies: true,
             passive_name: true,
             delay_when_full: true,
+            list_all_slots: true,
+            end_stale_consumers: true,
+            halt_for_clones: true,
+            block_lost_slots: true,
+            gate_subscriptions: true,
         }
     }
 }
