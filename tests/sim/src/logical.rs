@@ -54,7 +54,7 @@ impl World {
     pub(crate) fn start_logical_replication(&mut self) {
         let mut dice = Dice::new(self.seed ^ 0x0106_1CA1);
         // Only under `block` does a member stay listed for long while it cannot stream.
-        if self.pools.is_none() && dice.permille(300) {
+        if self.pools.is_none() && dice.permille(if self.members.len() == 2 { 600 } else { 200 }) {
             self.settings.when_short = WhenShort::Block;
             for member in &mut self.members {
                 member.settings.when_short = WhenShort::Block;
@@ -75,7 +75,7 @@ impl World {
                 self.sync_slot(m);
             }
         }
-        if !self.calm && dice.permille(5) {
+        if !self.calm && dice.permille(if self.sparse { 100 } else { 5 }) {
             self.invalidate_idle_member_slots();
         }
         consumer.take_turn(self, dice, counts);

@@ -527,11 +527,12 @@ impl Mutation {
             r.switch_off(Rule::CloneAfterHalt);
             w.halt_for_clones = false;
         })
-        .focused(&["pod"])
+        .focused(&["lonely"])
         .with_logical(),
         safety("no-blocker", "a consumer can make its lost slot anew (§10)", |_, w| {
             w.block_lost_slots = false;
         })
+        .focused(&["promote"])
         .with_logical(),
         safety("confirm-behind-gate", "a subscription connects while the gate is closed (§10)", |_, w| {
             w.gate_subscriptions = false;

@@ -5,6 +5,7 @@ mod attach;
 mod fence_token;
 mod fixtures;
 mod lease;
+mod logical;
 mod passive;
 mod repair;
 mod requests;

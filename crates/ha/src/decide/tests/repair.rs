@@ -58,6 +58,21 @@ fn s6_a_standby_whose_wal_is_removed_is_cloned_anew() {
 }
 
 #[test]
+fn s9_a_listed_standby_clones_only_after_the_answer_to_this_request() {
+    let clones = |listed: &[u64], answered: Option<Instant>| {
+        let mut lagging = Lagging::new(listed, stopped());
+        lagging.view.promise.rewinding = true;
+        let answer = answered.map(|sent_at| (id(2).name, crate::Echo { boot: Boot(2), sent_at }));
+        peer_mut(&mut lagging.view, 0).announcement.allowed_clones = Some(answer.into_iter().collect());
+        let decision = lagging.decide();
+        assert_eq!(decision.wants_clone_since, listed.contains(&2).then_some(NOW));
+        matches!(decision.actions[..], [Action::Server(ServerAction::Reclone { .. })])
+    };
+    assert!(!clones(&[2], None) && !clones(&[2], Some(Instant(1))));
+    assert!(clones(&[2], Some(NOW)) && clones(&[1], None));
+}
+
+#[test]
 fn a_standby_that_has_what_comes_before_the_leaders_wal_streams() {
     for (replayed, end) in [(50, Some(80)), (80, None)] {
         let decision = Lagging::new(&[1], not_streaming(replayed, end, None)).decide();
