@@ -1,5 +1,6 @@
 //! A crash test runs a scenario and kills the agent after one of its steps. A step is an action with an outside
 //! effect, such as writing a file. The final state must equal that of the *reference run*, which kills no agent.
+//! The supervisor restarts the agent, and the cluster must hold every acknowledged row exactly once.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,4 @@
-//! Crash tests that kill the agent after each *step*: an action with an outside effect, like writing a file.
-//!
-//! Each cluster has an [`api_server`] and two members on loopback, with real supervisors, agents and
-//! PostgreSQL. The *reference* cluster runs each scenario, such as a failover, without a kill. In every other
-//! cluster, an agent is killed after a chosen step of each scenario, and its supervisor restarts it. That
-//! cluster must reach the reference's final state and files, and hold every acknowledged row exactly once.
+//! Tests of real supervisors, agents and PostgreSQL. Each cluster has an [`api_server`] and members on loopback.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test that fails says so by panicking")]
 
 mod authority;
