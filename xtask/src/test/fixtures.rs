@@ -110,7 +110,7 @@ impl Fixtures {
                 Need::HealthJudge => fixtures.set("MATRIARCH_HEALTH_JUDGE", golang::health_judge(&cache)?),
                 Need::Stacks => fixtures.set("MATRIARCH_STACK_LIBRARIES", super::stacks::install(&cache)?),
                 Need::Debezium => {
-                    fixtures.set("MATRIARCH_DEBEZIUM", super::stacks::install_debezium(&cache)?)
+                    fixtures.set("MATRIARCH_DEBEZIUM", super::stacks::install_debezium(&cache)?);
                 }
                 Need::ControlPlane => {
                     rig = StartedRig::unless_running(Some(CONTROL_PLANE_RIG), &["--nodes", "0"])?;
