@@ -947,6 +947,19 @@ spec:
                 maximum: 16.0
                 minimum: 0.0
                 type: integer
+              logicalReplication:
+                description: |-
+                  Lets consumers read changes through logical slots, and keeps slots and subscriptions through a failover.
+                  Needs the mode `quorum`.
+                properties:
+                  enabled:
+                    description: |-
+                      Whether members run with `wal_level = logical`. A change restarts them. Switching off takes effect when
+                      the last logical slot is dropped.
+                    type: boolean
+                required:
+                - enabled
+                type: object
               monitoring:
                 description: Metrics of your own, beside PostgreSQL's statistics that every member exports.
                 properties:
@@ -3601,6 +3614,8 @@ spec:
               rule: '!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))'
             - message: 'bootstrap.restore.optional: needs a repository that this cluster makes backups in, or it would restore old data after the next loss; remove readOnly'
               rule: '!has(self.bootstrap.restore) || !has(self.bootstrap.restore.optional) || !self.bootstrap.restore.optional || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.readOnly) || !it.readOnly)'
+            - message: 'logicalReplication: with durability.mode async, a failover takes back commits that consumers have seen; write mode: quorum'
+              rule: '!has(self.logicalReplication) || !self.logicalReplication.enabled || self.durability.mode != ''async'''
           status:
             default:
               observedGeneration: -1
@@ -4020,6 +4035,51 @@ spec:
                 - message
                 - podUid
                 type: object
+              logicalSlots:
+                description: |-
+                  With `spec.logicalReplication`: the logical slots, those that need attention first. Written by the leader's
+                  agent. Absent while they are not known.
+                items:
+                  description: A permanent logical replication slot, as the leader sees it.
+                  properties:
+                    active:
+                      default: false
+                      description: Whether a consumer uses the slot. Up to 10 seconds old.
+                      type: boolean
+                    database:
+                      description: The database whose changes the slot delivers. Absent if the slot is gone.
+                      maxLength: 63
+                      type: string
+                    endsWithLeader:
+                      description: Whether the leader's PostgreSQL is too old to keep the slot through a change of leader.
+                      type: boolean
+                    lost:
+                      description: 'Set if the slot is lost: `Invalidated`, `Blocked` or `Unblocked`. Newer agents may add values.'
+                      maxLength: 64
+                      type: string
+                    name:
+                      description: Name of the slot.
+                      maxLength: 63
+                      type: string
+                    nearLimit:
+                      description: Whether the slot keeps at least half of `max_slot_wal_keep_size`, beyond which it is lost.
+                      type: boolean
+                    readyMembers:
+                      description: The standbys that could serve the slot after a failover.
+                      items:
+                        maxLength: 63
+                        type: string
+                      maxItems: 64
+                      type: array
+                    retainedBytes:
+                      description: Bytes of WAL that the slot keeps. Up to a minute old.
+                      format: int64
+                      type: integer
+                  required:
+                  - name
+                  type: object
+                maxItems: 128
+                type: array
               master:
                 description: The pod that accepts writes. Written by the leader's agent.
                 maxLength: 63

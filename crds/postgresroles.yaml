@@ -143,6 +143,11 @@ spec:
                 required:
                 - name
                 type: object
+              replication:
+                description: |-
+                  Whether the role may use logical replication slots. It can then read all data and password hashes, so this
+                  is only for a PostgresRole in the cluster's namespace. Its Secret's `host` is never the session proxy.
+                type: boolean
               secretTemplate:
                 description: Annotations and labels of the role's Secret, for example for a tool that restarts pods when it changes.
                 properties:
