@@ -32,10 +32,20 @@ use replication::{follow, gate, logical_slots, prepare_members, promote, seal, s
 
 pub(crate) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {
     let _acting = context.begin_act();
-    for action in actions {
-        run_action(context, action).await?;
+    if actions.contains(&ServerAction::HaltDecoding { halt: false }) {
+        // From now on, no clone may rely on the halt.
+        context.server.facts.update(|facts| facts.is_halt_verified = false);
     }
-    Ok(())
+    let mut outcome = Ok(());
+    for action in actions {
+        // Users can take all slots. One member's lack of a slot must not hold up the standby names or the gate.
+        if matches!(action, ServerAction::Prepare { .. }) && logical_slots::rules_apply(context) {
+            outcome = run_action(context, action).await;
+        } else {
+            run_action(context, action).await?;
+        }
+    }
+    outcome
 }
 
 async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<()> {
