@@ -332,6 +332,10 @@ impl RoutePublisher {
             });
             return;
         }
+        // A status without the slots would say that there are none.
+        if view.logical.as_ref().is_some_and(|logical| logical.valid_slots.is_none()) {
+            return;
+        }
         // If this agent has observed no failover, write the existing `status.lastFailover` again, because
         // server-side apply would remove an omitted field.
         let last = match (self.failovers.last(), &self.stored_failover) {

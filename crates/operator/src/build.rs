@@ -144,6 +144,8 @@ fn build_members(
         plan,
         volumes,
     };
+    // A member without a copy of the remaining slots must get one too.
+    members.settings.logical_replication |= logical_slots::name_remaining(&observed.cluster).is_some();
     async_mode::hold_back(observed, &mut members);
     members
 }

@@ -76,5 +76,6 @@ fn a_logical_slot_prevents_switching_off_and_a_blocker_does_not() {
         let found = condition(&it, "SpecValid");
         assert_eq!(found.starts_with("False SlotsRemain") && found.contains("feed"), remains, "{found}");
         assert_eq!(settings.durability.mode == api::DurabilityMode::Quorum, remains);
+        assert_eq!(settings.logical_replication, remains);
     }
 }
