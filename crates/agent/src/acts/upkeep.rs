@@ -15,7 +15,7 @@ mod tasks;
 use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, Role, StopMode, View};
 
 use super::context::Context;
-use crate::acts::replication::{gate, logical_slots, seal, subscriptions};
+use crate::acts::replication::{gate, logical_slots, seal};
 use crate::acts::stop;
 use crate::configuration::parameters::LoadedConfiguration;
 use crate::databases::apply::{DatabasesContext, apply_databases};
@@ -132,10 +132,7 @@ fn urgent_upkeep(
             }
             let changed =
                 known.secrets().is_some_and(|secrets| !context.is_compared_with(facts.run, &secrets));
-            let subscriptions = logical_slots::rules_apply(context) && may_start(Upkeep::Subscriptions);
-            slots
-                .or((changed && may_start(Upkeep::Passwords)).then_some(Upkeep::Passwords))
-                .or(subscriptions.then_some(Upkeep::Subscriptions))
+            slots.or((changed && may_start(Upkeep::Passwords)).then_some(Upkeep::Passwords))
         }
         Postgres::Standby(_) if view.role.is_passive() && (restart_due || facts.is_below_floors) => {
             Some(Upkeep::Restart)
@@ -165,7 +162,6 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
         Upkeep::BlockedReplay => passive_replay::end_blocking_queries(context).await,
         Upkeep::PausedReplay => passive_replay::check_pause(context).await,
         Upkeep::Slots => replication_slots::maintain(context).await,
-        Upkeep::Subscriptions => subscriptions::make_all_synchronous(context).await,
         Upkeep::Readers => gate::open_to_readers(context).await,
         Upkeep::Succession => gate::close_for_switchover(context).await,
         Upkeep::Inspect => inspect_server(context).await,

@@ -41,7 +41,8 @@ pub(crate) async fn set_outgoing_gate(context: &Context, state: GateState) -> an
 /// Changes `synchronous_commit = off` to `on`. A subscription that cannot be changed, for example because a user
 /// has locked it, does not fail the task. It stays in [`describe_lowered_durability`].
 pub(crate) async fn make_all_synchronous(context: &Context) -> anyhow::Result<()> {
-    let subscriptions = list_subscriptions(&*context.server.session().await?).await?;
+    let subscriptions =
+        list_subscriptions(&Session::open(&context.server.layout, SQL_TIMEOUT).await?).await?;
     context.findings.update(|findings| findings.changed_subscriptions.clear());
     for subscription in subscriptions.iter().filter(|it| it.is_asynchronous) {
         match change_subscription(context, subscription).await {

@@ -73,8 +73,6 @@ tasks! {
     PausedReplay: "check-pause", Periodic, Always(secs(10)), "checking why replay is paused";
     /// Maintain the other members' replication slots.
     Slots: "slots", Periodic, InRun(secs(10)), "maintaining the replication slots";
-    /// Make the subscriptions into the cluster wait for standbys.
-    Subscriptions: "subscriptions", Periodic, InRun(secs(5)), "making subscriptions wait for standbys";
     /// Open a standby's gate for readers. A former leader waits until `pgwrite` stops sending it writers.
     Readers: "admit-readers", OnChange, NO_PAUSE, "admitting read-only clients";
     /// Close this standby's gate if it is the successor in a switchover, so that its promotion is faster.
