@@ -58,10 +58,10 @@ async fn holds_up_a_switchover(cluster: &TestCluster) -> Result<()> {
     wait_for_commits(cluster).await?;
 
     let consumer = SlotConsumer::start(cluster)?;
-    cluster.wait_for_roles("the switchover", "pg-1", Some("pg-0")).await?;
+    finish_switchover(cluster, "pg-0", "pg-1").await?;
     // The former leader must replace its own slot by a copy.
     cluster.change_settings(&json!({"handoverAway": ["pg-1"]}));
-    cluster.wait_for_roles("the switchover back", "pg-0", Some("pg-1")).await?;
+    finish_switchover(cluster, "pg-1", "pg-0").await?;
     expect_rows_after(cluster, "pg-0", &consumer, copied).await
 }
 
@@ -91,7 +91,7 @@ async fn ends_with_its_leader(cluster: &TestCluster) -> Result<()> {
     add_standby(cluster).await?;
     wait_until_true(cluster, "pg-1", NAME_IS_STORED).await?;
     cluster.change_settings(&json!({"handoverAway": ["pg-0"]}));
-    cluster.wait_for_roles("the switchover", "pg-1", Some("pg-0")).await?;
+    finish_switchover(cluster, "pg-0", "pg-1").await?;
     wait_until_true(cluster, "pg-0", HAS_NO_SLOT).await?;
     expect_blocker(cluster, consumer).await
 }
@@ -143,6 +143,13 @@ async fn create_slot(cluster: &TestCluster, leader: &str) -> Result<i64> {
 async fn add_standby(cluster: &TestCluster) -> Result<()> {
     cluster.member("pg-1").start();
     cluster.wait_for_roles("the standby", "pg-0", Some("pg-1")).await
+}
+
+/// The former leader joins the electorate only once it is no longer asked to leave.
+async fn finish_switchover(cluster: &TestCluster, from: &str, to: &str) -> Result<()> {
+    cluster.wait_for_roles("the switchover", to, None).await?;
+    cluster.change_settings(&json!({"handoverAway": []}));
+    cluster.wait_for_roles("the former leader's return", to, Some(from)).await
 }
 
 async fn fail_over(cluster: &TestCluster) -> Result<()> {

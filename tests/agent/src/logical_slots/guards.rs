@@ -76,7 +76,7 @@ pub(super) async fn survives_careless_consumers(cluster: &TestCluster) -> Result
     })
     .await?;
     cluster.change_settings(&json!({"handoverAway": ["pg-0"]}));
-    cluster.wait_for_roles("a switchover despite the lost slot", "pg-1", Some("pg-0")).await
+    cluster.wait_for_roles("a switchover despite the lost slot", "pg-1", None).await
 }
 
 /// Occupies a walsender of `pg-0` until the result is dropped.
