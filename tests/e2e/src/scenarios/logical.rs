@@ -81,7 +81,7 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     ensure!(SLOTS.iter().all(|slot| status.contains(slot)), "the plugin does not show all slots: {status}");
     world.say(status);
     ensure!(manual.unread.is_empty(), "blocks of the page were not run: {:?}", manual.unread);
-    Ok(())
+    feeds.compare().await
 }
 
 async fn wait_for_level_logical(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
@@ -134,7 +134,7 @@ async fn change_leaders_under_load(
         load.send("stop").await?;
         load.wait_until_ended().await?;
     }
-    feeds.compare().await
+    Ok(())
 }
 
 impl LeaderChange {

@@ -99,14 +99,15 @@ impl<'a> Feeds<'a> {
     /// Nobody else may write any more.
     pub(super) async fn compare(&self) -> Result<()> {
         self.wait_until_current().await?;
-        for (table, source, target) in self.subscriptions() {
-            self.ensure_same(table, &self.rows(source, table).await?, &self.rows(target, table).await?)?;
-        }
         let copied = self.debezium.printed("r")?;
         ensure!(copied.len() == 1, "Debezium has made another snapshot, which would hide skipped rows");
         self.world.say(format!("restarts of Debezium: {:?}", self.debezium.printed("failed")?));
         let delivered = [copied, self.debezium.printed("c")?].concat();
-        self.ensure_same("Debezium", &self.rows(self.cluster, "orders").await?, &delivered)
+        self.ensure_same("Debezium", &self.rows(self.cluster, "orders").await?, &delivered)?;
+        for (table, source, target) in self.subscriptions() {
+            self.ensure_same(table, &self.rows(source, table).await?, &self.rows(target, table).await?)?;
+        }
+        Ok(())
     }
 
     fn subscriptions(&self) -> [(&'static str, &Cluster, &Cluster); 2] {
