@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use postgres::command::program::PgProgram;
 use postgres::{Layout, Session};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use crate::member::LocalMember;
 use crate::objects::LONG_TIMEOUT;
 use crate::test_cluster::{TestCluster, postgres_binaries, until};
 
+const PROTECTED_ROW: i32 = 5;
 const TABLE: &str = "CREATE TABLE public.copied (i int PRIMARY KEY)";
 const ROWS: &str = "SELECT array_agg(i ORDER BY i)::text FROM public.copied";
 const LEVELS: &str = "SELECT string_agg(subsynccommit, ' ' ORDER BY subname) FROM pg_subscription";
@@ -47,7 +49,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     wait_for_event(cluster, second, "SubscriptionChanged").await?;
     wait_for(&first.layout, TIMEOUTS, "1min 5s 100ms").await?;
 
-    restart_with_unreplicated_row(cluster, &publisher, second, first, 5).await?;
+    restart_with_unreplicated_row(cluster, &publisher, second, first, PROTECTED_ROW).await?;
     let refusal = r#"definition of service \"matriarch\" not found"#;
     wait_for_log(second, refusal).await?;
     second.kill();
@@ -100,9 +102,27 @@ async fn restart_with_unreplicated_row(
     publisher.insert(row).await?;
     let waits = "SELECT wait_event FROM pg_stat_activity JOIN pg_stat_subscription USING (pid)";
     wait_for(&leader.layout, waits, "SyncRep").await?;
+    if row == PROTECTED_ROW {
+        kill_only_postmaster(leader).await?;
+    }
     leader.kill();
     leader.start();
     wait_for(&leader.layout, LAST_ROW, &row.to_string()).await
+}
+
+/// The frozen supervisor leaves the orphaned worker time to confirm its row.
+async fn kill_only_postmaster(leader: &LocalMember) -> Result<()> {
+    let lock_file = std::fs::read_to_string(leader.layout.data().join("postmaster.pid"))?;
+    let postmaster = Pid::from_raw(lock_file.lines().next().unwrap().parse()?).unwrap();
+    let supervisor = Pid::from_raw(leader.supervisor().unwrap().cast_signed()).unwrap();
+    kill_process(supervisor, Signal::STOP)?;
+    kill_process(postmaster, Signal::KILL)?;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    kill_process(supervisor, Signal::CONT)?;
+    until("the end of the worker", || {
+        leader.process("logical replication apply").map_or(Ok(()), |pid| Err(pid.to_string()))
+    })
+    .await
 }
 
 async fn fail_over(cluster: &TestCluster, leader: &LocalMember, standby: &LocalMember) -> Result<()> {
