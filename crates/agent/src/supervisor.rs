@@ -138,6 +138,7 @@ impl Supervisor {
             }
             self.agent_log.forward(&mut self.output);
             self.postgres_log.forward(&mut self.output);
+            self.postgres.hold_death_pipe();
             if let Err(error) = self.livez.serve_ready() {
                 self.log_error("cannot listen for the kubelet", &error);
             }

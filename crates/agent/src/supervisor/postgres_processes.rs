@@ -3,6 +3,8 @@
 //! When a postmaster exits, its backends keep running until they notice the exit. So the supervisor kills
 //! them all. PostgreSQL counts as gone only when no process is left (P7).
 
+mod death_pipe;
+
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -13,6 +15,7 @@ use postgres::command::environment::server_environment;
 use postgres::failover::outgoing_gate::OutgoingGate;
 use rustix::process::{Pid, Signal, kill_process};
 
+use self::death_pipe::DeathPipe;
 use super::child_log::ChildLog;
 use super::collector::Collector;
 use super::processes::{self, ProcessOrigin, ProcessTable, RootPids, ServerMark};
@@ -30,7 +33,7 @@ const COLLECTOR_GRACE: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(super) enum PostgresProcesses {
     Gone,
-    Running { pid: i32 },
+    Running { pid: i32, death_pipe: DeathPipe },
     Ending(PendingKill),
 }
 
@@ -44,6 +47,7 @@ pub(super) struct PendingKill {
     scan_at: Instant,
     empty_scans: u32,
     killed: usize,
+    _death_pipe: DeathPipe,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -71,7 +75,7 @@ impl PostgresProcesses {
     pub(super) fn pid(&self) -> Option<i32> {
         match self {
             Self::Gone => None,
-            Self::Running { pid } => Some(*pid),
+            Self::Running { pid, .. } => Some(*pid),
             Self::Ending(ending) => ending.postmaster,
         }
     }
@@ -109,8 +113,16 @@ impl PostgresProcesses {
             .process_group(0)
             .spawn()?;
         let pid = child.id();
-        *self = Self::Running { pid: pid.cast_signed() };
+        let death_pipe =
+            if command.outgoing_gate.is_some() { DeathPipe::Wanted } else { DeathPipe::Unneeded };
+        *self = Self::Running { pid: pid.cast_signed(), death_pipe };
         Ok(pid)
+    }
+
+    pub(super) fn hold_death_pipe(&mut self) {
+        if let Self::Running { pid, death_pipe } = self {
+            death_pipe.try_to_hold(*pid);
+        }
     }
 
     /// Begins to kill all PostgreSQL processes. If a kill is in progress, this can only add the agent to it.
@@ -126,6 +138,10 @@ impl PostgresProcesses {
             }
             Self::Gone | Self::Running { .. } => {
                 let postmaster = self.pid();
+                let death_pipe = match self {
+                    Self::Running { death_pipe, .. } => std::mem::take(death_pipe),
+                    _ => DeathPipe::Unneeded,
+                };
                 *self = Self::Ending(PendingKill {
                     postmaster,
                     with_agent,
@@ -133,6 +149,7 @@ impl PostgresProcesses {
                     scan_at: now,
                     empty_scans: 0,
                     killed: 0,
+                    _death_pipe: death_pipe,
                 });
             }
         }
@@ -193,7 +210,7 @@ impl PostgresProcesses {
 
     /// Signals only the postmaster, not its children.
     pub(super) fn signal(&self, signal: PostmasterSignal) -> io::Result<()> {
-        let Self::Running { pid } = self else { return Ok(()) };
+        let Self::Running { pid, .. } = self else { return Ok(()) };
         let Some(pid) = Pid::from_raw(*pid) else { return Ok(()) };
         let signal = match signal {
             PostmasterSignal::Reload => Signal::HUP,
