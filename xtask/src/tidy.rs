@@ -314,6 +314,7 @@ mod tests {
         write("crates/ha/Cargo.toml", "[dependencies]\ntokio = \"1\"\n");
         write("crates/ha/src/lib.rs", "use std::time::Instant;\nstruct LeaseManager;\n");
         write("crates/session/src/lib.rs", "//! Good.\n");
+        write("crates/postgres/src/lib.rs", "//! Good.\n");
         write("crates/postgres/Cargo.toml", "[dependencies]\nkube = \"5\"\n");
         for name in ["backup", "kubernetes", "api", "pki", "wire", "operator", "session", "proxy", "plugin"] {
             write(&format!("crates/{name}/Cargo.toml"), "[dependencies]\n");

@@ -20,6 +20,7 @@ const SHOWN_TO_BE_WIDER: &[&str] = &[
     "self.durability.mode != 'quorum' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0)",
     // These rules concern only fields that no released version had.
     "!has(self.autoGrow) || !isQuantity(self.size) || !isQuantity(self.autoGrow.limit) || !quantity(self.autoGrow.limit).isLessThan(quantity(self.size))",
+    "!has(self.logicalReplication) || !self.logicalReplication.enabled || self.durability.mode != 'async'",
     "!has(self.localeProvider) || has(self.locale)",
     "!has(self.loadBalancerClass) || self.type == 'LoadBalancer'",
     "!has(self.loadBalancerSourceRanges) || self.type == 'LoadBalancer'",
