@@ -43,10 +43,16 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
 
     run(&second.layout, r#"ALTER SUBSCRIPTION "A copy" SET (synchronous_commit = off)"#).await?;
     cluster.change_settings(&json!({"logicalReplication": true}));
+    // The restart that the operator would ask for. Without a worker, it adds no refusal to the log.
+    run(&second.layout, r#"ALTER SUBSCRIPTION "A copy" DISABLE"#).await?;
+    second.kill();
+    second.start();
+    wait_for(&second.layout, TIMEOUTS, "1min 1min 1s").await?;
     first.start();
     cluster.wait_for_roles("the former leader's return", "pg-1", Some("pg-0")).await?;
     wait_for(&second.layout, LEVELS, "on local").await?;
     wait_for_event(cluster, second, "SubscriptionChanged").await?;
+    run(&second.layout, r#"ALTER SUBSCRIPTION "A copy" ENABLE"#).await?;
     wait_for(&first.layout, TIMEOUTS, "1min 5s 100ms").await?;
 
     restart_with_unreplicated_row(cluster, &publisher, second, first, PROTECTED_ROW).await?;
