@@ -21,7 +21,6 @@ pub mod backup;
 pub mod certificates;
 pub mod config_map;
 pub mod disruption_budget;
-pub mod foreign_certificate;
 pub(crate) mod logical_slots;
 pub mod metadata;
 pub mod network_policy;

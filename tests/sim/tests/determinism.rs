@@ -8,56 +8,19 @@ use std::process::Command;
 use sim::{SeedKind, run::digest};
 
 const SEEDS: u64 = 2;
-const KINDS: [(SeedKind, &[&str]); 4] = [
-    (
-        SeedKind {
-            faults: true,
-            asynchronous: false,
-            proxies: false,
-            pools: false,
-            zones: false,
-            logical: false,
-            focus: &[],
-        },
-        &[],
-    ),
-    (
-        SeedKind {
-            faults: true,
-            asynchronous: false,
-            proxies: false,
-            pools: false,
-            zones: false,
-            logical: false,
-            focus: &["promotion", "change"],
-        },
-        &["--focus", "promotion,change"],
-    ),
-    (
-        SeedKind {
-            faults: true,
-            asynchronous: true,
-            proxies: false,
-            pools: false,
-            zones: false,
-            logical: false,
-            focus: &["renewal"],
-        },
-        &["--asynchronous", "--focus", "renewal"],
-    ),
-    (
-        SeedKind {
-            faults: true,
-            asynchronous: false,
-            proxies: false,
-            pools: true,
-            zones: false,
-            logical: false,
-            focus: &[],
-        },
-        &["--pools"],
-    ),
-];
+
+fn kinds() -> [(SeedKind, &'static [&'static str]); 4] {
+    let plain = SeedKind::default();
+    [
+        (plain, &[]),
+        (SeedKind { focus: &["promotion", "change"], ..plain }, &["--focus", "promotion,change"]),
+        (
+            SeedKind { asynchronous: true, focus: &["renewal"], ..plain },
+            &["--asynchronous", "--focus", "renewal"],
+        ),
+        (SeedKind { pools: true, ..plain }, &["--pools"]),
+    ]
+}
 
 fn here(kind: SeedKind) -> String {
     (1..=SEEDS).fold(String::new(), |mut all, seed| {
@@ -81,7 +44,7 @@ fn in_a_process_of_its_own(arguments: &[&str], jobs: &str, home: &str) -> String
 
 #[test]
 fn one_seed_is_one_world_in_every_process() {
-    for (kind, arguments) in KINDS {
+    for (kind, arguments) in kinds() {
         let first = here(kind);
         assert_eq!(first, here(kind), "{kind:?}: twice in one process");
         assert_eq!(first, in_a_process_of_its_own(arguments, "1", "/"), "{kind:?}: alone in a process");

@@ -24,6 +24,7 @@ use super::{
 use crate::{dereference::objects::CertificateSecrets, digest, validate::cluster::ValidatedCluster};
 
 mod error;
+pub mod foreign_certificate;
 pub mod proxy;
 pub mod rotation;
 

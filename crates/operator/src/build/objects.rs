@@ -10,8 +10,9 @@ use kubernetes::endpoint_slices::SliceRoute;
 
 use super::{
     backup,
+    certificates::foreign_certificate,
     certificates::{self, CertificateError, Certificates},
-    disruption_budget, foreign_certificate,
+    disruption_budget,
     network_policy::{self, OperatorPods},
     plan::ClusterPlan,
     proxy::{self, DesiredProxy},

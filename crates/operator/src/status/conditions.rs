@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     build::{
-        foreign_certificate,
+        certificates::foreign_certificate,
         plan::actions::Progress,
         secrets::{stray_characters, text},
     },

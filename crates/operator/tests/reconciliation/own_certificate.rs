@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use operator::{
     build::{
-        certificates, foreign_certificate,
+        certificates::{self, foreign_certificate},
         secrets::{self, bytes, text},
     },
     dereference::objects::ObservedObjects,

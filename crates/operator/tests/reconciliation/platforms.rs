@@ -6,7 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use operator::{
     build::{
-        certificates, foreign_certificate, rbac,
+        certificates::{self, foreign_certificate},
+        rbac,
         secrets::{bytes, text},
     },
     config::{Defaults, Platform, find_cluster_domain},

@@ -11,7 +11,7 @@ use api::{
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 
-use super::certificates::Certificates;
+use super::Certificates;
 use crate::{
     build::secrets::{bytes, hosts, text},
     dereference::objects::ObservedObjects,
