@@ -171,10 +171,12 @@ fn restart_all(cluster: &TestCluster) {
 async fn expect_blocker(cluster: &TestCluster, consumer: SlotConsumer) -> Result<()> {
     until("the consumer's failure", || {
         let errors = consumer.errors();
-        errors.contains("cannot use physical replication slot").then_some(()).ok_or(errors)
+        // PostgreSQL 15 notices first that the blocker keeps no WAL.
+        let refusals = ["cannot use physical replication slot", "cannot read from logical replication slot"];
+        refusals.iter().any(|it| errors.contains(it)).then_some(()).ok_or(errors)
     })
     .await?;
-    let keeps_no_wal = "SELECT restart_lsn IS NULL FROM pg_replication_slots WHERE slot_name = 'feed'";
+    let keeps_no_wal = "SELECT slot_type = 'physical' AND restart_lsn IS NULL FROM pg_replication_slots WHERE slot_name = 'feed'";
     wait_until_true(cluster, "pg-1", keeps_no_wal).await?;
     drop(consumer);
     wait_for_commits(cluster).await?;
