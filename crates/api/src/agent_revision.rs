@@ -149,6 +149,7 @@ capabilities! {
     AcrossZones: 3, Reported, "wait for a standby in another zone", ["durability.acrossZones"];
     LogicalReplication: 3, Replaced, "keep logical slots and subscriptions through a failover", ["logicalReplication"];
     ReplicationRoles: 3, Awaited, "apply `replication` of a PostgresRole", [];
+    MajorUpgrade: 3, Reported, "upgrade to another major version", ["update.major"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -110,8 +110,8 @@ pub use update::{RefusedImage, Update, UpdateStrategy};
     )).message("spec.pools.role: cannot be changed; add a pool with another name, or remove this pool first and then add it again"),
     validation = Rule::new(once_in_effect(
         FixedField::Version,
-        "!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version"
-    )).message("spec.version: the major version of an existing cluster cannot be changed; create a new cluster of the other version"),
+        "!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version || (has(self.status.pinned) && (self.spec.version == self.status.pinned.version || (self.spec.version > self.status.pinned.version && has(self.spec.update) && has(self.spec.update.major) && self.spec.update.major.to == self.spec.version)))"
+    )).message("spec.version: to upgrade, repeat the higher version in spec.update.major.to; the only way to a lower version is a restore or a dump"),
     validation = Rule::new(once_in_effect(
         FixedField::Bootstrap,
         &Init::unchanged_rule()
@@ -132,7 +132,7 @@ pub use update::{RefusedImage, Update, UpdateStrategy};
 )]
 pub struct PostgresClusterSpec {
     /// Major version of PostgreSQL, 15 to 19. When left out, the operator picks its current default version,
-    /// and the cluster stays on that version. It cannot be changed once there is data.
+    /// and the cluster stays on that version. Once there is data, it can only be raised, with `update.major`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = ::parameters::NEWEST_MAJOR))]
     #[x_kube(validation = Rule::new(format!("self >= {}", ::parameters::OLDEST_MAJOR)).message(too_old().as_str()))]
@@ -248,7 +248,7 @@ pub struct PostgresClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitoring: Option<Monitoring>,
 
-    /// When members are updated after the operator's default PostgreSQL image has changed.
+    /// When members are updated after the operator's default PostgreSQL image has changed, and major upgrades.
     #[serde(default)]
     pub update: Update,
 

@@ -31,6 +31,8 @@ pub mod types {
     pub const ROLL_OUT_HALTED: &str = "RollOutHalted";
     /// True while the roll-out of the operator's new default PostgreSQL image is postponed.
     pub const UPDATE_WAITING: &str = "UpdateWaiting";
+    /// True while a major upgrade cannot begin, or has failed. The reason is the code of the first obstacle.
+    pub const UPGRADE_BLOCKED: &str = "UpgradeBlocked";
     /// True when the operator knows of a newer minor version of PostgreSQL than a member runs.
     pub const IMAGE_OUTDATED: &str = "ImageOutdated";
     /// True while a member may run an agent of an earlier revision, which can do less than the operator's.
@@ -98,6 +100,12 @@ pub mod reasons {
     pub const REPLACING: &str = "Replacing";
     /// PostgreSQL is being restarted to apply changed parameters.
     pub const RESTARTING: &str = "Restarting";
+    /// A major upgrade is under way.
+    pub const UPGRADING: &str = "Upgrading";
+    /// A major upgrade waits for the user, for the end of an obstacle, or for a maintenance window.
+    pub const UPGRADE_WAITS: &str = "UpgradeWaits";
+    /// The check has found no obstacle to a major upgrade.
+    pub const NO_OBSTACLE: &str = "NoObstacle";
     /// A member keeps WAL that the leader's history lacks.
     pub const DIVERGED_WAL_KEPT: &str = "DivergedWalKept";
     /// No member keeps diverged WAL.

@@ -20,6 +20,7 @@ pub mod cron;
 pub mod databases;
 pub mod diverged_wal;
 mod duration;
+pub mod major_upgrade;
 pub mod member_pod;
 pub mod names;
 pub mod parameters;

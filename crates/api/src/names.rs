@@ -16,6 +16,10 @@ pub const DEFAULT_POOL: &str = "default";
 pub const DATA_CLAIM: &str = "pgdata";
 /// The container that runs the supervisor, the agent and PostgreSQL.
 pub const CONTAINER: &str = "postgres";
+/// During a major upgrade, the container that runs the new version's programs for the agent.
+pub const NEXT_CONTAINER: &str = "next";
+/// The agent's subcommand that [`NEXT_CONTAINER`] runs.
+pub const NEXT_COMMAND: &str = "next";
 /// The init container that copies the agent into the pod.
 pub const INSTALL_CONTAINER: &str = "install-agent";
 /// The environment variable that has the name of a member's pool. It is unset in the default pool.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AgentRevision, Backup, DurabilityMode, Duration, Init, QuerySource, Restore, Size, SuperuserLogin,
-    WalSwitch, WhenShort,
+    WalSwitch, WhenShort, major_upgrade::UpgradeSettings,
 };
 
 mod pools;
@@ -108,6 +108,9 @@ pub struct MemberSettings {
     /// `spec.logicalReplication.enabled`, from the moment that `oldest_agent` allows it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub logical_replication: bool,
+    /// The major upgrade that is under way. `version` changes only after the record has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeSettings>,
 }
 
 /// What members need to know about the session proxy.
@@ -323,7 +326,12 @@ impl MemberSettings {
     /// Sets `paused`. Also takes a forced promotion back, because the user could not withdraw it during the pause.
     #[must_use]
     pub fn paused(self) -> Self {
-        Self { paused: true, promote: None, ..self }
+        Self {
+            paused: true,
+            promote: None,
+            upgrade: self.upgrade.map(UpgradeSettings::without_consent),
+            ..self
+        }
     }
 
     /// Reads `settings.json`.

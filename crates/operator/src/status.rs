@@ -169,6 +169,7 @@ fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
         wal_switch: None,
         proxies: None,
         logical_slots: None,
+        upgrade_report: None,
         restore_drill: None,
         last_failover: None,
         ..current.clone()

@@ -1,7 +1,7 @@
 //! The status of a `PostgresCluster`.
 //!
 //! The leader's agent owns `master`, `epoch`, `timeline`, `members`, `databases`, `backup`, `walSwitch`,
-//! `proxies`, `logicalSlots` and `lastFailover`. The field `restored` belongs to the member that restored the cluster from a backup,
+//! `proxies`, `logicalSlots`, `upgradeReport` and `lastFailover`. The field `restored` belongs to the member that restored the cluster from a backup,
 //! and `lastRefusedImage` to the member that refused the image.
 //! The operator owns all other fields. Each writer updates only its own fields (K19).
 
@@ -100,6 +100,14 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 128))]
     pub logical_slots: Option<Vec<super::LogicalSlotStatus>>,
+
+    /// The present major upgrade, or the last one that was done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<crate::major_upgrade::UpgradeStatus>,
+
+    /// What the operator needs to know for `upgrade`. Written by the leader's agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade_report: Option<crate::major_upgrade::UpgradeReport>,
 
     /// The state of restore drills. Written by the operator, under a separate field manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]

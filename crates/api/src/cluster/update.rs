@@ -1,4 +1,4 @@
-//! `spec.update`: whether and when the operator rolls out a newer default PostgreSQL image.
+//! `spec.update`: whether and when the operator rolls out a newer default PostgreSQL image, or a major version.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,10 @@ pub struct Update {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub accept_collation_change_of: Option<String>,
+
+    /// Confirms a higher `version`. The upgrade waits for a maintenance window, if any is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub major: Option<crate::major_upgrade::MajorUpgrade>,
 }
 
 /// An image that a member has refused, because it changes the version of a collation in use.

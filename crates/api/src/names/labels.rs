@@ -15,6 +15,8 @@ pub const ROLE_REPLICA: &str = "replica";
 pub const CLUSTER: &str = "matriarch.dev/cluster";
 /// The pool that a pod belongs to. A pool is a group of members that share a StatefulSet.
 pub const POOL: &str = "matriarch.dev/pool";
+/// On the pods that have the container `next`: the major version of the upgrade.
+pub const NEXT: &str = "matriarch.dev/next";
 /// On volume claims: the UID of the PostgresCluster that created the data. The cluster's name would not
 /// identify the data, because a later cluster may have the same name.
 pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";

@@ -72,6 +72,8 @@ pub enum RequestReason {
     SlotNotReady,
     /// Members are being added or removed.
     Scaling,
+    /// A major upgrade pauses the cluster.
+    Upgrading,
     /// The member's copy of the data may still be needed.
     CopyNeeded,
     /// The request is being carried out.
@@ -123,6 +125,7 @@ impl RequestReason {
             | Self::MemberLags
             | Self::SlotNotReady
             | Self::Scaling
+            | Self::Upgrading
             | Self::CopyNeeded => RequestState::Waiting,
             Self::InProgress => RequestState::Running,
             Self::Completed => RequestState::Done,

@@ -84,6 +84,7 @@ pub fn member_settings(
         backup: backup::settings(cluster),
         restore: spec.bootstrap.restore.clone(),
         original: None,
+        upgrade: None,
         paused: spec.paused,
         promote: instructions.promote.clone(),
         switchover: instructions.switchover.clone(),
