@@ -65,6 +65,8 @@ pub(crate) enum Command {
     Restart(Operation),
     /// Replace the volumes that are larger than the spec says or of another class, one at a time.
     ReplaceVolumes(ConfirmedOperation),
+    /// Go to a new major version of PostgreSQL: check, ask, and show each step.
+    Upgrade(Upgrade),
     /// Stop all members. Their volumes stay.
     Stop(Operation),
     /// Start a stopped cluster.
@@ -205,6 +207,37 @@ pub(crate) struct Switchover {
     /// The only member that may take over. Without it, the leader chooses.
     #[arg(long, value_name = "MEMBER", value_parser = parse_member)]
     pub(crate) to: Option<String>,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
+}
+
+#[derive(Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct Upgrade {
+    /// The new major version, such as 18.
+    #[arg(long, value_name = "VERSION", required_unless_present = "cancel")]
+    pub(crate) to: Option<i32>,
+    /// The image of that version. Required if the cluster has spec.image.
+    #[arg(long)]
+    pub(crate) image: Option<String>,
+    /// Only list the obstacles and estimate the pause. Even that restarts the members, one at a time.
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Go back to the old version if the conversion takes longer. Defaults to the spec's value, or 20s.
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) max_pause: Option<api::Duration>,
+    /// Accept that there is no healthy backup, and so no way back.
+    #[arg(long)]
+    pub(crate) without_backup: bool,
+    /// Accept that text may sort differently, which risks duplicate keys until you rebuild the indexes.
+    #[arg(long)]
+    pub(crate) accept_collation_change: bool,
+    /// Stay on the old version, if that is still possible.
+    #[arg(long, conflicts_with_all = ["to", "image", "check", "max_pause", "without_backup", "accept_collation_change"])]
+    cancel: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) operation: Operation,
 }

@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::cli::{Cli, Command};
 use crate::connection::Connection;
-use crate::operate::{backup, diverged_wal, requests, restore, shadow, stop};
+use crate::operate::{backup, diverged_wal, requests, restore, shadow, stop, upgrade};
 use crate::outcome::Outcome;
 use crate::{access, show, terminal};
 
@@ -22,6 +22,7 @@ pub(crate) async fn run_command(cli: Cli) -> Result<Outcome> {
         Command::Switchover(arguments) => requests::switch_over(connection, &arguments).await,
         Command::Restart(arguments) => requests::restart(connection, &arguments).await,
         Command::ReplaceVolumes(arguments) => requests::replace_volumes(connection, &arguments).await,
+        Command::Upgrade(arguments) => Box::pin(upgrade::begin_or_cancel(connection, &arguments)).await,
         Command::Stop(arguments) => stop::stop(connection, &arguments).await,
         Command::Start(arguments) => stop::start(connection, &arguments).await,
         Command::Reclone(arguments) => requests::reclone(connection, &arguments).await,

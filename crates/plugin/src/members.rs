@@ -80,6 +80,10 @@ pub(crate) fn why_pending(pod: &Pod) -> Option<String> {
     ))
 }
 
+pub(crate) fn image<'a>(pod: &'a Pod, container: &str) -> Option<&'a str> {
+    pod.spec.as_ref()?.containers.iter().find(|it| it.name == container)?.image.as_deref()
+}
+
 pub(crate) fn has_role(pod: &Pod, role: &str) -> bool {
     pod.labels().get(labels::ROLE).is_some_and(|it| it == role)
 }

@@ -1,4 +1,4 @@
-//! The commands that change something. Each makes one write, and then follows the operation to its end.
+//! The commands that change something. Each writes its request, and then follows the operation to its end.
 
 pub(crate) mod backup;
 pub(crate) mod diverged_wal;
@@ -8,6 +8,7 @@ pub(crate) mod requests;
 pub(crate) mod restore;
 pub(crate) mod shadow;
 pub(crate) mod stop;
+pub(crate) mod upgrade;
 
 use anyhow::{Result, ensure};
 use api::PostgresCluster;

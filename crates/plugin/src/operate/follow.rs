@@ -22,6 +22,8 @@ pub(super) enum Progress {
     /// The operator has not reported on the operation yet.
     Unseen,
     Running(String),
+    /// Like `Running`, but the line stays on a terminal.
+    Step(String),
     Percent(u64),
     Done(String),
     /// The operation is over, but its result is not certainly what the user wanted.
@@ -98,6 +100,14 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
             Ok(Progress::Failed(text)) => return Ok(End::Over(Outcome::Failed, text)),
             Ok(Progress::Unseen) => ("waiting for the operator".to_owned(), false),
             Ok(Progress::Running(text)) => (text, true),
+            Ok(Progress::Step(text)) => {
+                if text != shown {
+                    bar.set_message("");
+                    bar.suspend(|| terminal::note(&text));
+                    shown.clone_from(&text);
+                }
+                (text, true)
+            }
             Ok(Progress::Percent(percent)) => {
                 bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {bar:40} {msg}")?);
                 bar.set_position(percent);

@@ -9,19 +9,20 @@ use kube::api::PostParams;
 use serde_json::{Map, Value, json};
 
 use super::follow::{Progress, follow};
-use super::{backup, stop};
+use super::{backup, stop, upgrade};
 use crate::connection::Connection;
 use crate::outcome::Outcome;
 use crate::rights::Right;
 use crate::{cli, members, terminal};
 
 /// With these fields, the copy could take the original's clients, addresses or repository, or would not start.
-const LEFT_OUT: [&str; 8] = [
+const LEFT_OUT: [&str; 9] = [
     "/backup",
     "/services",
     "/tls",
     "/paused",
     "/pools",
+    "/update/major",
     "/failover/priorities",
     "/bootstrap/init/sql",
     "/podTemplate/metadata/labels",
@@ -35,7 +36,11 @@ pub(crate) async fn create_copy(connection: &Connection, arguments: &cli::Restor
         "--as must name a new cluster; to keep the name, see docs/go-back-in-time.md"
     );
     let clusters = original.untyped_api();
-    let spec = Right("get postgresclusters").call(clusters.get(&original.name())).await?.data["spec"].take();
+    let mut spec =
+        Right("get postgresclusters").call(clusters.get(&original.name())).await?.data["spec"].take();
+    if upgrade::pending_target(&original.object).is_some() && original.object.spec.image.is_some() {
+        spec["image"] = json!(upgrade::former_image(&original).await?);
+    }
     let manifest =
         manifest(&original.object, spec, &arguments.copy, arguments.to, arguments.repository.as_deref());
     if arguments.dry_run {

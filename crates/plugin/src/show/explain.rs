@@ -2,6 +2,7 @@
 
 mod losses;
 mod reasons;
+mod upgrade;
 
 use anyhow::Result;
 use api::conditions::types;
@@ -84,7 +85,9 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
     });
     let mut summary = match &situation {
         _ if cluster.spec.instances == 0 && leader.is_none() => "The cluster is stopped, so nobody is elected.".to_owned(),
-        Some(situation) => summarise(situation, evidence, &unknown),
+        Some(situation) => record
+            .and_then(|record| upgrade::describe_pause(cluster, record, evidence))
+            .unwrap_or_else(|| summarise(situation, evidence, &unknown)),
         None if record.is_some() => "The cluster has had no leader yet; the first primary is being made.".to_owned(),
         None => "The cluster's Lease is missing or unreadable, so nobody can be elected; see docs/failover.md#a-lost-record.".to_owned(),
     };

@@ -36,6 +36,8 @@ pub(super) struct Overview {
     last_failover: Option<LastFailover>,
     repositories: Vec<Repository>,
     logical_slots: Option<Vec<api::LogicalSlotStatus>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upgrade: Option<api::major_upgrade::UpgradeStatus>,
     #[serde(skip)]
     has_backup_spec: bool,
 }
@@ -128,6 +130,7 @@ impl Overview {
             repositories: repositories.collect(),
             last_failover: status.last_failover,
             logical_slots: status.logical_slots,
+            upgrade: status.upgrade,
             has_backup_spec: cluster.spec.backup.is_some(),
         }
     }

@@ -5,3 +5,4 @@ mod arguments;
 mod mock;
 mod queries;
 mod silence;
+mod upgrade;

@@ -5,6 +5,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ pub(crate) struct Mock {
     pub(crate) is_unavailable: bool,
     /// A request without these lines is refused.
     pub(crate) required_headers: &'static [&'static str],
+    pub(crate) patches: Arc<Mutex<Vec<Value>>>,
+    /// What `status.upgrade` is after each patch.
+    pub(crate) upgrades: Vec<Value>,
 }
 
 fn id(ordinal: u64) -> ha::MemberId {
@@ -78,6 +82,8 @@ impl Mock {
             operator_renewals: None,
             is_unavailable: false,
             required_headers: &[],
+            patches: Arc::default(),
+            upgrades: Vec::new(),
         }
     }
 
@@ -106,10 +112,15 @@ impl Mock {
     }
 
     fn answer(&self, mut stream: &TcpStream) -> io::Result<()> {
-        let lines = BufReader::new(stream).lines().map_while(Result::ok);
+        let mut reader = BufReader::new(stream);
+        let lines = reader.by_ref().lines().map_while(Result::ok);
         let head: Vec<String> = lines.take_while(|it| !it.is_empty()).collect();
         if head.is_empty() || !self.required_headers.iter().all(|line| head.iter().any(|it| it == line)) {
             return write!(stream, "HTTP/1.0 403 X\r\n\r\n");
+        }
+        if head[0].starts_with("PATCH") {
+            let patch = serde_json::Deserializer::from_reader(reader).into_iter().next().unwrap()?;
+            self.patches.lock().unwrap().push(patch);
         }
         let path: Vec<&str> = head[0].split([' ', '?']).nth(1).unwrap().split('/').collect();
         let body = match path[..] {
@@ -123,7 +134,7 @@ impl Mock {
                 json!({"metadata": {}, "items": times.iter().map(lease).collect::<Vec<_>>()})
             }
             [.., "postgresclusters"] => json!({"metadata": {}, "items": [self.cluster]}),
-            [.., "postgresclusters", _] => self.cluster.clone(),
+            [.., "postgresclusters", _] => self.patched_cluster(),
             [.., "pods"] => json!({"metadata": {}, "items": self.pods}),
             [.., "leases", _] => lease(),
             [.., pod, "log"] => {
@@ -133,6 +144,15 @@ impl Mock {
             _ => return write!(stream, "HTTP/1.0 404 X\r\n\r\n"),
         };
         write!(stream, "HTTP/1.0 200 X\r\ndate: Thu, 24 Dec 2026 15:30:00 GMT\r\n\r\n{body}")
+    }
+
+    fn patched_cluster(&self) -> Value {
+        let mut cluster = self.cluster.clone();
+        for (patch, upgrade) in self.patches.lock().unwrap().iter().zip(&self.upgrades) {
+            cluster["spec"].as_object_mut().unwrap().extend(patch["spec"].as_object().unwrap().clone());
+            cluster["status"]["upgrade"] = upgrade.clone();
+        }
+        cluster
     }
 
     /// Answers only the first request, so the plugin has to do without `/metrics`.

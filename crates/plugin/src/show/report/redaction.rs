@@ -61,6 +61,7 @@ const HARMLESS: &[&str] = &[
     "sqlstate",
     "state",
     "status",
+    "step",
     "storageClass",
     "strategy",
     "subject",

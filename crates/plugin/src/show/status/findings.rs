@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::PostgresCluster;
 use api::conditions::{reasons, types};
+use api::major_upgrade::UpgradeStep;
 use api::requests::RequestState;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -80,6 +81,12 @@ pub(super) fn find(
         if matches!(request.state, RequestState::Waiting | RequestState::Running) {
             add(name, format!("{:?}: {}", request.state, request.message), false);
         }
+    }
+    if let Some(upgrade) = cluster.status.as_ref().and_then(|it| it.upgrade.as_ref())
+        && upgrade.step != UpgradeStep::Done
+        && !members::has_status(cluster, types::UPGRADE_BLOCKED, "True")
+    {
+        add(&format!("Upgrade to {}", upgrade.to), format!("{:?}: {}", upgrade.step, upgrade.message), false);
     }
     if cluster.spec.paused {
         add("Paused", "the operator changes nothing until you unset spec.paused".to_owned(), false);
