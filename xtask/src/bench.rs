@@ -14,6 +14,8 @@ use crate::images::clock;
 use crate::rig::StartedRig;
 use crate::{end_to_end, workspace};
 
+const UPGRADE: &str = "upgrade-pause";
+
 /// Selects the benchmark to run.
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -31,6 +33,11 @@ enum Benchmark {
     },
     /// Compares backups and the transfer of WAL with plain pgBackRest, and measures how much archiving slows pgbench down.
     Backup {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        arguments: Vec<String>,
+    },
+    /// Compares the pause of a major upgrade with the time that PostgreSQL alone takes.
+    Upgrade {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         arguments: Vec<String>,
     },
@@ -60,6 +67,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (task, arguments) = match &arguments.benchmark {
         Benchmark::Failover { arguments } => ("failover", arguments),
         Benchmark::Backup { arguments } => ("backup-speed", arguments),
+        Benchmark::Upgrade { arguments } => (UPGRADE, arguments),
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
         Benchmark::Overhead(arguments) => return overhead::run(arguments),
         Benchmark::Proxy { arguments } => return proxy::run(arguments),
@@ -73,7 +81,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     program.envs(end_to_end::prepare("release")?);
     let names_major =
         |argument: &String| argument.contains("\"version\"") || argument.contains("rig.test/pg:");
-    let majors = arguments.iter().any(names_major).then_some("majors");
+    let majors = (task == UPGRADE || arguments.iter().any(names_major)).then_some("majors");
     for image in [peer_image(arguments), clock_image(arguments), majors].into_iter().flatten() {
         end_to_end::load_image(image)?;
     }

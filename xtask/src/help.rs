@@ -9,9 +9,10 @@ use anyhow::{Context, Result, ensure};
 use crate::{checkout, command, workspace};
 
 /// Each command with the program and the arguments that it runs. The first match counts.
-const FORWARDED: [(&[&str], &str, &[&str]); 9] = [
+const FORWARDED: [(&[&str], &str, &[&str]); 10] = [
     (&["bench", "failover"], "matriarch-e2e", &["failover"]),
     (&["bench", "backup"], "matriarch-e2e", &["backup-speed"]),
+    (&["bench", "upgrade"], "matriarch-e2e", &["upgrade-pause"]),
     (&["bench", "overhead"], "matriarch-bench", &["overhead"]),
     (&["bench", "scale"], "matriarch-bench", &["scale"]),
     (&["bench", "proxy"], "matriarch-agent-tests", &["proxy-bench"]),

@@ -76,6 +76,8 @@ enum Extra {
     Extensions,
     /// The major versions of PostgreSQL besides the default one.
     Majors,
+    /// The oldest major version of PostgreSQL.
+    Oldest,
     /// An S3 server for backups.
     S3,
     /// Emulators of Azure Blob Storage and Google Cloud Storage.
@@ -125,6 +127,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         Some(Extra::Majors) => {
             let others = postgres(&cache, |major| major != DEFAULT_MAJOR)?;
             images.extend(others.into_iter().map(|(major, archive)| (debian::reference(major), archive)));
+        }
+        Some(Extra::Oldest) => {
+            let [oldest, ..] = &debian::MAJORS;
+            images.push((oldest.reference(), oldest.ensure(&cache)?));
         }
         Some(Extra::Ldap) => images.push((ldap::REFERENCE.to_owned(), ldap::ensure(&cache)?)),
         Some(Extra::S3) => images.push(stores::s3(&cache)?),

@@ -34,7 +34,12 @@ pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
         for pod in list_pods(world, &namespace).await.iter().filter(|pod| is_member(pod)) {
             let name = pod.name_any();
             for previous in [true, false] {
-                let parameters = LogParams { since_seconds: Some(seconds), previous, ..LogParams::default() };
+                let parameters = LogParams {
+                    container: Some(api::names::CONTAINER.to_owned()),
+                    since_seconds: Some(seconds),
+                    previous,
+                    ..LogParams::default()
+                };
                 let Ok(text) = world.api::<Pod>(&namespace).logs(&name, &parameters).await else { continue };
                 lines.extend(text.lines().filter_map(|line| relevant_log_line(&name, line, when)));
             }
@@ -78,6 +83,9 @@ pub(crate) async fn dump(world: &E2eWorld) {
                     Err(error) => println!("    {name}: {error:#}"),
                 }
                 println!("    conditions: {}", object.data["status"]["conditions"]);
+                if let Some(upgrade) = object.data["status"].get("upgrade") {
+                    println!("    upgrade: {upgrade}");
+                }
                 for pod in pods.iter().filter(|pod| is_member(pod)).map(ResourceExt::name_any) {
                     match status_page(world, &namespace, &pod).await {
                         Ok(page) => println!("    {pod} /status: {}", truncate(&page.to_string(), 3000)),

@@ -10,6 +10,7 @@ use libtest_mimic::Trial;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::scenarios::backup::speed;
+use crate::scenarios::major_upgrade::pause;
 use crate::scenarios::{SCENARIOS, Scenario};
 use crate::world::{self, E2eWorld};
 use crate::{bench, diagnose, faults, judge, policies};
@@ -51,6 +52,8 @@ enum Benchmark {
     Failover(Box<bench::Arguments>),
     /// Compares backup speed with a manual pgBackRest run, and measures how much archiving slows pgbench.
     BackupSpeed(speed::Arguments),
+    /// Compares the pause of a major upgrade with the time that PostgreSQL alone takes.
+    UpgradePause(pause::Arguments),
     /// Part of `backup-speed`: delays what the pod in whose network namespace this runs sends.
     #[command(hide = true)]
     DelayLine { milliseconds: u64 },
@@ -124,6 +127,7 @@ async fn measure(target: &Target, task: &Benchmark) -> Result<()> {
         match task {
             Benchmark::Failover(what) => bench::run(&world, what).await,
             Benchmark::BackupSpeed(what) => speed::measure(&world, what).await,
+            Benchmark::UpgradePause(what) => pause::measure(&world, what).await,
             Benchmark::DelayLine { .. } => Ok(()),
         }
     };

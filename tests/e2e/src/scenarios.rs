@@ -21,6 +21,7 @@ mod input;
 mod ldap;
 mod lifecycle;
 mod logical;
+pub(crate) mod major_upgrade;
 mod metrics;
 mod migration;
 mod modes;
@@ -127,7 +128,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| failover::run_fault(world, Fault::AgentFrozen)),
     scenario!("pod-frozen", "every process of the primary stopped, and resumed after the failover", rig: true,
         |world| failover::run_fault(world, Fault::PodFrozen)),
-    scenario!("switchover", "a user asks for a switchover to a certain standby", rig: false,
+    scenario!(long "switchover", "a user asks for a switchover to a certain standby", rig: false,
         |world| requests::switchover(world)),
     scenario!(long "switchover-waits", "a switchover waits for a lagging standby, and can be withdrawn", rig: false,
         |world| requests::switchover_waits(world)),
@@ -273,6 +274,16 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| namespaces::create_many(world)).needing("release"),
     scenario!(long "upgrade", "from an earlier revision and back, under load", rig: true,
         |world| upgrade::upgrade_and_downgrade(world)).needing("earlier"),
+    scenario!("major-upgrade", "two members go from 15 to 17 by the commands of the manual, and sessions go on", rig: true,
+        |world| major_upgrade::manual::follow_manual(world)).needing("image=oldest").side_by_side(),
+    scenario!(long "major-upgrade-debian", "from 15 to 18 and another Debian under pgbench; each standby then leads and passes pg_amcheck", rig: true,
+        |world| major_upgrade::under_load(world, 15, &[18])).needing("image=majors"),
+    scenario!(long "major-upgrade-twice", "the same from 17 to 18, and on to 19", rig: true,
+        |world| major_upgrade::under_load(world, 17, &[18, 19])).needing("image=majors"),
+    scenario!(long "major-upgrade-cancelled", "the plugin lists obstacles and cancels; a single member is then upgraded", rig: true,
+        |world| major_upgrade::manual::block_and_cancel(world)).needing("image=majors").side_by_side(),
+    scenario!(long "major-upgrade-faults", "the operator, containers and the leader's node die before the commit and after it", rig: true,
+        |world| major_upgrade::kills::before_and_after_commit(world)).needing("image=majors"),
     scenario!(long "vacuum", "with hot_standby_feedback, VACUUM removes rows after a switchover", rig: false,
         |world| outdated::vacuum_after_switchover(world)),
     scenario!("databases", "a role and a database as resources: made, written to, dropped", rig: false,

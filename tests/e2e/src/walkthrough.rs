@@ -83,7 +83,8 @@ impl ManualWalkthrough {
             .output()
             .await?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{block}{}: {stderr}", output.status);
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.success(), "{block}{}: {stderr}{stdout}", output.status);
+        Ok(stdout.into_owned())
     }
 }

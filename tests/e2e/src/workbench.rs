@@ -132,6 +132,12 @@ impl Job<'_> {
         self.bench.run(&["sh", "-c", append, "sh", line, &self.file]).await.map(drop)
     }
 
+    /// For a job that may take longer than [`Self::wait_until_ended`] waits.
+    pub(crate) async fn final_output(&self) -> wait::Check<String> {
+        let output = self.output().await?;
+        Ok(if output.contains(ENDED) { Ok(output) } else { Err(output) })
+    }
+
     pub(crate) async fn wait_until_ended(&self) -> Result<String> {
         self.wait_for(ENDED).await
     }

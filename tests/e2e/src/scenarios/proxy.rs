@@ -31,9 +31,9 @@ use crate::workbench::Workbench;
 use crate::world::{E2eWorld, now};
 
 const DIRECT: &str = "libpq-uri";
-const PROXIED: &str = "proxy-libpq-uri";
+pub(super) const PROXIED: &str = "proxy-libpq-uri";
 const PROXIED_READS: &str = "proxy-read-libpq-uri";
-const WRITES: &str = "--builtin=tpcb-like";
+pub(super) const WRITES: &str = "--builtin=tpcb-like";
 const READS: &str = "--builtin=select-only";
 const GAP_REPETITIONS: usize = 11;
 /// How long a dead node with the primary and one proxy should stop new logins at most.
@@ -218,11 +218,11 @@ async fn create_with(world: &E2eWorld, proxy: &serde_json::Value) -> Result<Clus
     Ok(cluster)
 }
 
-async fn wait_for_proxies(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+pub(super) async fn wait_for_proxies(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     expect_condition(world, cluster, types::PROXY_READY, "True", "2 of 2").await
 }
 
-async fn proxies(world: &E2eWorld, cluster: &Cluster) -> Result<Vec<MemberPod>> {
+pub(super) async fn proxies(world: &E2eWorld, cluster: &Cluster) -> Result<Vec<MemberPod>> {
     let selector = ListParams::default().labels(&format!("{}={}", labels::PROXY, cluster.name));
     Ok(world.api::<Pod>(&cluster.namespace).list(&selector).await?.iter().map(MemberPod::from).collect())
 }
@@ -257,7 +257,7 @@ async fn lead_beside_a_proxy(world: &E2eWorld, cluster: &Cluster) -> Result<(Clu
     Ok((seen, survivor))
 }
 
-async fn ensure_rows(world: &E2eWorld, cluster: &Cluster, acknowledged: u64) -> Result<()> {
+pub(super) async fn ensure_rows(world: &E2eWorld, cluster: &Cluster, acknowledged: u64) -> Result<()> {
     let rows: u64 = sql(world, cluster, "SELECT count(*) FROM pgbench_history").await?.parse()?;
     ensure!(rows == acknowledged, "pgbench got {acknowledged} acknowledgements, and there are {rows} rows");
     world.say(format!("{rows} acknowledged transactions, and as many rows"));
