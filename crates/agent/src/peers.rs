@@ -8,6 +8,7 @@
 //! - A slow or dead peer never delays the others. Each has its own connection and task, and all waits time
 //!   out.
 
+mod catalog_archive;
 mod incoming;
 mod message;
 mod notes;
@@ -20,12 +21,15 @@ mod trust;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ha::{Announcement, Boot, MemberName, Peer};
+use postgres::upgrade::ArchiveDigest;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
+pub use catalog_archive::ArchiveOffer;
 pub use notes::{MemberNotes, WindowEnd};
 use record_answer::RecordAnswer;
 use table::PeerTable;
@@ -64,6 +68,7 @@ struct Shared {
     notes: Mutex<MemberNotes>,
     lost_record: RecordAnswer,
     newest_record: RecordAnswer,
+    archive: watch::Sender<Option<ArchiveOffer>>,
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
     outgoing_tasks: Mutex<BTreeMap<MemberName, (IpAddr, AbortHandle)>>,
     changed: Notify,
@@ -80,6 +85,7 @@ impl Channel {
             notes: Mutex::default(),
             lost_record: RecordAnswer::default(),
             newest_record: RecordAnswer::default(),
+            archive: watch::Sender::new(None),
             trust: watch::Sender::new(None),
             outgoing_tasks: Mutex::default(),
             changed: Notify::new(),
@@ -154,6 +160,24 @@ impl Channel {
     /// Sets what this member answers to [`wire::Question::NewestRecord`]. It expires like the other answer.
     pub fn set_newest_record_answer(&self, known: ha::Kept, at: ha::Instant) {
         self.shared.newest_record.set(Some(known), at);
+    }
+
+    /// Sets the catalog archive that peers can fetch during a major upgrade.
+    pub fn offer_archive(&self, offer: Option<ArchiveOffer>) {
+        self.shared.archive.send_replace(offer);
+    }
+
+    /// Copies a peer's catalog archive into the file `to`. Returns the peer's digest, which the caller must verify.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::NotFound`] if the peer offers no archive of this system within 5 s.
+    pub async fn fetch_archive(
+        &self,
+        from: &MemberName,
+        system_identifier: u64,
+        to: &Path,
+    ) -> io::Result<ArchiveDigest> {
+        catalog_archive::fetch(from, system_identifier, to, &self.shared).await
     }
 
     /// Sets this member's notes: information for users, which elections ignore. They are sent with the next

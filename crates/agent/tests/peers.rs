@@ -8,12 +8,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::peers::{Channel, ChannelOptions, MemberNotes};
+use agent::peers::{ArchiveOffer, Channel, ChannelOptions, MemberNotes};
 use ha::{
     Announcement, Boot, Condition, Epoch, HistoryEntry, Incarnation, Kept, Lsn, MemberId, MemberName,
     Timeline,
 };
 use pki::{Authority, IssuedCertificate, Leaf};
+use postgres::upgrade::ArchiveDigest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -429,4 +430,29 @@ async fn timed_announcements_continue_during_a_certificate_rotation() {
     }
     assert!(zero.set_tls("rubbish", new.certificate_pem(), new.key_pem()).is_err());
     assert!(zero.set_tls(&both, new.certificate_pem(), old.key_pem()).is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_gets_the_whole_catalog_archive_of_the_system_that_it_asks_for() {
+    let (leader, standby) = PeerCluster::new().pair();
+    let directory = tempfile::tempdir().unwrap();
+    let (from, copy) = (name(0), directory.path().join("copy"));
+    let offer = |system_identifier: u64, content: &str, bytes| {
+        let path = directory.path().join(system_identifier.to_string());
+        std::fs::write(&path, content).unwrap();
+        let digest = ArchiveDigest { bytes, sha256: format!("of {system_identifier}") };
+        leader.offer_archive(Some(ArchiveOffer { system_identifier, path, digest }));
+    };
+    let content = "catalog".repeat(100_000);
+
+    offer(1, "earlier", 7);
+    let (digest, ()) = tokio::join!(standby.fetch_archive(&from, 2, &copy), async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        offer(2, &content, 700_000);
+    });
+    assert_eq!(digest.unwrap().sha256, "of 2");
+    assert_eq!(std::fs::read_to_string(&copy).unwrap(), content);
+
+    offer(3, "cut short", 700_000);
+    assert!(standby.fetch_archive(&from, 3, &copy).await.is_err());
 }

@@ -15,9 +15,9 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use wire::{Question, RecordReply};
 
-use super::Shared;
 use super::message::Message;
 use super::trust::trust_changed;
+use super::{Shared, catalog_archive};
 use crate::clock;
 
 /// The limit for connections that have not proved membership yet. Each costs a TLS handshake.
@@ -73,10 +73,13 @@ async fn serve_connection(
         let mut first = true;
         loop {
             let frame = timeout(IDLE_TIMEOUT, wire::frame::read(&mut stream, &mut buffer)).await??;
-            if std::mem::take(&mut first)
-                && let Some(question) = Question::from_frame(frame)
-            {
-                return send_answer(&mut stream, question, shared).await;
+            if std::mem::take(&mut first) {
+                if let Some(question) = Question::from_frame(frame) {
+                    return send_answer(&mut stream, question, shared).await;
+                }
+                if let Ok(request) = serde_json::from_slice(frame) {
+                    return catalog_archive::send(&mut stream, request, shared).await;
+                }
             }
             let message: Message = serde_json::from_slice(frame)?;
             let name = message.announcement.member.name.clone();

@@ -13,10 +13,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::Shared;
 use super::message::Message;
-use super::trust::trust_changed;
+use super::trust::{Trust, trust_changed};
 use crate::clock;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,12 +67,7 @@ async fn announce_until_closed(
     };
     let Some(trusted) = trusted else { return std::future::pending().await };
     let stream = dial(name, address, shared).await?;
-    set_socket_options(&stream)?;
-    let options = &shared.options;
-    let host = api::names::member_host(&options.cluster, &options.namespace, &name.0);
-    let host = ServerName::try_from(host).map_err(io::Error::other)?;
-    let connector = TlsConnector::from(Arc::clone(&trusted.client));
-    let stream = timeout(HANDSHAKE_TIMEOUT, connector.connect(host, stream)).await??;
+    let stream = timeout(HANDSHAKE_TIMEOUT, authenticate(stream, name, &trusted, shared)).await??;
     let (mut reader, mut writer) = tokio::io::split(stream);
     tracing::debug!(peer = %name, %address, "connected to a peer");
 
@@ -106,6 +102,18 @@ async fn announce_until_closed(
         .await??;
         *has_sent = true;
     }
+}
+
+pub(super) async fn authenticate(
+    stream: TcpStream,
+    peer: &MemberName,
+    trusted: &Trust,
+    shared: &Shared,
+) -> io::Result<TlsStream<TcpStream>> {
+    set_socket_options(&stream)?;
+    let host = api::names::member_host(&shared.options.cluster, &shared.options.namespace, &peer.0);
+    let host = ServerName::try_from(host).map_err(io::Error::other)?;
+    TlsConnector::from(Arc::clone(&trusted.client)).connect(host, stream).await
 }
 
 /// Connects to the peer's agent. Marks the peer as dead if both its agent and its supervisor refuse. The
