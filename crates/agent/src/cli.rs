@@ -12,7 +12,7 @@ use clap::{Parser, Subcommand};
 use kubernetes::client::Origin;
 
 use crate::configuration::agent_config::{AgentConfig, Directories, SupervisorConfig};
-use crate::supervisor;
+use crate::supervisor::{self, next_container};
 
 /// The agent in every PostgreSQL pod: takes part in the election and controls PostgreSQL.
 #[derive(Debug, Parser)]
@@ -32,6 +32,12 @@ pub enum AgentMode {
     Supervise(SupervisorConfig),
     /// Runs the agent itself. Only the supervisor starts this command.
     Run(Box<AgentConfig>),
+    /// PID 1 of the container `next`: runs the programs of the new major version during an upgrade.
+    #[command(name = api::names::NEXT_COMMAND)]
+    Next(next_container::NextConfig),
+    /// Runs one of these programs.
+    #[command(name = next_container::KEEPER_COMMAND, hide = true)]
+    NextProgram(next_container::KeeperConfig),
     /// PostgreSQL's `archive_command`.
     #[command(hide = true)]
     Archive(archive_command::ArchiveCommand),
@@ -66,6 +72,11 @@ impl AgentCli {
                 telemetry::init()?;
                 run::run(*config, Origin::InCluster)
             }
+            AgentMode::Next(config) => {
+                telemetry::init()?;
+                next_container::serve_agent(&config)
+            }
+            AgentMode::NextProgram(config) => Ok(next_container::keep_program(&config)?),
             AgentMode::Archive(command) => archive_command::archive(&command),
             AgentMode::Fetch(command) => std::process::exit(restore_command::fetch(&command)),
             AgentMode::Record(config) => record_export::print_lease(&config),

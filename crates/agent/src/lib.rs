@@ -7,6 +7,7 @@
 //!   volume's lock, answers the liveness probe, and kills every PostgreSQL process when the agent does not
 //!   respond.
 //! - `archive` and `fetch` are PostgreSQL's `archive_command` and `restore_command`.
+//! - `next` runs the programs of the new major version during an upgrade, in a container of its own.
 //! - `record` prints the cluster's record.
 
 mod acts;

@@ -5,6 +5,9 @@ use std::process::ExitCode;
 use clap::Parser;
 
 fn main() -> ExitCode {
+    if let Some(code) = agent::supervisor::next_container::run_if_forwarder() {
+        return code;
+    }
     match agent::cli::AgentCli::parse().run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

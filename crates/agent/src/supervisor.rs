@@ -13,6 +13,7 @@ mod collector;
 pub mod control;
 mod livez;
 mod log_pipe;
+pub mod next_container;
 mod output;
 pub(crate) mod postgres_processes;
 mod processes;
@@ -36,7 +37,7 @@ use crate::clock;
 use crate::configuration::agent_config::SupervisorConfig;
 use agent_process::AgentProcess;
 use child_log::{ChildLog, LogSource};
-use control::{Exit, PostmasterCommand, ToAgent, ToSupervisor};
+use control::{Exit, PostmasterCommand, PostmasterSignal, PrivateState, ToAgent, ToSupervisor};
 use livez::Livez;
 use output::{Level, Output};
 use postgres_processes::{KillStatus, PostgresProcesses};
@@ -75,6 +76,8 @@ struct Supervisor {
     agent_log: ChildLog,
     postgres: PostgresProcesses,
     postgres_log: ChildLog,
+    /// Set while `postgres` is the server of a [`ToSupervisor::StartPrivate`].
+    private: Option<PrivateState>,
     /// A postmaster's PID and exit, until the agent is told.
     unreported_exit: Option<(i32, Exit)>,
     /// The number of dropped log lines that the running agent knows.
@@ -110,6 +113,7 @@ impl Supervisor {
             agent_log: ChildLog::new(LogSource::Agent)?,
             postgres: PostgresProcesses::Gone,
             postgres_log: ChildLog::new(LogSource::Postgres)?,
+            private: None,
             unreported_exit: None,
             reported_drops: 0,
             mark: None,
@@ -230,6 +234,7 @@ impl Supervisor {
                 // Handle the messages that the agent sent before it ended.
                 self.handle_agent_messages();
                 self.agent.ended();
+                self.kill_private_server();
                 self.sweeping = true;
                 let fields = json!({ "pid": pid, "exit": exit.to_string() });
                 self.output.log(Level::Warn, "the agent ended", fields);
@@ -256,7 +261,10 @@ impl Supervisor {
         let start_errors = self.postgres_log.start_errors();
         let fields = json!({ "pid": pid, "exit": exit.to_string() });
         self.output.log(Level::Info, "the postmaster ended", fields);
-        self.send_to_agent(&ToAgent::Exited { pid: pid.cast_unsigned(), exit, start_errors });
+        match &mut self.private {
+            Some(state) => *state = PrivateState::after(exit, start_errors),
+            None => self.send_to_agent(&ToAgent::Exited { pid: pid.cast_unsigned(), exit, start_errors }),
+        }
     }
 
     /// Call this only after a heartbeat, so that these messages cannot fill the agent's socket.
@@ -273,16 +281,18 @@ impl Supervisor {
                 Ok(ToSupervisor::Heartbeat { .. }) => self.report_dropped_lines(),
                 Ok(ToSupervisor::TerseLog { on }) => self.postgres_log.set_terse(on),
                 Ok(ToSupervisor::LeaseFrom { at }) => self.lease_from = Some(at),
-                Ok(ToSupervisor::Start(command)) => self.start_postgres(&command),
+                Ok(ToSupervisor::Start(command)) => match self.start_postgres(&command) {
+                    Ok(pid) => self.send_to_agent(&ToAgent::Started { pid }),
+                    Err(why) => self.send_to_agent(&ToAgent::Refused { why }),
+                },
                 Ok(ToSupervisor::Kill { nonce }) => {
                     self.nonce = nonce;
                     self.postgres.kill_all(false);
                 }
-                Ok(ToSupervisor::Signal(signal)) => {
-                    if let Err(error) = self.postgres.signal(signal) {
-                        self.log_error("cannot signal the postmaster", &error);
-                    }
-                }
+                Ok(ToSupervisor::Signal(signal)) => self.signal_postmaster(signal),
+                Ok(ToSupervisor::StartPrivate(command)) => self.start_private_server(&command),
+                Ok(ToSupervisor::StopPrivate) => self.stop_private_server(),
+                Ok(ToSupervisor::KillPrivate) => self.kill_private_server(),
                 Ok(ToSupervisor::Finished) => {
                     self.output.log(Level::Info, "the agent has finished", json!({}));
                     self.termination.get_or_insert_with(|| Termination::new(&self.config)).finish();
@@ -293,7 +303,7 @@ impl Supervisor {
         }
     }
 
-    fn start_postgres(&mut self, command: &PostmasterCommand) {
+    fn start_postgres(&mut self, command: &PostmasterCommand) -> Result<u32, String> {
         let refuse = if !self.lock.permits_start() {
             Some("another process holds the volume's lock".to_owned())
         } else if !self.postgres.is_gone() {
@@ -313,15 +323,36 @@ impl Supervisor {
                 })
                 .map_err(|error| error.to_string()),
         };
-        match started {
-            Ok(pid) => {
-                self.output.log(Level::Info, "the postmaster starts", json!({ "pid": pid }));
-                self.send_to_agent(&ToAgent::Started { pid });
-            }
-            Err(why) => {
-                self.output.log(Level::Warn, "Postgres is not started", json!({ "why": why }));
-                self.send_to_agent(&ToAgent::Refused { why });
-            }
+        match &started {
+            Ok(pid) => self.output.log(Level::Info, "the postmaster starts", json!({ "pid": pid })),
+            Err(why) => self.output.log(Level::Warn, "Postgres is not started", json!({ "why": why })),
+        }
+        started
+    }
+
+    fn signal_postmaster(&mut self, signal: PostmasterSignal) {
+        if let Err(error) = self.postgres.signal(signal) {
+            self.log_error("cannot signal the postmaster", &error);
+        }
+    }
+
+    fn start_private_server(&mut self, command: &PostmasterCommand) {
+        let state = match self.start_postgres(command) {
+            Ok(pid) => self.private.insert(PrivateState::Running { pid }).clone(),
+            Err(why) => PrivateState::Failed { why },
+        };
+        self.send_to_agent(&ToAgent::Private { state });
+    }
+
+    fn stop_private_server(&mut self) {
+        if self.private.is_some() {
+            self.signal_postmaster(PostmasterSignal::Fast);
+        }
+    }
+
+    fn kill_private_server(&mut self) {
+        if self.private.is_some() {
+            self.postgres.kill_all(false);
         }
     }
 
@@ -362,6 +393,9 @@ impl Supervisor {
                 let fields = json!({ "signals": killed, "millis": millis });
                 self.output.log(Level::Info, "no process of Postgres is left", fields);
                 self.send_to_agent(&ToAgent::AllGone { nonce: self.nonce });
+                if let Some(state) = self.private.take() {
+                    self.send_to_agent(&ToAgent::Private { state });
+                }
             }
             Err(error) => self.log_error("cannot kill every process of Postgres", &error),
         }
@@ -370,7 +404,8 @@ impl Supervisor {
     fn may_start_agent(&self) -> bool {
         let waited = clock::now().since(self.started_at).as_secs() >= self.config.lock_wait_seconds;
         let ending = self.termination.as_ref().is_some_and(|t| t.finished() || self.postgres.is_gone());
-        (self.lock.permits_start() || waited) && !ending && !self.sweeping && !self.postgres.ends_agent()
+        let has_leftovers = self.sweeping || self.private.is_some();
+        (self.lock.permits_start() || waited) && !ending && !has_leftovers && !self.postgres.ends_agent()
     }
 
     fn restart_agent_if_due(&mut self) {
@@ -413,9 +448,7 @@ impl Supervisor {
             TerminationStep::Wait => {}
             TerminationStep::Fast => {
                 self.output.log(Level::Warn, "no switchover within the time limit: fast stop", json!({}));
-                if let Err(error) = self.postgres.signal(control::PostmasterSignal::Fast) {
-                    self.log_error("cannot signal the postmaster", &error);
-                }
+                self.signal_postmaster(PostmasterSignal::Fast);
             }
             TerminationStep::Kill => {
                 self.output.log(

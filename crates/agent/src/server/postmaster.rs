@@ -6,6 +6,7 @@
 //!   ([`LoopProgress`]).
 
 mod loop_progress;
+mod private_server;
 mod state;
 mod supervisor_link;
 
@@ -18,9 +19,10 @@ use postgres::steps::{self, StepKind};
 use tokio::sync::watch;
 
 pub use crate::supervisor::control::{Exit, PostmasterCommand, PostmasterSignal};
-use crate::supervisor::control::{ToAgent, ToSupervisor};
+use crate::supervisor::control::{PrivateState, ToAgent, ToSupervisor};
 use crate::supervisor::postgres_processes::kill_from_agent;
 pub use loop_progress::LoopProgress;
+pub use private_server::PrivateServer;
 pub use state::PostmasterState;
 pub use supervisor_link::LinkError;
 
@@ -63,6 +65,7 @@ struct PostmasterLink {
     boot: Boot,
     to_supervisor: supervisor_link::SupervisorSender,
     state: watch::Receiver<PostmasterState>,
+    private: watch::Sender<PrivateState>,
     start_errors: watch::Receiver<String>,
     refused: watch::Receiver<String>,
     terminating: watch::Receiver<bool>,
@@ -96,6 +99,7 @@ impl Postmaster {
         };
         let senders = supervisor_link::StateSenders {
             state: watch::Sender::new(state),
+            private: watch::Sender::new(PrivateState::Stopped),
             start_errors: watch::Sender::default(),
             refused: watch::Sender::default(),
             terminating: watch::Sender::new(terminating),
@@ -107,6 +111,7 @@ impl Postmaster {
             boot,
             to_supervisor: link.sender(),
             state: senders.state.subscribe(),
+            private: senders.private.clone(),
             start_errors: senders.start_errors.subscribe(),
             refused: senders.refused.subscribe(),
             terminating: senders.terminating.subscribe(),
@@ -296,6 +301,9 @@ impl Postmaster {
                 ToSupervisor::Kill { .. } => "kill",
                 ToSupervisor::Signal(PostmasterSignal::Reload) => "reload",
                 ToSupervisor::Signal(PostmasterSignal::Fast) => "fast stop",
+                ToSupervisor::StartPrivate(_) => "private start",
+                ToSupervisor::StopPrivate => "private stop",
+                ToSupervisor::KillPrivate => "private kill",
                 ToSupervisor::LeaseFrom { .. } => "lease",
                 ToSupervisor::TerseLog { .. } => "terse log",
                 ToSupervisor::Finished => "finished",

@@ -125,7 +125,7 @@ impl AgentProcess {
                     messages.push(Ok(heartbeat));
                 }
                 other => {
-                    if let Ok(ToSupervisor::Start(_)) = other {
+                    if let Ok(ToSupervisor::Start(_) | ToSupervisor::StartPrivate(_)) = other {
                         self.last_heartbeat = clock::now();
                     }
                     messages.push(other);

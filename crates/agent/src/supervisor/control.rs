@@ -60,6 +60,35 @@ impl std::fmt::Display for Exit {
     }
 }
 
+/// The state of the server of [`ToSupervisor::StartPrivate`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PrivateState {
+    /// The supervisor has not answered yet.
+    Requested,
+    Running {
+        pid: u32,
+    },
+    Stopped,
+    Failed {
+        why: String,
+    },
+}
+
+impl PrivateState {
+    pub(super) fn after(exit: Exit, start_errors: String) -> Self {
+        match exit {
+            Exit::Code(0) => Self::Stopped,
+            _ if start_errors.is_empty() => Self::Failed { why: exit.to_string() },
+            _ => Self::Failed { why: start_errors },
+        }
+    }
+
+    pub fn is_gone(&self) -> bool {
+        matches!(self, Self::Stopped | Self::Failed { .. })
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "say")]
 pub enum ToSupervisor {
@@ -80,6 +109,13 @@ pub enum ToSupervisor {
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
+    /// Start PostgreSQL for `pg_upgrade` alone. The answers are `Private`. This server is killed when the agent
+    /// ends, so that the next agent does not take it for the member's primary.
+    StartPrivate(PostmasterCommand),
+    /// Request a fast shutdown, if the server is a private one.
+    StopPrivate,
+    /// Kill every process, if the server is a private one.
+    KillPrivate,
     /// Keep the start time of the leader's lease for the next agent process, because the primary may outlive
     /// this one. In asynchronous mode, a primary may run only while the lease lasts. Each successful swap of
     /// the record renews the lease, which then counts from just before the agent sent that swap.
@@ -132,6 +168,10 @@ pub enum ToAgent {
     AllGone {
         /// The nonce of the last `Kill`, or 0 if there was none.
         nonce: u64,
+    },
+    /// A private server runs, was refused, or has no process left.
+    Private {
+        state: PrivateState,
     },
     /// The supervisor has dropped this many log lines since it started.
     DroppedLogLines {

@@ -62,6 +62,16 @@ fn an_agent_that_comes_back_at_once_finds_its_postgres() {
 }
 
 #[test]
+fn a_private_server_is_hidden_and_dies_with_its_agent() {
+    let pod = SupervisedPod::with_scene("private");
+    pod.eventually("the next agent starts", 20 * SECOND, |pod| pod.dir.join("gone").exists());
+    assert!(all_dead(&pod.pids()));
+    for fact in ["hidden", "gone"] {
+        assert_eq!(fs::read_to_string(pod.dir.join(fact)).unwrap(), "true", "{fact}");
+    }
+}
+
+#[test]
 fn killing_resolves_when_nothing_is_left_and_spares_strangers() {
     let pod = SupervisedPod::start(PodOptions {
         scene: "patient",

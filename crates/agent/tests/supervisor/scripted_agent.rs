@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent::server::postmaster::{LoopProgress, Postmaster, PostmasterError, PostmasterState};
+use agent::server::postmaster::{LoopProgress, Postmaster, PostmasterError, PostmasterState, PrivateServer};
 use agent::supervisor::control::PostmasterCommand;
 use rustix::process::{Signal, kill_process};
 
@@ -45,6 +45,17 @@ async fn play(scene: &str) {
             assert_eq!(postmaster.kept_lease(), Some(ha::Instant(7)));
             write_atomically(&dir.join("adopted"), &found.pid().unwrap().to_string());
         }
+        "private" if pids(&dir).is_empty() => {
+            tokio::select! {
+                _ = PrivateServer::start(&postmaster, command()) => {}
+                () = async {
+                    wait_for(|| pids(&dir).len() == 3).await;
+                    write_atomically(&dir.join("hidden"), &postmaster.current_state().is_gone().to_string());
+                    std::process::exit(1);
+                } => {}
+            }
+        }
+        "private" => write_atomically(&dir.join("gone"), &found.is_gone().to_string()),
         "kill" => {
             postmaster.start(command()).await.unwrap();
             let again = postmaster.start(command()).await;

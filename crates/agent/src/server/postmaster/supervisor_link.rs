@@ -13,7 +13,7 @@ use tokio::time::MissedTickBehavior;
 use super::loop_progress::LoopProgress;
 use super::state::PostmasterState;
 use crate::clock;
-use crate::supervisor::control::{HEARTBEAT_INTERVAL, MAX_PACKET, ToAgent, ToSupervisor};
+use crate::supervisor::control::{HEARTBEAT_INTERVAL, MAX_PACKET, PrivateState, ToAgent, ToSupervisor};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -34,6 +34,7 @@ pub enum LinkError {
 /// The channels that pass the supervisor's reports on to the other tasks of the agent.
 pub(super) struct StateSenders {
     pub(super) state: watch::Sender<PostmasterState>,
+    pub(super) private: watch::Sender<PrivateState>,
     pub(super) start_errors: watch::Sender<String>,
     pub(super) refused: watch::Sender<String>,
     pub(super) terminating: watch::Sender<bool>,
@@ -164,6 +165,7 @@ impl StateSenders {
                 });
                 self.killed.send_replace(nonce);
             }
+            ToAgent::Private { state } => drop(self.private.send_replace(state)),
             ToAgent::DroppedLogLines { total } => drop(self.dropped_log_lines.send_replace(total)),
             ToAgent::Terminating => drop(self.terminating.send_replace(true)),
         }
