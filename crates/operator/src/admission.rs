@@ -75,7 +75,7 @@ fn usage(pod: &Pod, resource: &str) -> f64 {
     before.into_iter().map(of_container).fold(together, f64::max)
 }
 
-fn parse_quantity(text: &str) -> Option<f64> {
+pub(crate) fn parse_quantity(text: &str) -> Option<f64> {
     const UNITS: [(&str, f64); 15] = [
         ("Ki", 1024.0),
         ("Mi", 1_048_576.0),

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{conditions::reasons, names};
+use api::{conditions::reasons, major_upgrade::UpgradeSettings, names};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
     core::v1::{ConfigMap, Secret, Service},
@@ -44,6 +44,7 @@ pub mod claim_deletion;
 mod common_metadata;
 pub mod dry_run;
 mod error;
+mod major_upgrade;
 mod network_policy;
 mod pools;
 mod proxy;
@@ -70,6 +71,8 @@ pub struct ApplyOutcome {
     pub error: Option<ApplyError>,
     /// Why an object of the session proxy cannot be written.
     pub proxy_problem: Option<String>,
+    /// Why the dry run of the writes that end the pause of a major upgrade fails.
+    pub upgrade_refusal: Option<String>,
     are_settings_written: bool,
 }
 
@@ -152,6 +155,9 @@ async fn apply_desired(
     proxy::remove_stale_endpoints(calls, observed)
         .await
         .map_err(|source| ApplyError::StaleSlice { source })?;
+    if let Some(upgrade) = observed.facts.upgrade.as_ref().filter(|it| it.holds_changes) {
+        return Box::pin(major_upgrade::write_during_pause(calls, observed, upgrade, desired)).await;
+    }
     let Some(desired) = desired else { return Ok(()) };
     if desired.cluster.spec.paused {
         return announce_pause(applier, &desired.cluster).await;
@@ -170,6 +176,13 @@ async fn apply_desired(
     let objects = desired.objects.as_ref()?;
     results.rotation.state.clone_from(&objects.certificates.rotation.state);
     let members = results.members_after_refusal.as_ref().unwrap_or(&desired.members);
+    results.upgrade_refusal = Box::pin(major_upgrade::find_refusal(calls, observed, members)).await;
+    let without_consent = results.upgrade_refusal.is_some().then(|| {
+        let mut members = Box::new(members.clone());
+        members.settings.upgrade = members.settings.upgrade.take().map(UpgradeSettings::without_consent);
+        members
+    });
+    let members = without_consent.as_deref().unwrap_or(members);
     let changes = write_objects(
         applier,
         observed,
@@ -238,6 +251,7 @@ async fn write_objects(
         templates,
         settings,
         volumes: _,
+        upgrade: _,
     } = members;
     let calls = applier.calls();
     // This comes first, because a policy may refuse every other write to an object that lacks a label.

@@ -22,6 +22,7 @@ pub mod certificates;
 pub mod config_map;
 pub mod disruption_budget;
 pub(crate) mod logical_slots;
+pub mod major_upgrade;
 pub mod metadata;
 pub mod network_policy;
 mod new_image;
@@ -75,6 +76,7 @@ pub struct DesiredMembers {
     pub templates: ConfigMap,
     pub settings: MemberSettings,
     pub volumes: VolumeReplacement,
+    pub upgrade: Option<major_upgrade::UpgradePlan>,
 }
 
 impl DesiredCluster {
@@ -142,9 +144,11 @@ fn build_members(
         },
         plan,
         volumes,
+        upgrade: None,
     };
     // A member without a copy of the remaining slots must get one too.
     members.settings.logical_replication |= logical_slots::name_remaining(&observed.cluster).is_some();
     async_mode::hold_back(observed, &mut members);
+    major_upgrade::decide(observed, cluster, &mut members);
     members
 }

@@ -23,6 +23,7 @@ use kubernetes::{
 pub mod choices;
 pub mod claims;
 pub mod facts;
+pub mod major_upgrade;
 pub mod objects;
 pub mod obstacle;
 pub(crate) mod older_messages;
@@ -56,7 +57,9 @@ pub struct ObservedCluster {
 impl ObservedCluster {
     pub fn new(cluster: PostgresCluster, objects: ObservedObjects, now: Timestamp) -> Self {
         let facts = ClusterFacts::new(&cluster, &objects, now);
-        Self { cluster, objects, facts, now }
+        let mut observed = Self { cluster, objects, facts, now };
+        major_upgrade::observe(&mut observed);
+        observed
     }
 }
 

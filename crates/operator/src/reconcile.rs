@@ -44,6 +44,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// - an admission policy that refused a write,
 /// - an object of another owner that has the name of a pool,
 /// - the PostgresCluster or PostgresBackup that a refused restore names,
+/// - the maintenance window or the dry run that a major upgrade waits for,
 /// - the user's certificate in `spec.tls`,
 /// - a storage driver that may leave a request for a larger volume unanswered, or
 /// - the ConfigMaps and Secrets named by a pod template that was rolled back.
@@ -108,6 +109,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     let is_unwatched = is_refused_by_kubernetes
         || results.halted.is_some()
         || results.observed.facts.unready_side_cars().next().is_some()
+        || results.observed.facts.upgrade.is_some()
         || names_certificate
         || is_restore_refused
         || results.has_outgrown_member();

@@ -31,6 +31,7 @@ mod events;
 mod image_conditions;
 mod inputs;
 mod logical_slots;
+mod major_upgrade;
 mod node_shared;
 mod pools;
 mod proxy;
@@ -62,6 +63,7 @@ pub async fn report_status(
     }
     events::send_events(events, cluster, &status, applied).await;
     events::report_requests(events, cluster, &status).await;
+    events::report_upgrade(events, cluster, &status).await;
     if inputs.is_login_assumed {
         events::report_assumed_login(events, cluster).await;
     }
@@ -119,6 +121,8 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     let existing =
         facts.members.values().filter(|member| member.pool == PoolId::Default && !member.terminating);
     let ready = existing.clone().filter(|member| member.ready).count();
+    // A major upgrade changes the stored choices even while the spec is refused.
+    let upgraded = facts.upgrade.as_ref().and(objects.templates.as_ref()).and_then(Choices::from_config_map);
     PostgresClusterStatus {
         observed_generation: cluster.metadata.generation,
         phase: Some(phase(inputs)),
@@ -139,7 +143,8 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
             .filter(|_| !facts.uninitialised),
         correctable: inputs.correctable.clone(),
         requests: inputs.requests.clone(),
-        pinned: inputs.choices.as_ref().map(Choices::to_status).or(before.pinned),
+        upgrade: inputs.upgrade.clone(),
+        pinned: inputs.choices.as_ref().or(upgraded.as_ref()).map(Choices::to_status).or(before.pinned),
         conditions: merge(&before.conditions, conditions::all(inputs), cluster.metadata.generation, *now),
         ..PostgresClusterStatus::default()
     }
@@ -181,7 +186,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
     if inputs.is_stopped() {
         return Phase::Stopped;
     }
-    if inputs.is_stopping() {
+    if inputs.is_stopping() || inputs.upgrade_pause().is_some() {
         return Phase::Updating;
     }
     let Some(record) = objects.known_record() else {
@@ -207,9 +212,11 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
         return Phase::Degraded;
     }
     match inputs.progress {
-        Progress::Rolling(_) | Progress::Replacing(_) | Progress::Restarting(_) | Progress::Scaling(_) => {
-            Phase::Updating
-        }
+        Progress::Rolling(_)
+        | Progress::Replacing(_)
+        | Progress::Restarting(_)
+        | Progress::Scaling(_)
+        | Progress::Upgrading(_) => Phase::Updating,
         Progress::Settled if restore_skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
         Progress::Settled if facts.unready_side_cars().next().is_some() => Phase::Degraded,
         Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,

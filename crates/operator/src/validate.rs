@@ -31,6 +31,7 @@ mod fixed_fields;
 pub mod growth;
 pub mod image_update;
 pub mod maintenance_windows;
+mod major_upgrade;
 pub mod memory;
 mod metadata;
 mod pod_template;
@@ -68,6 +69,7 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let cluster =
         cluster.map(|cluster| with_volume_sizes(observed, cluster)).map(|cluster| ValidatedCluster {
             observed_pools: observed.facts.pools.clone(),
+            observed_upgrade: observed.facts.upgrade.clone(),
             has_proxy: cluster.has_proxy || proxy::is_draining(observed),
             has_ready_standby: ready.count() > 1,
             may_be_async: cluster.may_be_async || may_still_be_async(observed),
@@ -175,10 +177,13 @@ pub fn validate_spec(
     refusals.extend(hosts.filter_map(|host| dns_names::find_refusal(&name, &namespace, host)));
     refusals.extend(metadata::find_refusals(spec));
     let choices = refusals.keep(choices::choose(cluster, earlier, defaults));
-    refusals.extend(pool::find_refusals(&name, spec, choices.as_ref().map(|(choices, _)| choices.version)));
+    // The spec must still be valid after the upgrade that it asks for.
+    let major = choices.as_ref().map(|(choices, _)| choices.version.max(spec.version.unwrap_or_default()));
+    refusals.extend(pool::find_refusals(&name, spec, major));
     let pod_template = refusals.keep(pod_template::check(spec, defaults.allow_host_access));
     refusals.extend(proxy::find_refusals(&name, spec, pod_template.as_ref().and_then(Option::as_ref)));
     let ((choices, image), pod_template) = refusals.finish(choices.zip(pod_template))?;
+    major_upgrade::check_container_name(spec, &choices, pod_template.as_ref())?;
     Ok(ValidatedCluster {
         identity: identity.unwrap_or(&uid).to_owned(),
         generation: cluster.metadata.generation.unwrap_or_default(),
@@ -192,6 +197,7 @@ pub fn validate_spec(
         growth: Growth::default(),
         pools: spec.pools.iter().map(|it| pool::validate(spec, it)).collect(),
         observed_pools: Vec::new(),
+        observed_upgrade: None,
         has_proxy: spec.proxy.is_some(),
         has_ready_standby: false,
         may_be_async: spec.durability.mode == api::DurabilityMode::Async,

@@ -18,6 +18,20 @@ pub(crate) async fn merge_patch<K: Object>(
     bounded(call, calls.bound(), api.patch(&name, &patch_params(), &Patch::Merge(patch))).await.map(drop)
 }
 
+/// Sends a strategic merge patch, which can change one container of a list.
+pub(crate) async fn strategic_patch<K: Object>(
+    calls: &Calls,
+    object: &K,
+    patch: &Value,
+    dry_run: bool,
+) -> Result<(), CallError> {
+    let (api, name) = (api_of(calls, object), object.name_any());
+    let params = PatchParams { dry_run, ..patch_params() };
+    bounded("patch", calls.bound(), api.patch_metadata(&name, &params, &Patch::Strategic(patch)))
+        .await
+        .map(drop)
+}
+
 /// Sends a JSON merge patch for an object's metadata. The API server answers with the metadata only.
 pub(crate) async fn patch_metadata<K: Object>(
     calls: &Calls,

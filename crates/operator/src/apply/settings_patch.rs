@@ -1,7 +1,7 @@
 //! Changes single values in the members' settings while the operator cannot rebuild them, for example because
 //! the spec is refused.
 
-use api::{MemberSettings, PostgresCluster, names};
+use api::{MemberSettings, PostgresCluster, major_upgrade::UpgradeSettings, names};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt as _;
 use kubernetes::Calls;
@@ -11,10 +11,14 @@ use super::ApplyError;
 use crate::{ownership::is_owned_by, writes::merge_patch};
 
 /// Takes a switchover or a forced promotion back. Otherwise the members would keep a request whose annotation
-/// the user has removed.
+/// the user has removed. No major upgrade may begin either.
 pub(super) async fn withdraw_requests(calls: &Calls, cluster: &PostgresCluster) -> Result<(), ApplyError> {
     let action = "take a request out of the members' settings";
-    edit(calls, cluster, action, |settings| (settings.switchover, settings.promote) = (None, None)).await
+    edit(calls, cluster, action, |settings| {
+        (settings.switchover, settings.promote) = (None, None);
+        settings.upgrade = settings.upgrade.take().map(UpgradeSettings::without_consent);
+    })
+    .await
 }
 
 /// Writes only if `change` changes something. `action` describes the change in an error.

@@ -39,6 +39,7 @@ use crate::{
     validate::{cluster::ValidatedCluster, memory, pool::ValidatedPool},
 };
 
+mod next;
 mod token;
 
 /// Time from SIGTERM to SIGKILL. At shutdown, PostgreSQL may have to flush many buffers and archive WAL.
@@ -76,6 +77,7 @@ pub fn template(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodTemplate
     affinity.pod_anti_affinity.get_or_insert_with(|| avoid_nodes_of([(100, spread_selector(cluster, pool))]));
     let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
     annotations.insert(labels::TEMPLATE_HASH.to_owned(), inputs_hash(cluster, pool));
+    next::add_if_upgrading(&mut template, cluster, pool);
     template
 }
 

@@ -53,7 +53,10 @@ impl PoolTemplates {
         let named =
             facts.pools.iter().filter_map(|it| Some((it.id.clone(), decide_named(observed, cluster, it)?)));
         let mut all = Self { default, named: named.collect() };
-        for active in all.named.values_mut().chain([&mut all.default]) {
+        let is_old =
+            |id: &PoolId| facts.pools.iter().any(|it| it.id == *id && observed.keeps_old_template(it));
+        let current = all.named.iter_mut().filter(|(id, _)| !is_old(id)).map(|(_, active)| active);
+        for active in current.chain([&mut all.default]) {
             // A new pool clones the data of the default pool.
             mark_if_new(&mut active.template, active.memory.last_good.as_ref().or(memory.last_good.as_ref()));
         }
@@ -163,7 +166,7 @@ fn decide_named(
     let in_force = observed.objects.stateful_set_of(&pool.id);
     let in_force = in_force.map(|set| template::keep(set.spec.template.clone(), TemplateMemory::default()));
     let memory = observed.objects.pool_memory(&pool.id, pool.role);
-    if pool.is_leaving() && in_force.is_some() {
+    if (pool.is_leaving() || observed.keeps_old_template(pool)) && in_force.is_some() {
         in_force
     } else if cluster.pod_template_refusal.is_some() {
         template::keep_last_good(&memory).or(in_force)

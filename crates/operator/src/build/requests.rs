@@ -62,6 +62,14 @@ impl<Step> Verdict<Step> {
 
     /// Why the operator changes nothing in the cluster now, if that is so. `valid` is `None` for a refused spec.
     pub fn held_up(valid: Option<&ValidatedCluster>) -> Option<Self> {
+        let upgrade = valid.and_then(|valid| valid.observed_upgrade.as_ref()).filter(|it| it.holds_changes);
+        let message = "a major upgrade pauses the cluster; the request waits for its end";
+        Self::blocked_or_paused(valid)
+            .or_else(|| upgrade.map(|_| Self::new(RequestReason::Upgrading, message)))
+    }
+
+    /// What holds up even a forced promotion.
+    fn blocked_or_paused(valid: Option<&ValidatedCluster>) -> Option<Self> {
         valid.map_or_else(|| Some(Self::blocked()), |valid| valid.spec.paused.then(Self::paused))
     }
 }

@@ -17,5 +17,6 @@ pub fn build(cluster: &ValidatedCluster, observed: &ObservedCluster) -> VolumeNo
         },
         assigned_user: cluster.choices.assigned_user,
         origin: observed.data_origin(),
+        upgrade: cluster.choices.upgrade.clone(),
     }
 }

@@ -7,9 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use api::{AgentRevision, Pinned, Size, SuperuserLogin};
+use api::{AgentRevision, Pinned, PostgresClusterSpec, Size, SuperuserLogin};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
+
+use super::major_upgrade::UpgradeTarget;
 
 const KEY: &str = "choices.json";
 
@@ -43,6 +45,9 @@ pub struct Choices {
     /// The size to which `storage.autoGrow` has raised the volumes, by pool.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub grown_sizes: BTreeMap<String, Size>,
+    /// A major upgrade. `version` equals its target from the commit on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeTarget>,
 }
 
 impl Choices {
@@ -58,6 +63,27 @@ impl Choices {
     /// The lowest revision of the agent that a member runs, or would run again after a rollback.
     pub fn oldest_agent(&self) -> AgentRevision {
         self.former_agent_revision.map_or(self.agent_revision, |former| former.min(self.agent_revision))
+    }
+
+    /// The upgrade, until it is committed.
+    pub fn pending_upgrade(&self) -> Option<&UpgradeTarget> {
+        self.upgrade.as_ref().filter(|target| target.to != self.version)
+    }
+
+    pub fn commit_upgrade(&mut self) {
+        if let Some(target) = self.pending_upgrade().cloned() {
+            (self.version, self.image) = (target.to, target.is_default_image.then_some(target.image));
+        }
+    }
+
+    /// The image of `version`, while the spec describes another version because of an upgrade.
+    pub fn image_despite(&self, spec: &PostgresClusterSpec) -> Option<&String> {
+        let (target, is_ahead) = (self.upgrade.as_ref()?, spec.upgrade_from(self.version).is_some());
+        if target.to == self.version {
+            (is_ahead || target.is_undone_by(spec)).then_some(&target.image)
+        } else {
+            is_ahead.then_some(&target.from_image)
+        }
     }
 
     pub fn to_status(&self) -> Pinned {

@@ -22,6 +22,7 @@ use kubernetes::{
 
 use super::{
     claims,
+    major_upgrade::ObservedUpgrade,
     objects::ObservedObjects,
     obstacle::{self, PodObstacle},
     pool_facts::{self, PoolFacts},
@@ -74,6 +75,7 @@ pub struct ClusterFacts {
     /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names, and the image whose collations
     /// are accepted. When they change, the operator retries a pod template that it had rolled back.
     pub references: String,
+    pub upgrade: Option<ObservedUpgrade>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -212,6 +214,7 @@ impl ClusterFacts {
             zones: zones(observed),
             references: observed.references.clone()
                 + cluster.spec.update.accept_collation_change_of.as_deref().unwrap_or_default(),
+            upgrade: None,
             cluster: name,
         };
         Self { certificates: reported_certificates(cluster, &facts), ..facts }

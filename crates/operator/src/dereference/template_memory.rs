@@ -11,6 +11,11 @@ const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
 const GIVEN_UP_REFERENCES: &str = "bad-references";
 
+/// Whether this key of the ConfigMap belongs to the memory of any pool.
+pub fn is_memory_key(key: &str) -> bool {
+    [LAST_GOOD, GIVEN_UP_HASH, GIVEN_UP_REASON, GIVEN_UP_REFERENCES].iter().any(|it| key.ends_with(it))
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TemplateMemory {
     /// The last template with which every member was ready.

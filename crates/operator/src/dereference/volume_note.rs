@@ -7,7 +7,7 @@ use api::{Bootstrap, PostgresClusterSpec, SuperuserLogin, names::labels};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::ObservedCluster;
+use super::{ObservedCluster, major_upgrade::UpgradeTarget};
 
 /// Existing claims have this note as JSON, so a new field needs a serde default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -24,6 +24,9 @@ pub struct VolumeNote {
     /// `None` if the cluster that made the data was deleted under an operator that wrote no notes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<DataOrigin>,
+    /// A major upgrade that may have overtaken `version`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeTarget>,
 }
 
 /// The parts of the spec that are used only to make the data.

@@ -72,6 +72,10 @@ pub(super) async fn is_electing(
     let Some(leader) = record.leader.as_ref().filter(|_| record.phase == Phase::Running) else {
         return Ok(false);
     };
+    // After the commit of a major upgrade, members and clients wait for the operator.
+    if record.upgrade.is_some() || record.is_in_epoch_of_upgrade() {
+        return Ok(false);
+    }
     if is_change_recorded(record) {
         return Ok(true);
     }

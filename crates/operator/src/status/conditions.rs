@@ -9,8 +9,9 @@ use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, nodes::NodeLookup, record::RecordRead};
 
 use super::{
-    agent_revision, backup, image_conditions, inputs::StatusInputs, logical_slots, node_shared, pools, proxy,
-    proxy_outdated, restore, restore_drill, restore_skipped, storage_low, zone_loss,
+    agent_revision, backup, image_conditions, inputs::StatusInputs, logical_slots, major_upgrade,
+    node_shared, pools, proxy, proxy_outdated, restore, restore_drill, restore_skipped, storage_low,
+    zone_loss,
 };
 use crate::{
     build::{
@@ -36,6 +37,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
         image_conditions::image_outdated(inputs),
     ];
     all.extend(halted(inputs));
+    all.extend(major_upgrade::blocked(inputs));
     all.extend(image_conditions::update_waiting(inputs));
     let choices = inputs.choices.as_ref();
     all.extend(choices.and_then(|it| agent_revision::agent_outdated(&inputs.observed.cluster, it)));
@@ -108,6 +110,11 @@ fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
 fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCondition {
     let Some(leader) = &record.leader else { return first_primary(inputs) };
     let (facts, name, epoch) = (&inputs.observed.facts, &leader.name, record.epoch);
+    if let Some(pause) = inputs.upgrade_pause() {
+        let why = facts.obstacle(&name.0).map(|it| it.why().to_owned()).or_else(|| problem(inputs, &name.0));
+        let message = why.map_or_else(|| pause.to_owned(), |why| format!("{pause}; {name}: {why}"));
+        return WantedCondition::new(types::READY, false, reasons::UPGRADING, message);
+    }
     if let Some(message) = inputs.commit_stall() {
         return WantedCondition::new(types::READY, false, reasons::COMMITS_WAIT, message);
     }
@@ -200,11 +207,13 @@ fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
         _ if cluster.spec.paused => {
             (false, reasons::PAUSED, "spec.paused is set: the operator changes nothing in this cluster")
         }
-        Progress::Settled => match (&ignored, &inputs.postponed) {
-            (Some(why), _) => (false, reasons::AGENT_TOO_OLD, why.as_str()),
-            (None, Some(why)) => (false, reasons::SHADOW_HELD, why.as_str()),
-            (None, None) => (false, reasons::SETTLED, "everything is as the spec says"),
+        Progress::Settled => match (&ignored, inputs.open_upgrade(), &inputs.postponed) {
+            (Some(why), ..) => (false, reasons::AGENT_TOO_OLD, why.as_str()),
+            (None, Some(why), _) => (false, reasons::UPGRADE_WAITS, why),
+            (None, None, Some(why)) => (false, reasons::SHADOW_HELD, why.as_str()),
+            (None, None, None) => (false, reasons::SETTLED, "everything is as the spec says"),
         },
+        Progress::Upgrading(what) => (true, reasons::UPGRADING, what.as_str()),
         Progress::Scaling(what) => (true, reasons::SCALING, what.as_str()),
         Progress::Rolling(what) => (true, reasons::ROLLING, what.as_str()),
         Progress::Replacing(what) => (true, reasons::REPLACING, what.as_str()),
@@ -332,6 +341,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
                 size_warning(inputs.observed),
                 class_warning(inputs.observed),
                 origin_warning(inputs.observed),
+                major_upgrade::hold_timeout_warning(inputs),
                 pools::class_warning(inputs.observed),
             ]
             .into_iter()

@@ -55,6 +55,7 @@ pub(super) async fn send_events(
     for (type_, bad) in [
         (types::SPEC_VALID, "False"),
         (types::ROLL_OUT_HALTED, "True"),
+        (types::UPGRADE_BLOCKED, "True"),
         (types::READY, "False"),
         (types::READY, "Unknown"),
         (types::STORAGE_LOW, "True"),
@@ -77,7 +78,8 @@ pub(super) async fn send_events(
         let is_repeated = type_ == types::READY && now.reason == reasons::RESTORE_SKIPPED;
         let is_being_issued =
             type_ == types::CERTIFICATES_VALID && now.reason != reasons::CERTIFICATE_REFUSED;
-        if known || is_repeated || is_being_issued || now.reason == reasons::INITIALISING {
+        let is_planned = [reasons::INITIALISING, reasons::UPGRADING].contains(&now.reason.as_str());
+        if known || is_repeated || is_being_issued || is_planned {
             continue;
         }
         tracing::warn!(cluster = %cluster.name_any(), condition = type_, reason = now.reason, message = now.message, "condition");
@@ -117,6 +119,26 @@ pub(super) async fn report_requests(
             events.publish(cluster, Severity::Normal, "RequestWithdrawn", "Request", &note).await;
         }
     }
+}
+
+/// Sends an Event for each step of a major upgrade.
+pub(super) async fn report_upgrade(
+    events: &EventRecorder,
+    cluster: &PostgresCluster,
+    status: &PostgresClusterStatus,
+) {
+    let before = cluster.status.as_ref().and_then(|status| status.upgrade.as_ref()).map(|it| it.step);
+    let Some(upgrade) = status.upgrade.as_ref().filter(|it| Some(it.step) != before) else { return };
+    tracing::info!(cluster = %cluster.name_any(), to = upgrade.to, step = ?upgrade.step, "major upgrade");
+    events
+        .publish(
+            cluster,
+            Severity::Normal,
+            reasons::UPGRADING,
+            &format!("{:?}", upgrade.step),
+            &upgrade.message,
+        )
+        .await;
 }
 
 pub(super) async fn report_assumed_login(events: &EventRecorder, cluster: &PostgresCluster) {

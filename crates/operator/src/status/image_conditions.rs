@@ -65,6 +65,9 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
 }
 
 fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
+    if inputs.open_upgrade().is_some() {
+        return "a major upgrade comes first, see status.upgrade".to_owned();
+    }
     if inputs.observed.cluster.spec.image.is_some() {
         return format!(
             "write an image of {newest} in spec.image, or remove spec.image to follow the operator's"

@@ -3,9 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use api::{FixedField, MemberStatus, conditions::reasons, requests::RequestStatus};
+use api::{
+    FixedField, MemberStatus, conditions::reasons, major_upgrade::UpgradeStatus, requests::RequestStatus,
+};
 use kubernetes::endpoint_slices::{IpFamily, slice_name};
 
+use super::major_upgrade;
 use crate::{
     apply::{ApplyError, ApplyOutcome},
     build::{
@@ -48,6 +51,7 @@ pub struct StatusInputs<'a> {
     /// Whether the superuser is kept off the network from now on, because nothing says how that was before.
     pub is_login_assumed: bool,
     pub requests: BTreeMap<String, RequestStatus>,
+    pub upgrade: Option<UpgradeStatus>,
 }
 
 impl<'a> StatusInputs<'a> {
@@ -70,6 +74,7 @@ impl<'a> StatusInputs<'a> {
             correctable: Vec::new(),
             is_login_assumed: false,
             requests: BTreeMap::new(),
+            upgrade: None,
         }
     }
 
@@ -92,6 +97,7 @@ impl<'a> StatusInputs<'a> {
                 Some(_) => applied.error.as_ref().filter(|it| !it.is_conflict()).map(ApplyError::message),
             },
             requests: super::requests::all(observed, desired, applied),
+            upgrade: major_upgrade::describe(observed, desired, applied),
             ..Self::of_observed(observed)
         };
         let refuse = |refusal: &SpecRefusal| match refusal {
@@ -99,22 +105,25 @@ impl<'a> StatusInputs<'a> {
             _ => (reasons::REFUSED, refusal.to_string()),
         };
         let Some(desired) = desired else {
-            return Self { refusal: validation.cluster.as_ref().err().map(refuse), ..inputs };
+            let progress = major_upgrade::progress(observed, inputs.upgrade.as_ref(), Progress::Settled);
+            return Self { progress, refusal: validation.cluster.as_ref().err().map(refuse), ..inputs };
         };
         let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
         let refused_template = desired.cluster.pod_template_refusal.clone();
         let refused_template = refused_template.map(|why| (reasons::POD_TEMPLATE_REFUSED, why));
         let refused_mode = members.mode_refusal.map(|why| (reasons::PROBE_TOO_SLOW, why.to_owned()));
+        let refused_version = desired.cluster.late_cancellation().map(|why| (reasons::REFUSED, why));
+        let planned = match (&members.progress, applied.replacement_wait()) {
+            (Progress::Replacing(_), Some(why)) => Progress::Replacing(why),
+            (planned, _) => planned.clone(),
+        };
         Self {
             choices: Some(desired.cluster.choices.clone()),
-            progress: match (&members.progress, applied.replacement_wait()) {
-                (Progress::Replacing(_), Some(why)) => Progress::Replacing(why),
-                (planned, _) => planned.clone(),
-            },
+            progress: major_upgrade::progress(observed, inputs.upgrade.as_ref(), planned),
             halted: members.halted.clone(),
             held: applied.changes.unconfirmed.clone().or_else(|| members.plan.held.clone()),
             postponed: members.plan.postponed.clone(),
-            refusal: applied.refusal.clone().or(refused_template).or(refused_mode),
+            refusal: applied.refusal.clone().or(refused_version).or(refused_template).or(refused_mode),
             superuser: desired.cluster.superuser_over_network(),
             rotation: applied.rotation.state.clone(),
             proxy_problem: applied.proxy_problem.clone(),

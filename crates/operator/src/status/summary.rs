@@ -3,6 +3,7 @@
 use api::{
     RefusalCode,
     conditions::{reasons, types},
+    major_upgrade::ObstacleCode,
 };
 use kubernetes::{conditions::WantedCondition, record::RecordRead};
 
@@ -32,11 +33,14 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
             Some(types::RECONCILING)
         }
         (types::READY, false, reasons::RECORD_LOST) if is_tampered => Some(types::STALLED),
+        (types::UPGRADE_BLOCKED, true, reason) if reason == ObstacleCode::AttemptFailed.as_str() => {
+            Some(types::STALLED)
+        }
         (types::SPEC_VALID, false, _)
         | (types::ROLL_OUT_HALTED, true, _)
         | (types::READY, false, reasons::RESTORE_SKIPPED) => Some(types::STALLED),
         (types::READY | types::PROXY_READY, false, _)
-        | (types::PROGRESSING, true, _)
+        | (types::PROGRESSING | types::UPGRADE_BLOCKED, true, _)
         | (types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED)
         | (types::DEGRADED, true, reasons::MEMBERS_MISSING | reasons::SIDE_CAR_NOT_READY) => {
             Some(types::RECONCILING)

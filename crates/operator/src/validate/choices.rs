@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::{
     image_update::{ImageUpdate, allowed_update},
+    major_upgrade,
     refusal::SpecRefusal,
     release::is_same_official_release,
 };
@@ -31,6 +32,8 @@ pub struct EarlierChoices {
     /// The StatefulSet's image. `None` while a roll-out is halted and the spec unchanged, because an operator
     /// upgrade alone must not retry it.
     pub image_before_edit: Option<String>,
+    /// The image with which all members were last ready, or else the StatefulSet's.
+    pub working_image: Option<String>,
 }
 
 impl EarlierChoices {
@@ -40,6 +43,9 @@ impl EarlierChoices {
         let has_data = observed.has_data();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
+        if let Some(choices) = &mut choices {
+            major_upgrade::advance(choices, observed);
+        }
         if let Some(choices) = &mut choices
             && let Some(version) = cluster.spec.version.filter(|version| *version != choices.version)
             && !observed.is_version_known()
@@ -77,35 +83,49 @@ impl EarlierChoices {
             .stateful_set
             .as_ref()
             .and_then(|set| image_of(&set.spec.template.spec.as_ref()?.containers, names::CONTAINER));
+        let working_image = proved().or_else(|| in_force.clone());
         let image_before_edit =
             in_force.or_else(proved).filter(|_| is_edited || objects.template_memory().given_up.is_none());
-        Self { choices, update: allowed_update(observed), is_login_forgotten, image_before_edit }
+        Self {
+            choices,
+            update: allowed_update(observed),
+            is_login_forgotten,
+            image_before_edit,
+            working_image,
+        }
     }
 }
 
 /// Returns the choices and the PostgreSQL image to run. Values in the spec take precedence. The major version
-/// never changes, and earlier images are kept until an update is allowed.
+/// changes only by an upgrade, and earlier images are kept until an update is allowed.
 pub fn choose(
     cluster: &PostgresCluster,
     earlier: &EarlierChoices,
     defaults: &Defaults,
 ) -> Result<(Choices, String), SpecRefusal> {
-    let EarlierChoices { choices: earlier, update, image_before_edit, .. } = earlier;
-    let version = match (cluster.spec.version, earlier) {
-        (Some(wanted), Some(earlier)) if wanted != earlier.version => {
-            return Err(SpecRefusal::VersionChange { wanted, pinned: earlier.version });
+    let EarlierChoices { update, image_before_edit, .. } = earlier;
+    let earlier = &major_upgrade::with_target(&cluster.spec, earlier, defaults)?;
+    let upgrade = earlier.as_ref().and_then(|earlier| earlier.upgrade.clone());
+    let stored_image = earlier.as_ref().and_then(|earlier| earlier.image_despite(&cluster.spec));
+    let version = match (cluster.spec.version.filter(|_| stored_image.is_none()), earlier) {
+        (Some(wanted), Some(earlier)) if wanted < earlier.version => {
+            return Err(SpecRefusal::LowerVersion { wanted, pinned: earlier.version });
+        }
+        (Some(wanted), Some(earlier)) if wanted > earlier.version => {
+            return Err(SpecRefusal::UnconfirmedUpgrade { wanted, pinned: earlier.version });
         }
         (Some(wanted), _) => wanted,
         (None, Some(earlier)) => earlier.version,
         (None, None) => defaults.major,
     };
     let earlier_image = earlier.as_ref().and_then(|earlier| earlier.image.clone());
-    let (image, active_image) = if let Some(users) = &cluster.spec.image {
-        (earlier_image, users.clone())
+    let (image, active_image) = if let Some(given) = stored_image.or(cluster.spec.image.as_ref()) {
+        (earlier_image, given.clone())
     } else {
         let default = defaults.images.get(&version);
         let kept = earlier_image.filter(|image| {
             matches!(update, ImageUpdate::Postponed(_))
+                || upgrade.is_some()
                 || default.is_none_or(|default| is_same_official_release(image, default))
         });
         let image = kept.or(default.cloned()).ok_or_else(|| missing_image(version, defaults))?;
@@ -121,11 +141,14 @@ pub fn choose(
             && (!is_image_edited || earlier.agent_revision.supports(Capability::Collations))
     };
     let is_kept = |earlier: &Choices| *update != ImageUpdate::All && earlier.image == image && fits(earlier);
+    // A new agent would replace the proxies, which carry the sessions through a major upgrade.
+    let is_upgrading =
+        |earlier: &Choices| upgrade.is_some() && earlier.agent_revision.supports(Capability::MajorUpgrade);
     let is_current = |earlier: &Choices| {
         earlier.agent_image == defaults.agent_image && earlier.agent_revision == AgentRevision::CURRENT
     };
     let (agent_image, agent_revision, former_agent_revision) = match earlier {
-        Some(earlier) if is_current(earlier) || is_kept(earlier) => {
+        Some(earlier) if is_current(earlier) || is_kept(earlier) || is_upgrading(earlier) => {
             (earlier.agent_image.clone(), earlier.agent_revision, earlier.former_agent_revision)
         }
         _ => (
@@ -146,6 +169,7 @@ pub fn choose(
         assigned_user,
         // `super::growth` decides these.
         grown_sizes: BTreeMap::new(),
+        upgrade,
     };
     Ok((choices, active_image))
 }
@@ -158,7 +182,7 @@ fn image_in_pod_template(cluster: &PostgresCluster) -> Option<String> {
     container.get("image")?.as_str().map(str::to_owned)
 }
 
-fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
+pub(super) fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
     let known = defaults.images.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     SpecRefusal::NoImage { major, known }
 }
@@ -199,6 +223,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
         assigned_user: note.map_or(is_user_assigned, |note| note.assigned_user),
         superuser_login: earlier_login(observed).unwrap_or(SuperuserLogin::Local),
         grown_sizes: BTreeMap::new(),
+        upgrade: None,
     }
 }
 

@@ -8,7 +8,7 @@ use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::apis::meta:
 use super::{growth::Growth, pool::ValidatedPool};
 use crate::{
     config::Platform,
-    dereference::{choices::Choices, pool_facts::PoolFacts},
+    dereference::{choices::Choices, major_upgrade::ObservedUpgrade, pool_facts::PoolFacts},
 };
 
 /// A cluster whose spec was accepted, with all omitted values filled in.
@@ -36,6 +36,7 @@ pub struct ValidatedCluster {
     pub pools: Vec<ValidatedPool>,
     /// The state of these pools, and of removed pools whose members have not ended yet.
     pub observed_pools: Vec<PoolFacts>,
+    pub observed_upgrade: Option<ObservedUpgrade>,
     pub pod_template: Option<PodTemplateSpec>,
     /// Why `pod_template` is refused. If this is set, members keep the last pod template that worked.
     pub pod_template_refusal: Option<String>,

@@ -13,7 +13,9 @@ pub(super) fn find_correctable(observed: &ObservedCluster, earlier: &EarlierChoi
     let Some(choices) = &earlier.choices else { return Vec::new() };
     let spec = &observed.cluster.spec;
     let (origin, wanted) = (observed.data_origin(), DataOrigin::of(spec));
-    let is_version = observed.is_version_known() && spec.version.is_none_or(|it| it == choices.version);
+    let is_upgrade = spec.upgrade_from(choices.version).is_some();
+    let is_version =
+        observed.is_version_known() && (is_upgrade || spec.version.is_none_or(|it| it == choices.version));
     let in_effect = [
         (FixedField::Version, is_version),
         (

@@ -113,7 +113,7 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
         return ImageUpdate::DefaultImage;
     }
     if !maintenance_windows::is_open(&windows, observed.now) {
-        return postpone_to_next_window(&windows, observed.now);
+        return ImageUpdate::Postponed(until_next_window(&windows, observed.now));
     }
     // If a member is absent or unready, the roll-out would stall and might resume after the window closes.
     let missing = observed.facts.missing_members();
@@ -126,14 +126,14 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     )
 }
 
-fn postpone_to_next_window(windows: &[MaintenanceWindow], now: Timestamp) -> ImageUpdate {
+pub fn until_next_window(windows: &[MaintenanceWindow], now: Timestamp) -> Postponement {
     let next = maintenance_windows::next_opening(windows, now);
     let when = next.as_ref().map(|opens| opens.strftime("%a %Y-%m-%d %H:%M %Z").to_string());
-    ImageUpdate::Postponed(Postponement {
+    Postponement {
         reason: reasons::OUTSIDE_WINDOW,
         until: format!("for the next maintenance window, which opens on {}", when.unwrap_or_default()),
         begins: next.as_ref().map(Zoned::timestamp),
-    })
+    }
 }
 
 /// Whether the restart annotation has a value that is not in the StatefulSet's pod template yet.

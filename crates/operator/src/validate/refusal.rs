@@ -19,9 +19,21 @@ pub enum SpecRefusal {
     #[error("metadata.name: {name:?} must be a DNS label of at most 40 characters that begins with a letter")]
     Name { name: String },
     #[error(
-        "version: {wanted} was asked for, but this cluster is {pinned}; write {pinned}, or create a new cluster of the other version"
+        "version: {wanted} was asked for, but this cluster is {pinned}; write {pinned}; the only way to a lower version is a restore or a dump"
     )]
-    VersionChange { wanted: i32, pinned: i32 },
+    LowerVersion { wanted: i32, pinned: i32 },
+    #[error(
+        "version: {wanted} was asked for, but this cluster is {pinned}; write {pinned}, or upgrade it with update.major.to: {wanted}"
+    )]
+    UnconfirmedUpgrade { wanted: i32, pinned: i32 },
+    #[error("image: {image} is the present image, of PostgreSQL {from}; write one of PostgreSQL {to}")]
+    UpgradeToSameImage { image: String, from: i32, to: i32 },
+    #[error(
+        "version: the existing volumes have PostgreSQL {from}; write {from} and its image, and upgrade once the cluster runs"
+    )]
+    UpgradeOfUnknownImage { from: i32 },
+    #[error("image: is still that of the upgrade to PostgreSQL {to}; to cancel it, also write {old} again")]
+    ImageOfCancelledUpgrade { to: i32, old: String },
     #[error(
         "version: the operator has no image for PostgreSQL {major}; it has images for {known}, or write image"
     )]

@@ -40,7 +40,7 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
     let least = json!({"storage": &spec.storage});
     let spec = PostgresClusterSpec {
         version: Some(choices.version),
-        image: spec.image.clone().or_else(|| choices.image.clone()),
+        image: choices.image_despite(spec).or(spec.image.as_ref()).or(choices.image.as_ref()).cloned(),
         image_pull_policy: spec.image_pull_policy,
         instances: 1,
         postgres: postgres(&spec.postgres),

@@ -33,6 +33,8 @@ pub enum Progress {
     /// A member is cloned again on another node.
     Replacing(String),
     Restarting(String),
+    /// A step of a major upgrade other than a roll-out.
+    Upgrading(String),
 }
 
 /// The deletion of a pod. The UID is a precondition, so a newer pod of the same name is not deleted.

@@ -72,7 +72,7 @@ fn judge(
         );
         return Verdict::new(reason, format!("{cause}; {remedy}"));
     }
-    let verdict = match Verdict::held_up(valid) {
+    let verdict = match Verdict::blocked_or_paused(valid) {
         Some(held_up) => held_up,
         None if record.is_none() => Verdict::unknown_leader(),
         None if !facts.members.contains_key(member) => {
