@@ -243,3 +243,13 @@ tests:
       - expr: *firing
         eval_time: 5m
         exp_samples: [{labels: '{alertname="MatriarchOperatorDown"}', value: 1}]
+  - name: a major upgrade that is blocked, and one whose pause does not end
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="UpgradeBlocked",status="True",reason="Backup"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="b",postgres_cluster="pg",type="Ready",status="False",reason="Upgrading"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MatriarchNoLeader"}', value: 1}, {labels: '{alertname="MatriarchSpecNotApplied"}', value: 1}]

@@ -4,7 +4,7 @@ groups:
     rules:
       - alert: MatriarchNoLeader
         expr: >-
-          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status!="True", reason=~"NoMaster|RoutePending|RecordLost|CannotInitialise|Unknown"})
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status!="True", reason=~"NoMaster|RoutePending|RecordLost|CannotInitialise|Upgrading|Unknown"})
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -37,7 +37,7 @@ groups:
       - alert: MatriarchSpecNotApplied
         expr: >-
           max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="SpecValid", status="False"})
-          or max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="RollOutHalted", status="True"})
+          or max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type=~"RollOutHalted|UpgradeBlocked", status="True"})
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -106,6 +106,13 @@ spec:
       message: the operator makes no Deployment but a cluster's session proxy, with its own ServiceAccount and no token
     - expression: variables.kind != 'pods' || request.operation != 'CREATE' || request.dryRun
       message: the operator creates no pods itself, it only asks in a dry run whether they are admitted
+    # A major upgrade gives the container postgres the image that the pod already runs in the container next.
+    - expression: >-
+        variables.kind != 'pods' || request.operation != 'UPDATE' || object.spec == oldObject.spec
+        || (object.spec.?initContainers.orValue([]) == oldObject.spec.?initContainers.orValue([])
+        && object.spec.containers.all(after, oldObject.spec.containers.exists(before, before.image == after.image
+        && (before.name == after.name || (before.name == 'next' && after.name == 'postgres')))))
+      message: the operator changes no image in a pod, except that of the container postgres to that of the container next
     - expression: >-
         variables.kind != 'rolebindings' || request.operation == 'DELETE'
         || (object.roleRef.kind == 'Role' && object.roleRef.name == variables.member
