@@ -193,6 +193,9 @@ fn operator() -> Result<Vec<TestCase>> {
             if test.name.starts_with("gitops::") {
                 case = case.needing(Need::HealthJudge).in_tier(Tier::Long);
             }
+            if test.name.contains("::long_") {
+                case = case.in_tier(Tier::Long);
+            }
             tests.push(case);
         }
     }

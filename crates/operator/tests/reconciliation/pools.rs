@@ -23,6 +23,7 @@ use crate::{
 mod growth;
 mod life_cycle;
 mod liveness;
+mod major_upgrade;
 mod objects;
 mod refusals;
 mod replace_volumes;
@@ -50,6 +51,8 @@ struct Model {
     /// The pods that the operator has deleted, in order.
     deleted: Vec<String>,
     deleted_claims: Vec<String>,
+    /// Further fields of the record.
+    recorded: Value,
 }
 
 impl Model {
@@ -63,6 +66,7 @@ impl Model {
             broken: Vec::new(),
             deleted: Vec::new(),
             deleted_claims: Vec::new(),
+            recorded: json!({}),
         };
         model.edit(&json!({"pools": pools}));
         model.settle();
@@ -89,6 +93,7 @@ impl Model {
         content["clusterUid"] = json!(self.cluster.uid());
         content["leader"]["name"] = json!(self.leader);
         content["leader"]["podUid"] = json!(self.leader);
+        content.as_object_mut().unwrap().extend(self.recorded.as_object().unwrap().clone());
         self.objects.record = record(&content);
         self.objects.slices = write_route(3, &self.leader);
         let mut read = self.objects.clone();
@@ -104,8 +109,9 @@ impl Model {
         let desired = desired.ok_or(&validation.cluster).unwrap();
         let inputs =
             StatusInputs::new(&observed, &validation, Some(&desired), &ApplyOutcome::default(), None);
-        let members = self.status().members.clone();
-        self.cluster.status = Some(PostgresClusterStatus { members, ..compute_status(&inputs) });
+        let PostgresClusterStatus { members, upgrade_report, backup, .. } = self.status().clone();
+        self.cluster.status =
+            Some(PostgresClusterStatus { members, upgrade_report, backup, ..compute_status(&inputs) });
         desired
     }
 

@@ -238,3 +238,14 @@ fn a_rotation_of_the_certificate_authority_goes_on_where_it_was() {
         }
     }
 }
+
+#[test]
+fn released_choices_and_notes_are_written_back_unchanged() {
+    use operator::dereference::{choices::Choices, volume_note::VolumeNote};
+    for sample in samples("choices") {
+        assert_eq!(serde_json::to_value(read::<Choices>(&sample)).unwrap(), read::<Value>(&sample));
+    }
+    for sample in samples("volume-notes") {
+        assert_eq!(serde_json::to_value(read::<VolumeNote>(&sample)).unwrap(), read::<Value>(&sample));
+    }
+}
