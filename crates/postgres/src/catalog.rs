@@ -2,6 +2,7 @@
 
 pub mod collations;
 pub mod databases;
+pub mod first_system;
 pub mod passwords;
 pub mod roles;
 pub mod scram;

@@ -12,6 +12,7 @@ use std::fmt;
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 
+use crate::catalog::first_system::with_first_system;
 use crate::catalog::roles::RolesError;
 use crate::catalog::scram::Verifier;
 use crate::server::quoting::{quote_identifier, quote_literal};
@@ -21,7 +22,7 @@ use crate::settings::SUPERUSER;
 /// The marker roles for the superuser's Secret and for the application's Secret.
 pub(crate) const MARKER_ROLES: [&str; 2] = ["matriarch_superuser_secret", "matriarch_app_secret"];
 
-/// The salt of a marker role's verifier is PostgreSQL's system identifier plus this many random bytes.
+/// The salt of a marker role's verifier is the first system identifier plus this many random bytes.
 const RANDOM_SALT_BYTES: usize = 8;
 
 /// An account whose password comes from a Secret.
@@ -96,12 +97,13 @@ impl fmt::Debug for StoredPassword {
 impl StoredPassword {
     pub async fn read(session: &Session, account: Account<'_>) -> Result<Self, SqlError> {
         const WHAT: &str = "read a password";
-        const QUERY: &str = "SELECT system_identifier, role.oid IS NOT NULL, role.rolpassword,
-                                    coalesce(role.rolvaliduntil <= now(), false),
-                                    marker.oid IS NOT NULL, marker.rolpassword
-                               FROM pg_control_system()
-                               LEFT JOIN pg_authid role ON role.rolname = $1::text::name
-                               LEFT JOIN pg_authid marker ON marker.rolname = $2::text::name";
+        const QUERY: &str = with_first_system!(
+            "SELECT system_identifier, role.oid IS NOT NULL, role.rolpassword,
+                    coalesce(role.rolvaliduntil <= now(), false), marker.oid IS NOT NULL, marker.rolpassword
+               FROM first_system
+               LEFT JOIN pg_authid role ON role.rolname = $1::text::name
+               LEFT JOIN pg_authid marker ON marker.rolname = $2::text::name"
+        );
         let row = session.row(WHAT, QUERY, &[&account.role(), &account.marker()]).await?;
         let system_identifier: i64 = column(WHAT, &row, 0)?;
         let kept: Option<String> = column(WHAT, &row, 5)?;

@@ -5,7 +5,7 @@
 //! neither a table, which would show up in users' dumps, nor the objects' comments, which belong to users.
 //!
 //! `pg_dumpall` copies the comment to other clusters. To recognize such a copy, the registry stores its own
-//! cluster's system identifier. Every role can read the comment, so it must contain nothing that helps to
+//! cluster's first system identifier. Every role can read the comment, so it must contain nothing that helps to
 //! guess passwords offline.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, DatabasesError, ObjectKind, Parameters};
+use crate::catalog::first_system::with_first_system;
 use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::{Session, column};
 
@@ -116,9 +117,10 @@ impl Registry {
     /// renamed would be created again, and applications would write to the new, empty database.
     pub(super) async fn read(session: &Session) -> Result<Self, DatabasesError> {
         const WHAT: &str = "read which resource a role or database belongs to";
-        const QUERY: &str =
+        const QUERY: &str = with_first_system!(
             "SELECT system_identifier::text, oid IS NOT NULL, shobj_description(oid, 'pg_authid')
-                               FROM pg_control_system() LEFT JOIN pg_authid ON rolname = $1::text::name";
+               FROM first_system LEFT JOIN pg_authid ON rolname = $1::text::name"
+        );
         let row = session.row(WHAT, QUERY, &[&REGISTRY_ROLE]).await?;
         let (system, role_exists): (String, bool) = (column(WHAT, &row, 0)?, column(WHAT, &row, 1)?);
         let text: Option<String> = column(WHAT, &row, 2)?;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio_postgres::error::SqlState;
 
 use super::SlotSurvey;
+use crate::catalog::first_system::with_first_system;
 use crate::catalog::roles::role_exists;
 use crate::server::quoting::{NAME_BYTES, quote_literal};
 use crate::server::session::{Session, SqlError, column};
@@ -20,7 +21,7 @@ pub(crate) const SLOTS_ROLE: &str = "matriarch_slots";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct StoredNames {
-    /// The system identifier, because `pg_dumpall` copies the comment to other clusters.
+    /// The first system identifier, because `pg_dumpall` copies the comment to other clusters.
     system: String,
     pub slots: BTreeSet<String>,
     /// No logical slot of such a name may serve, even if the next leader still has an old copy.
@@ -35,11 +36,12 @@ impl StoredNames {
     /// A comment that a user has overwritten counts as empty, because it must not keep clients out.
     pub(super) async fn read(session: &Session) -> Result<Self, SqlError> {
         const WHAT: &str = "read the stored names of slots";
-        const QUERY: &str = "\
-SELECT system_identifier::text,
-       (SELECT description FROM pg_shdescription
-         WHERE objoid = to_regrole('matriarch_slots') AND classoid = 'pg_authid'::regclass)
-  FROM pg_control_system()";
+        const QUERY: &str = with_first_system!(
+            "SELECT system_identifier::text,
+                    (SELECT description FROM pg_shdescription
+                      WHERE objoid = to_regrole('matriarch_slots') AND classoid = 'pg_authid'::regclass)
+               FROM first_system"
+        );
         let row = session.row(WHAT, QUERY, &[]).await?;
         let comment: Option<String> = column(WHAT, &row, 1)?;
         Ok(Self::parse(&comment.unwrap_or_default(), column(WHAT, &row, 0)?))
