@@ -7,6 +7,7 @@
 
 mod connection;
 mod heard;
+mod major_upgrade;
 mod pending_logins;
 mod port;
 mod queries;
@@ -32,6 +33,7 @@ use crate::configuration::cluster_config::ClusterConfigWatch;
 use crate::reporting::findings::SharedFindings;
 use crate::server::local_server::LocalServer;
 use heard::HeardProxies;
+use major_upgrade::UpgradeBoundary;
 use role::{Role, ServerState, Term};
 
 /// Cheap to clone.
@@ -98,6 +100,7 @@ impl Proxies {
             if let Some(record) = role::newest_record(view) {
                 role.lineage.is_asynchronous = record.lease_millis.is_some();
                 role.lineage.forced_in = record.data_loss.as_ref().map(|loss| loss.epoch);
+                role.upgrade = UpgradeBoundary::of(record);
             }
             role.succession =
                 role::leads_or_succeeds(view).then(|| role.succession.unwrap_or(clock::now().0));

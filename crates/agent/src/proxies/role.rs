@@ -6,6 +6,7 @@ use api::names::ports;
 use ha::{Epoch, Gate, HistoryEntry, RecordView, Timeline, View};
 use wire::proxy::{Leader, Lineage, Phase, RoleEvent, Run, Server};
 
+use super::major_upgrade::UpgradeBoundary;
 use crate::server::local_server::LocalServer;
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -19,6 +20,7 @@ pub(super) struct Role {
     /// See [`Leader::routed`].
     pub(super) routed: Vec<String>,
     pub(super) lineage: Lineage,
+    pub(super) upgrade: Option<UpgradeBoundary>,
     pub(super) host: String,
     pub(super) term: Option<Term>,
     pub(super) server: ServerState,
@@ -119,7 +121,10 @@ impl Role {
             _ => (None, Phase::Closed),
         };
         let (host, readers) = (self.host.clone(), self.readers.clone());
-        let (routed, lineage) = (self.routed.clone(), self.lineage);
+        let (routed, mut lineage) = (self.routed.clone(), self.lineage);
+        if let Some(upgrade) = self.upgrade {
+            lineage.began_cleanly_in = upgrade.began_cleanly_in(epoch, lineage.began_cleanly_in);
+        }
         Some(Leader { epoch, run, timeline, phase, port: ports::POSTGRES, host, readers, routed, lineage })
     }
 

@@ -95,6 +95,10 @@ impl Verdicts {
     }
 
     fn judge_in_later_run(&self, ticket: Ticket, status: XactStatus, term: &Term) -> anyhow::Result<Verdict> {
+        let upgrade = self.proxies.role.borrow().upgrade;
+        if let Some(verdict) = upgrade.and_then(|upgrade| upgrade.judge(ticket, status)) {
+            return Ok(verdict);
+        }
         let server = &self.proxies.server;
         let plain =
             |epoch: ha::Epoch, timeline: ha::Timeline| verdict::Term { epoch: epoch.0, timeline: timeline.0 };
