@@ -15,6 +15,7 @@ mod backup_task;
 pub(crate) mod directory_name;
 #[cfg(test)]
 mod fixtures;
+pub(crate) mod major_upgrade;
 mod next_backup;
 mod ownership;
 mod report;

@@ -84,6 +84,10 @@ pub struct PostgresBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub repository: Option<String>,
+    /// The directory in the repository that holds a requested backup. A major upgrade begins another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub cluster_uid: Option<String>,
     /// Explains why the backup is waiting, or why it was not made and how to fix that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]

@@ -32,7 +32,7 @@ pub struct DirectoryName {
     pub former_owners: BTreeSet<String>,
 }
 
-/// The directory from which a cluster's data was restored.
+/// The directory from which a cluster's data was restored, or to which it wrote before a major upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoredFrom {
@@ -43,6 +43,9 @@ pub struct RestoredFrom {
     /// Whether the restore had a target, and so may have left out writes on purpose.
     #[serde(default)]
     pub to_target: bool,
+    /// The major version of that directory, if the data was upgraded instead of restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_major: Option<u16>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -76,11 +79,8 @@ pub fn is_plain_name(text: &str) -> bool {
 impl PgBackRest {
     /// Returns `None` if the store answers that the directory has no valid name.
     pub async fn read_name(&self) -> Result<Option<DirectoryName>, Error> {
-        let (repository, archive, command) = (self.name_repository(), format!("archive/{STANZA}"), "repo-ls");
-        let arguments = ["--output=json", "--recurse", archive.as_str()].map(Into::into);
-        let answer = repository.run_command(command, &arguments, SHORT_TIMEOUT).await?;
-        let entries: BTreeMap<String, Entry> =
-            serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })?;
+        let (repository, archive) = (self.name_repository(), format!("archive/{STANZA}"));
+        let entries = repository.list_tree(Some(&archive)).await?;
         let found = entries.iter().rfind(|(path, entry)| {
             path.split_once('/').is_some_and(|(id, file)| is_plain_name(id) && file == NAME_FILE)
                 && entry.size.is_some_and(|size| size <= MAX_NAME_BYTES)
@@ -96,6 +96,19 @@ impl PgBackRest {
         let (repository, file) = (self.name_repository(), self.write_local(NAME_FILE, &text)?);
         repository.create_stanza().await?;
         repository.run_command("archive-push", &[file.into()], SHORT_TIMEOUT).await.map(drop)
+    }
+
+    /// The size of all files below this repository's path.
+    pub async fn used_bytes(&self) -> Result<u64, Error> {
+        Ok(self.list_tree(None).await?.values().filter_map(|entry| entry.size).fold(0, u64::saturating_add))
+    }
+
+    async fn list_tree(&self, below: Option<&str>) -> Result<BTreeMap<String, Entry>, Error> {
+        let command = "repo-ls";
+        let arguments: Vec<_> =
+            ["--output=json", "--recurse"].into_iter().chain(below).map(Into::into).collect();
+        let answer = self.run_command(command, &arguments, SHORT_TIMEOUT).await?;
+        serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })
     }
 
     fn name_repository(&self) -> Self {

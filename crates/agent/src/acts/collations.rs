@@ -71,6 +71,14 @@ impl ImageCheck {
     }
 }
 
+/// The image of a new major version is judged by the upgrade's check, so the note about its predecessor must go.
+pub(super) async fn forget_previous_image(context: &Context) -> anyhow::Result<()> {
+    let passed_pod = Some(context.config.pod_uid.clone());
+    CollationNote { passed_pod, ..CollationNote::default() }.store(&context.server.layout).await?;
+    context.image_check.is_pending.store(false, Ordering::Release);
+    Ok(())
+}
+
 fn is_accepted(context: &Context) -> bool {
     context.settings().is_ok_and(|settings| settings.accept_collation_change_of == context.config.new_image)
 }

@@ -19,6 +19,7 @@ use postgres::files::durable_file::DurableFile;
 use postgres::settings::ArchiveMode;
 use tokio::sync::watch;
 
+use super::directory_name::directory_of;
 use crate::cli::archive_command::quote;
 use crate::configuration::agent_config::AgentConfig;
 use crate::peers::{MemberNotes, WindowEnd};
@@ -96,11 +97,12 @@ impl Archiving {
     }
 
     /// On the leader, adds the state of the archive to `notes`, for the peers and for the cluster's status.
-    pub(crate) fn add_to_notes(&self, wanted: &MemberSettings, notes: &mut MemberNotes) {
+    pub(crate) fn add_to_notes(&self, wanted: &MemberSettings, view: &View, notes: &mut MemberNotes) {
         let destinations = self.destinations.borrow().clone();
-        if destinations.is_empty() {
+        // A leader stores the record of its term before it serves.
+        let Some(record) = view.promise.last_record.as_ref().filter(|_| !destinations.is_empty()) else {
             return;
-        }
+        };
         let gaps = self.gaps().clone();
         notes.window_ends.clone_from(&self.window_ends());
         notes.window_ends.retain(|repository, _| destinations.iter().any(|it| it.name() == repository));
@@ -116,8 +118,8 @@ impl Archiving {
         notes.archive_gaps = Some(gaps);
         let reports = || locked.iter().map(|state| &state.status);
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
-        if status.cluster_uid != wanted.cluster.identity || !reports().eq(&status.repositories) {
-            let cluster_uid = wanted.cluster.identity.clone();
+        let cluster_uid = directory_of(wanted, record);
+        if status.cluster_uid != cluster_uid || !reports().eq(&status.repositories) {
             *status = Arc::new(BackupStatus { cluster_uid, repositories: reports().cloned().collect() });
         }
         notes.backup = Some(Arc::clone(&status));

@@ -1,18 +1,22 @@
 //! Writes the name of this cluster's directory in a repository: whose it is, and where its data came from.
 //!
-//! A restore notes its source in the data directory. Clones and rewinds copy that file, so every later leader
-//! writes the same name, also into a repository that is added years later.
+//! A restore or a major upgrade notes its source in the data directory. Clones and rewinds copy that file, so
+//! every later leader writes the same name, also into a repository that is added years later.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::Path;
 
 use anyhow::Context as _;
+use api::{BackupStatus, MemberSettings};
 use backup::{DirectoryName, PgBackRest, RestoredFrom};
-use postgres::{Layout, files::durable};
+use ha::Record;
+use postgres::files::durable;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::BackupContext;
+
+const NOTE_FILE: &str = "restored-from.json";
 
 /// Data directories keep this as JSON, so a new field needs a serde default.
 #[derive(Serialize, Deserialize)]
@@ -23,13 +27,25 @@ struct SourceNote {
     restored_from: RestoredFrom,
 }
 
-fn note_path(layout: &Layout) -> PathBuf {
-    layout.data().join("restored-from.json")
+/// The directory that the cluster writes to, according to `record`.
+pub(crate) fn directory_of(settings: &MemberSettings, record: &Record) -> String {
+    BackupStatus::directory(&settings.cluster.identity, record.upgraded.as_ref().map(|it| it.major))
+}
+
+/// The directory for this member's data. Fails if the cluster was upgraded and this member was not, because the
+/// first write binds a directory to its major version.
+pub(super) fn own_directory(context: &BackupContext) -> anyhow::Result<String> {
+    let record = context.protocol.last_known_record().context("the record has not been read yet")?;
+    if let Some(upgraded) = &record.upgraded {
+        let major = context.server.binaries()?.major();
+        anyhow::ensure!(major.0 == upgraded.major, "this member still has PostgreSQL {major}");
+    }
+    Ok(directory_of(&*context.cluster_config.settings()?, &record))
 }
 
 /// Notes in the data directory that the cluster `cluster_uid` was restored from another directory.
 pub(crate) async fn note_source(
-    layout: &Layout,
+    data: &Path,
     cluster_uid: &str,
     restored_from: RestoredFrom,
 ) -> anyhow::Result<()> {
@@ -38,7 +54,7 @@ pub(crate) async fn note_source(
         return Ok(());
     }
     let note = serde_json::to_vec(&SourceNote { cluster_uid: cluster_uid.to_owned(), restored_from })?;
-    let path = note_path(layout);
+    let path = data.join(NOTE_FILE);
     Ok(tokio::task::spawn_blocking(move || durable::write(&path, &note, 0o600)).await??)
 }
 
@@ -55,14 +71,15 @@ pub(super) async fn write_if_missing(context: &BackupContext, repository: &PgBac
 /// as long as the backup, and a cluster whose volumes have moved to another namespace gets its new name.
 pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> anyhow::Result<()> {
     let (cluster, path) =
-        (context.cluster_config.settings()?.cluster.clone(), note_path(&context.server.layout));
+        (context.cluster_config.settings()?.cluster.clone(), context.server.layout.data().join(NOTE_FILE));
     let note = match tokio::fs::read(&path).await {
         // A damaged note must not stop the backups. Without it, a restore finds two chains and asks the user.
         Ok(bytes) => serde_json::from_slice::<SourceNote>(&bytes).ok(),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
     };
-    let restored_from = note.filter(|it| it.cluster_uid == cluster.identity).map(|it| it.restored_from);
+    let directory = own_directory(context)?;
+    let restored_from = note.filter(|it| it.cluster_uid == directory).map(|it| it.restored_from);
     let mut former_owners = BTreeSet::new();
     if let Some(earlier) = repository.read_name().await? {
         former_owners = earlier.former_owners;

@@ -14,6 +14,7 @@ use backup::{
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret as KubernetesSecret;
 
+use super::directory_name::own_directory;
 use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::Destination;
 
@@ -28,9 +29,8 @@ pub(super) async fn open_own(
     task: &str,
     standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
-    let (settings, subdirectory) =
-        (context.cluster_config.settings()?, format!("{task}-{}", destination.name()));
-    let repository = read(context, &destination.repository, Some(&settings.cluster.identity)).await?;
+    let (directory, subdirectory) = (own_directory(context)?, format!("{task}-{}", destination.name()));
+    let repository = read(context, &destination.repository, Some(&directory)).await?;
     configure(context, repository, &subdirectory, standby).await
 }
 

@@ -128,7 +128,7 @@ impl Driver {
         if context.cluster_config.get().databases.is_some() {
             notes.databases = context.databases.report();
         }
-        context.backups.archiving.add_to_notes(wanted, &mut notes);
+        context.backups.archiving.add_to_notes(wanted, view, &mut notes);
         notes
     }
 }

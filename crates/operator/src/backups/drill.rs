@@ -9,14 +9,16 @@ mod temporary;
 
 use std::time::Duration;
 
-use api::{PostgresCluster, RestoreDrillStatus, conditions::reasons, names};
+use api::{BackupStatus, PostgresCluster, RestoreDrillStatus, conditions::reasons, names};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod},
 };
 use kube::ResourceExt as _;
-use kubernetes::{CallError, ErrorClass, FieldManager, delete::Deletion, events::Severity};
+use kubernetes::{
+    CallError, ErrorClass, FieldManager, delete::Deletion, events::Severity, record::RecordRead,
+};
 use serde_json::json;
 
 use self::plan::{DrillState, DrillStep};
@@ -95,6 +97,9 @@ async fn create_temporary(
     let Some(mut temporary) = choices.and_then(|choices| temporary::build(cluster, &choices)) else {
         return Ok(DrillState::blocked("the cluster has not reported its backups yet".to_owned()));
     };
+    if awaits_backup_after_upgrade(context, cluster, temporary.spec.version).await? {
+        return Ok(DrillState::blocked("the cluster has no backup of its new major version yet".to_owned()));
+    }
     // The data may need more than `storage.size`, because a smaller size shrinks no volume.
     let of_members = cluster_selector(&cluster.name_any());
     let volumes = calls.list::<PersistentVolumeClaim>(&namespace, &of_members).await?;
@@ -112,6 +117,24 @@ async fn create_temporary(
         }
         Err(error) => Err(error),
     }
+}
+
+/// After a major upgrade, the cluster's `version` and its reported directory each follow the record in their own
+/// time. A drill in between would restore one version's backups with the other's image.
+async fn awaits_backup_after_upgrade(
+    context: &BackupsContext,
+    cluster: &PostgresCluster,
+    version: Option<i32>,
+) -> Result<bool, CallError> {
+    let (namespace, name) = (cluster.namespace().unwrap_or_default(), names::lease(&cluster.name_any()));
+    let lease = context.calls.get::<Lease>(&namespace, &name).await?;
+    let Some(RecordRead::Known(snapshot)) = lease.map(RecordRead::of) else { return Ok(false) };
+    let Some(upgraded) = &snapshot.record().upgraded else { return Ok(false) };
+    let directory = BackupStatus::directory(&snapshot.record().cluster_uid, Some(upgraded.major));
+    let report = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let is_current =
+        version == Some(upgraded.major.into()) && report.is_some_and(|it| it.cluster_uid == directory);
+    Ok(!is_current || !plan::has_backup(cluster))
 }
 
 async fn write_drill_status(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    PostgresBackup, PostgresCluster, RepositoryStatus,
+    BackupStatus, PostgresBackup, PostgresCluster, RepositoryStatus,
     backups::{
         BackedUpCluster, BackupPhase, BackupRequest, PostgresBackupSpec, PostgresBackupStatus, StoredBackup,
     },
@@ -62,7 +62,8 @@ pub(super) fn make_plan(
                     completed(report, backup)
                 }
             },
-            None => request_status(&object, report, repository.as_ref().err()),
+            None => status_from_before_upgrade(&object, status)
+                .unwrap_or_else(|| request_status(&object, status, report, repository.as_ref().err())),
         };
         shown.extend(wanted.repository.clone().zip(wanted.backup.as_ref().map(|backup| backup.name.clone())));
         let is_open = object.spec.existing.is_none() && !wanted.phase.is_some_and(BackupPhase::is_final);
@@ -87,10 +88,26 @@ pub(super) fn make_plan(
     plan
 }
 
+/// A backup of an earlier major version stays in its directory, which the leader no longer reports.
+fn status_from_before_upgrade(
+    object: &PostgresBackup,
+    now: Option<&BackupStatus>,
+) -> Option<PostgresBackupStatus> {
+    let before = object.status.as_ref().filter(|it| it.phase == Some(BackupPhase::Completed))?;
+    let directory = before.cluster_uid.as_ref()?;
+    now?.was_upgraded_from(directory).then(|| {
+        let message = format!(
+            "it was made before a major upgrade, and stays until you delete its directory; to restore it, set the old spec.version, and bootstrap.restore.clusterUid to {directory}"
+        );
+        PostgresBackupStatus { message: Some(message), ..before.clone() }
+    })
+}
+
 /// Computes the status of a PostgresBackup that requests a backup. `obstacle` says why the cluster has no
 /// repository to write the backup to.
 fn request_status(
     object: &PostgresBackup,
+    directory: Option<&BackupStatus>,
     status: Option<&RepositoryStatus>,
     obstacle: Option<&String>,
 ) -> PostgresBackupStatus {
@@ -99,7 +116,8 @@ fn request_status(
     let stored = status.and_then(|status| status.backups.as_ref());
     let made = stored.into_iter().flatten().find(|backup| backup.request.as_ref() == Some(&uid));
     if let Some((report, backup)) = status.zip(made) {
-        return completed(report, backup);
+        let cluster_uid = directory.map(|it| it.cluster_uid.clone());
+        return PostgresBackupStatus { cluster_uid, ..completed(report, backup) };
     }
     // The leader reports only its newest `MOST` backups. If the list is that long, an unlisted backup may
     // still exist. It then counts as expired only if it is older than the earliest restorable time.
@@ -249,6 +267,24 @@ mod tests {
 
     fn names(objects: &[PostgresBackup]) -> Vec<String> {
         objects.iter().map(kube::ResourceExt::name_any).collect()
+    }
+
+    #[test]
+    fn a_major_upgrade_does_not_expire_a_requested_backup() {
+        let status_in = |directory: &str, backups: Value, before: Value| {
+            let mut cluster = cluster(&json!({"backups": backups}));
+            cluster.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = directory.into();
+            make_plan(&cluster, vec![object("now", &json!({}), &before)]).statuses.remove(0).1
+        };
+        for (made_in, now, phase) in [
+            ("u", "u-18", BackupPhase::Completed),
+            ("u-18", "u-19", BackupPhase::Completed),
+            ("u-18", "u-18", BackupPhase::Expired),
+            ("u", "other-18", BackupPhase::Expired),
+        ] {
+            let made = status_in(made_in, json!([stored("20261220-010000F", Some("now"))]), Value::Null);
+            assert_eq!(status_in(now, json!([]), json!(made)).phase, Some(phase), "{made_in} {now}");
+        }
     }
 
     #[test]

@@ -2,17 +2,44 @@
 
 use api::backups::StoredBackup;
 use api::conditions::{reasons, types};
-use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
+use api::major_upgrade::UpgradeStep;
+use api::{ArchiveGap, BackupStatus, GapCause, PostgresCluster, RepositoryStatus};
 use kube::ResourceExt as _;
 use kubernetes::conditions::WantedCondition;
 
+use crate::dereference::ObservedCluster;
+
+/// The directory that the last major upgrade has begun.
+pub(super) fn upgraded_directory(observed: &ObservedCluster) -> Option<String> {
+    let record = observed.objects.known_record()?;
+    Some(BackupStatus::directory(&record.cluster_uid, Some(record.upgraded.as_ref()?.major)))
+}
+
+/// Whether that directory is known to lack a backup, even if no leader has read it yet.
+fn is_new(directory: &str, cluster: &PostgresCluster) -> bool {
+    cluster.status.as_ref().is_some_and(|status| {
+        status.backup.as_ref().is_some_and(|report| report.cluster_uid != directory)
+            || status.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Starting)
+            || status
+                .conditions
+                .iter()
+                .any(|it| it.type_ == types::BACKUP_HEALTHY && it.reason == reasons::FIRST_BACKUP)
+    })
+}
+
 /// Returns no conditions for a cluster that makes no backups. `ArchiveGap` exists only while WAL is missing
 /// from an archive.
-pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<WantedCondition> {
+pub(super) fn conditions(
+    cluster: &PostgresCluster,
+    upgraded_directory: Option<&str>,
+) -> Vec<WantedCondition> {
     let Some(backup) = cluster.spec.backup.as_ref().filter(|backup| backup.is_written()) else {
         return Vec::new();
     };
     let status = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let status = status.filter(|report| upgraded_directory.is_none_or(|it| report.cluster_uid == it));
+    let is_new = upgraded_directory.is_some_and(|directory| is_new(directory, cluster));
+    let no_backup = if upgraded_directory.is_some() { NONE_SINCE_UPGRADE } else { "there is no backup yet" };
     let unreported = RepositoryStatus::default();
     // Calls `find` on each repository's report, and joins the results, if any, into one message.
     let collect = |find: &dyn Fn(&RepositoryStatus) -> Option<String>| {
@@ -39,11 +66,9 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<WantedCondition> {
         unhealthy(reasons::ARCHIVE_BEHIND, behind)
     } else if let Some(damage) = collect(&|it| explain_damage(it.backups.as_ref()?)) {
         unhealthy(reasons::BACKUP_DAMAGED, damage)
-    } else if let Some(unread) = collect(&|it| it.backups.is_none().then(|| UNREAD.to_owned())) {
+    } else if let Some(unread) = collect(&|it| (it.backups.is_none() && !is_new).then(|| UNREAD.to_owned())) {
         WantedCondition::unknown(types::BACKUP_HEALTHY, reasons::UNKNOWN, unread)
-    } else if let Some(empty) =
-        collect(&|it| it.last_backup.is_none().then(|| "there is no backup yet".to_owned()))
-    {
+    } else if let Some(empty) = collect(&|it| it.last_backup.is_none().then(|| no_backup.to_owned())) {
         unhealthy(reasons::FIRST_BACKUP, empty)
     } else {
         let last = collect(&|it| {
@@ -61,6 +86,7 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<WantedCondition> {
 const BEHIND: &str = "WAL is archived more slowly than it is written, so the last minutes cannot be restored, and \
     backups wait. The metric matriarch_agent_archive_lag_seconds says how long it is. If this lasts, use a nearer or \
     faster store, or write less";
+const NONE_SINCE_UPGRADE: &str = "there is no backup of this major version yet, so new writes are only on the members until the first one ends";
 const UNREAD: &str =
     "the leader has not read it yet (if spec.backup is new, every member is replaced once before that)";
 
@@ -95,8 +121,8 @@ mod tests {
 
     use super::*;
 
-    /// The conditions for two healthy repositories, with `change` merged into the second report.
-    fn conditions_with(change: &Value) -> Vec<WantedCondition> {
+    /// A cluster with two healthy repositories, with `change` merged into the second report.
+    fn cluster_with(change: &Value) -> PostgresCluster {
         let spec = |name: &str| json!({"name": name, "gcs": {"bucket": name, "credentialsSecret": "key"}});
         let last =
             json!({"name": "a", "finishedAt": "2026-12-24T00:00:00Z", "size": 1, "engineVersion": "2"});
@@ -108,7 +134,25 @@ mod tests {
             "spec": {"storage": {"size": "1Gi"}, "backup": {"repositories": [spec("near"), spec("far")]}},
             "status": {"backup": {"clusterUid": "u", "repositories": reports}},
         });
-        conditions(&serde_json::from_value(cluster).unwrap())
+        serde_json::from_value(cluster).unwrap()
+    }
+
+    fn conditions_with(change: &Value) -> Vec<WantedCondition> {
+        conditions(&cluster_with(change), None)
+    }
+
+    #[test]
+    fn the_backups_before_a_major_upgrade_do_not_count() {
+        let unread = json!({"lastBackup": null, "backups": null});
+        for (directory, change, reason) in [
+            ("u", json!({}), reasons::FIRST_BACKUP),
+            ("u-18", json!({}), reasons::BACKED_UP),
+            ("u-18", unread, reasons::UNKNOWN),
+        ] {
+            let mut cluster = cluster_with(&change);
+            cluster.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = directory.into();
+            assert_eq!(conditions(&cluster, Some("u-18"))[0].reason, reason, "{directory} {change}");
+        }
     }
 
     #[test]

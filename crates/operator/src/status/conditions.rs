@@ -50,7 +50,10 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(zone_loss::survives_zone_loss(inputs));
     all.extend(logical_slots::protected(inputs));
     all.extend(restore_skipped::restore_skipped(inputs.observed));
-    all.extend(backup::conditions(&inputs.observed.cluster));
+    all.extend(backup::conditions(
+        &inputs.observed.cluster,
+        backup::upgraded_directory(inputs.observed).as_deref(),
+    ));
     all.extend(restore_drill::passed(inputs));
     let restored = inputs.observed.cluster.status.as_ref().and_then(|status| status.restored.as_ref());
     all.extend(restored.and_then(restore::restored));

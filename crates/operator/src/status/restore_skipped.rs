@@ -84,10 +84,11 @@ fn was_created_for_restore(observed: &ObservedCluster) -> bool {
 }
 
 /// Looks for proof in data whose volumes have no note. No data was restored from its own backups, and a
-/// restore always ends on a later timeline than the first.
+/// restore always ends on a later timeline than the first. But a major upgrade begins with the first again.
 fn cannot_be_from(observed: &ObservedCluster, restore: &Restore) -> bool {
     let is_own_backup =
         restore.cluster_uid.is_some() && restore.cluster_uid == observed.objects.data_identity();
-    let mut terms = observed.objects.known_record().into_iter().flat_map(|record| &record.history);
+    let record = observed.objects.known_record().filter(|record| record.upgraded.is_none());
+    let mut terms = record.into_iter().flat_map(|record| &record.history);
     is_own_backup || terms.any(|term| term.timeline == ha::Timeline(1))
 }

@@ -92,9 +92,12 @@ async fn restore_and_verify(
     let source =
         Source::open(context, source::repository(wanted)?, &selected.uid).await.context(CORRECT_SOURCE)?;
     let info = source.repository.info().await.context(CORRECT_SOURCE)?;
-    fit::ensure_same_version(source.repository.major_version().await?, binaries.major())?;
     // Report a mistake in the target before waiting for the original.
-    let size = RestorePlan::new(&info, restore, Timestamp::now()).context(CORRECT_SOURCE)?.backup.info.size;
+    let size = Box::pin(fit::check_source(&source.repository, &info, restore, binaries.major()))
+        .await?
+        .backup
+        .info
+        .size;
     let _expected = room::wait_for_room(&context.server, &context.act_progress, size).await?;
     let original = original::await_report(context, restore, &source.repository).await?;
     let info = source.repository.info().await.context(CORRECT_SOURCE)?;
@@ -124,8 +127,9 @@ async fn restore_and_verify(
         cluster_uid: selected.uid.clone(),
         last_segment: source.await_info().await.0.last_segment().map(str::to_owned),
         to_target: restore.target.is_some(),
+        former_major: None,
     };
-    directory_name::note_source(&context.server.layout, &wanted.cluster.identity, from).await?;
+    directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = %end.lsn, end = ?restored.end, "restored");
     Ok(Some(Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored }))
 }

@@ -17,6 +17,7 @@ use postgres::wal::archiver;
 
 use super::clone_from_backup::find_source;
 use crate::acts::context::Context;
+use crate::acts::major_upgrade::continuity;
 use crate::acts::record_checks::{ensure_may_be_copied, ensure_still_leads};
 use crate::acts::shadow;
 
@@ -178,6 +179,9 @@ async fn check_system_identifier(context: &Context, record: &Record) -> anyhow::
 }
 
 async fn install_copy(context: &Context, record: &Record, identifier: u64) -> anyhow::Result<()> {
+    if context.promise.get().system_identifier.is_some_and(|before| before != identifier) {
+        continuity::after_switch(context).await?;
+    }
     install_clone(&context.server.layout).await?;
     let (me, boot, record) = (context.member(), context.server.postmaster.boot(), record.clone());
     context.promise.update(move |promise| promise_cloned(promise, &record, identifier, &me, boot)).await?;

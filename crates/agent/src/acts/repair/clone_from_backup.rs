@@ -17,6 +17,7 @@ use postgres::wal::timeline_history::{self, History};
 use super::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::acts::backup_files::BackupCopy;
 use crate::acts::context::Context;
+use crate::backups::directory_name::directory_of;
 use crate::backups::wal::read_ahead::ReadAhead;
 use crate::backups::{is_abandoned, open};
 
@@ -49,13 +50,13 @@ pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstr
     let wanted = settings.backup.as_ref()?;
     let (written, gaps) = (leader_position(context, from)?, context.backups.archiving.gaps().clone());
     let room = free_bytes(context).ok()?.min(settings.storage_bytes.unwrap_or(u64::MAX));
+    let directory = directory_of(&settings, record);
     for repository in wanted.written() {
         if gaps.contains_key(&repository.name) {
             continue;
         }
         let read = async {
-            let repository =
-                open(&context.backups, repository, Some(&settings.cluster.identity), "clone").await.ok()?;
+            let repository = open(&context.backups, repository, Some(&directory), "clone").await.ok()?;
             let backup =
                 repository.info().await.ok()?.backup.into_iter().rfind(|it| it.error != Some(true))?;
             Some((repository, backup))

@@ -71,10 +71,7 @@ pub(super) fn next(cluster: &PostgresCluster, has_temporary: bool, now: Timestam
     let Ok(cron) = drill.cron.parse::<Cron>() else { return DrillStep::Wait(None) };
     // Wait until there is a backup to restore. The first backup changes the cluster's status, and that change
     // triggers a reconciliation.
-    let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
-    let repository =
-        backup.and_then(|status| status.repository(&cluster.spec.backup.as_ref()?.drilled()?.name));
-    if repository.is_none_or(|repository| repository.last_backup.is_none()) {
+    if !has_backup(cluster) {
         return DrillStep::Wait(None);
     }
     // If several scheduled times were missed, only one drill runs.
@@ -86,6 +83,13 @@ pub(super) fn next(cluster: &PostgresCluster, has_temporary: bool, now: Timestam
     }
     let next = cron.next(now).and_then(|next| Duration::try_from(next.duration_since(now)).ok());
     DrillStep::Wait(next)
+}
+
+pub(super) fn has_backup(cluster: &PostgresCluster) -> bool {
+    let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let repository =
+        backup.and_then(|status| status.repository(&cluster.spec.backup.as_ref()?.drilled()?.name));
+    repository.is_some_and(|repository| repository.last_backup.is_some())
 }
 
 pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillState {

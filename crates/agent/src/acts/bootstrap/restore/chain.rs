@@ -29,6 +29,10 @@ pub(super) enum Doubt {
         "this cluster was restored before and made no backup afterwards, and that restore cannot be repeated unasked"
     )]
     RestoreWithoutBackup,
+    #[error(
+        "this cluster made no backup after its major upgrade, so only the data before the upgrade can be restored, with the old spec.version"
+    )]
+    UpgradeWithoutBackup,
 }
 
 pub(super) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
@@ -76,7 +80,10 @@ pub(super) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
     if !blocking.is_empty() {
         let is_source = |it: &&Directory| blocking.iter().any(|later| link_to(all, later, &it.uid).is_some());
         let shown = all.iter().filter(|it| blocking.contains(it) || is_source(it));
-        return Choice::Ask(Doubt::RestoreWithoutBackup, shown.collect());
+        let is_upgrade =
+            blocking.iter().any(|it| source_of(it).is_some_and(|from| from.former_major.is_some()));
+        let doubt = if is_upgrade { Doubt::UpgradeWithoutBackup } else { Doubt::RestoreWithoutBackup };
+        return Choice::Ask(doubt, shown.collect());
     }
     last.map_or(Choice::Empty, Choice::Restore)
 }
@@ -116,6 +123,7 @@ mod tests {
                 cluster_uid: uid.to_owned(),
                 last_segment: Some("5".to_owned()),
                 to_target: line.contains("target"),
+                former_major: line.contains("upgraded").then_some(17),
             });
             let former_owners = line.contains("was-ours").then(|| "shop/pg".to_owned()).into_iter().collect();
             let name = DirectoryName {
@@ -151,6 +159,8 @@ mod tests {
             ("a day=1; b day=2 from=a target", "b", "gone back in time"),
             ("a day=1; b from=a target", "RestoreWithoutBackup a b", "the bad DELETE must not return"),
             ("a day=1; b from=a target; c day=2 from=a target", "c", "and the user has chosen"),
+            ("a day=1; a-18 from=a target upgraded", "UpgradeWithoutBackup a a-18", "lost after an upgrade"),
+            ("a day=1; a-18 day=2 from=a target upgraded", "a-18", "and after the next backup"),
             ("a day=1; b from=x", "RestoreWithoutBackup b", "its data was replaced by another cluster's"),
             ("a day=1 of=test/pg was-ours", "Renamed a", "a copy of the volumes has made a backup"),
             ("b from=a", "RestoreWithoutBackup b", "it had data, from another repository"),

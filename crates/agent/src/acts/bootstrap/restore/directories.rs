@@ -53,7 +53,10 @@ impl fmt::Display for Directory {
             None => f.write_str("no name")?,
         }
         if let Some(from) = self.name.as_ref().and_then(|name| name.restored_from.as_ref()) {
-            write!(f, ", restored from {}", from.cluster_uid)?;
+            match from.former_major {
+                Some(major) => write!(f, ", upgraded from PostgreSQL {major} in {}", from.cluster_uid)?,
+                None => write!(f, ", restored from {}", from.cluster_uid)?,
+            }
         }
         let time = self.backup_time().map(|time| jiff::civil::DateTime::strptime("%Y%m%d-%H%M%S", time));
         match time {

@@ -1,12 +1,38 @@
 //! Checks that the manifest fits the backup, while the fields concerned can still be edited.
 
-use anyhow::{bail, ensure};
-use api::MemberSettings;
+use anyhow::{Context as _, bail, ensure};
+use api::{MemberSettings, Restore};
+use backup::{Info, PgBackRest, RestoredFrom};
+use jiff::Timestamp;
 use postgres::catalog::roles::Application;
 use postgres::verification::restored::{has_application, list_applications};
 use postgres::{Major, Session};
 
-pub(super) fn ensure_same_version(of_backups: Option<u16>, of_image: Major) -> anyhow::Result<()> {
+use super::CORRECT_SOURCE;
+use super::plan::RestorePlan;
+
+/// Fails unless the directory has this version and the target. The error then names the directory that the
+/// cluster had before a major upgrade.
+pub(super) async fn check_source(
+    repository: &PgBackRest,
+    info: &Info,
+    restore: &Restore,
+    major: Major,
+) -> anyhow::Result<RestorePlan> {
+    let plan = ensure_same_version(repository.major_version().await?, major)
+        .and_then(|()| RestorePlan::new(info, restore, Timestamp::now()).context(CORRECT_SOURCE));
+    if let Err(error) = &plan
+        && let Ok(Some(name)) = repository.read_name().await
+        && let Some(RestoredFrom { cluster_uid, former_major: Some(former), .. }) = name.restored_from
+    {
+        bail!(
+            "{error:#}; for the data before the major upgrade, set bootstrap.restore.clusterUid to {cluster_uid} and spec.version to {former}"
+        );
+    }
+    plan
+}
+
+fn ensure_same_version(of_backups: Option<u16>, of_image: Major) -> anyhow::Result<()> {
     let Some(of_backups) = of_backups.map(Major) else { return Ok(()) };
     ensure!(
         of_backups == of_image,

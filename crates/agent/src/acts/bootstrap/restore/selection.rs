@@ -83,9 +83,10 @@ async fn select_from_chain(
         Choice::Ask(doubt, shown) => {
             let otherwise = match doubt {
                 Doubt::SeveralChains => "move the abandoned ones out of the repository",
-                Doubt::Unnamed | Doubt::Renamed | Doubt::RestoreWithoutBackup => {
-                    "set another prefix to begin with an empty database"
-                }
+                Doubt::Unnamed
+                | Doubt::Renamed
+                | Doubt::RestoreWithoutBackup
+                | Doubt::UpgradeWithoutBackup => "set another prefix to begin with an empty database",
             };
             bail!(
                 "{doubt}; replace bootstrap.restore.optional by the clusterUid to restore, or {otherwise}; the repository {} has {}",
