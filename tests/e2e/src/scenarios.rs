@@ -282,6 +282,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| major_upgrade::under_load(world, 17, &[18, 19])).needing("image=majors"),
     scenario!(long "major-upgrade-cancelled", "the plugin lists obstacles and cancels; a single member is then upgraded", rig: true,
         |world| major_upgrade::manual::block_and_cancel(world)).needing("image=majors").side_by_side(),
+    scenario!(long "major-upgrade-continuity", "passwords, teams, pools, logical replication, backups and restores go on after an upgrade", rig: true,
+        |world| backup::go_on_after_upgrade(world)).needing("image=majors"),
     scenario!(long "major-upgrade-faults", "the operator, containers and the leader's node die before the commit and after it", rig: true,
         |world| major_upgrade::kills::before_and_after_commit(world)).needing("image=majors"),
     scenario!(long "vacuum", "with hot_standby_feedback, VACUUM removes rows after a switchover", rig: false,

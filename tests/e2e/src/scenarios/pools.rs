@@ -66,7 +66,7 @@ async fn set_pools(world: &E2eWorld, cluster: &Cluster, pools: &[Value]) -> Resu
     cluster.patch(world, &json!({"spec": {"pools": pools}})).await
 }
 
-async fn wait_for_answer(
+pub(super) async fn wait_for_answer(
     world: &E2eWorld,
     cluster: &Cluster,
     pod: &str,

@@ -35,7 +35,12 @@ pub(crate) async fn drills(world: &E2eWorld) -> Result<()> {
 
 /// Schedules a drill that runs the SQL `checks`. Waits until the condition `RestoreDrillPassed` has the given
 /// `status`, and then until the temporary cluster and its volume are gone.
-async fn drill(world: &E2eWorld, cluster: &Cluster, checks: &Value, status: &str) -> Result<LastDrill> {
+pub(super) async fn drill(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    checks: &Value,
+    status: &str,
+) -> Result<LastDrill> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     let wanted = json!({"cron": "* * * * *", "sql": checks});
     cluster.patch(world, &json!({"spec": {"backup": {"restoreDrill": wanted}}})).await?;
