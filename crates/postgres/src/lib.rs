@@ -15,6 +15,7 @@
 //! | [`wal`] | timelines and the write-ahead log |
 //! | [`failover`], [`replication`] | the steps of a failover, standbys and slots |
 //! | [`catalog`] | what is created in the database |
+//! | [`upgrade`] | conversion to a newer major version |
 //! | [`verification`] | verification of a restored database |
 
 pub mod catalog;
@@ -25,6 +26,7 @@ pub mod replication;
 pub mod server;
 pub mod settings;
 pub mod steps;
+pub mod upgrade;
 pub mod verification;
 pub mod wal;
 

@@ -22,7 +22,7 @@ use std::path::Path;
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
 
-pub(crate) use initdb_choices::keep as keep_initdb_choices;
+pub(crate) use initdb_choices::{copy as copy_initdb_choices, keep as keep_initdb_choices};
 
 pub use hba::{
     GateState, Hba, HbaLine, HbaLineError, MEMBER_GROUP, MEMBER_MAP, MONITOR_ROLE, OS_USER, Reference,

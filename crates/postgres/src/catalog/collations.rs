@@ -124,6 +124,11 @@ impl CollationSurvey {
         Ok(survey)
     }
 
+    /// This image's versions of all used collations.
+    pub fn actual_versions(&self) -> CollationVersions {
+        self.used.iter().map(|it| (it.name.clone(), it.actual.clone())).collect()
+    }
+
     /// This image's versions, where they differ from the catalog's.
     pub fn unrecorded_versions(&self) -> CollationVersions {
         self.differing().map(|it| (it.name.clone(), it.actual.clone())).collect()

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::command::program::{PgProgram, ProgramError};
-use crate::files::binaries::Binaries;
+use crate::files::binaries::{Binaries, Major};
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
 use crate::settings::{self, SUPERUSER};
@@ -78,7 +78,7 @@ impl Initdb {
         if layout.data().exists() {
             return Err(InitdbError::Exists);
         }
-        let (provider, provider_locale) = self.provider.options();
+        let (_, provider_locale) = self.provider.options();
         for name in [&self.encoding, &self.locale].into_iter().chain(provider_locale.map(|(_, name)| name)) {
             let allowed = |b: u8| b.is_ascii_alphanumeric() || b"_.@=;-".contains(&b);
             if name.is_empty() || !name.bytes().all(allowed) || name.starts_with('-') {
@@ -88,32 +88,8 @@ impl Initdb {
         let fresh = layout.unfinished_data();
         let leftover = fresh.clone();
         durable::run_off_thread(&fresh, move || durable::remove_tree(&leftover)).await?;
-        let mut program = PgProgram::new(binaries.program("initdb"))
-            .option("-D", &fresh)
-            .option("--username", SUPERUSER)
-            .option("--encoding", &self.encoding)
-            .option("--locale", &self.locale)
-            .option("--locale-provider", provider)
-            .arg("--auth-local=peer")
-            .arg("--auth-host=reject")
-            .arg("--no-instructions")
-            .like_server();
-        if let Some((option, locale)) = provider_locale {
-            program = program.option(option, locale);
-        }
-        if self.data_checksums {
-            program = program.arg("--data-checksums");
-        } else if binaries.major() >= crate::Major(18) {
-            program = program.arg("--no-data-checksums");
-        }
-        if binaries.major() >= crate::Major(16) {
-            // If the node has huge pages, PostgreSQL can map them even in a container that has requested
-            // none. PostgreSQL would then be killed at its first write to such a page.
-            program = program.option("--set", "huge_pages=off");
-        }
-        if let Some(mib) = self.wal_segment_mib {
-            program = program.arg(format!("--wal-segsize={mib}"));
-        }
+        let program = PgProgram::new(binaries.program("initdb")).option("-D", &fresh).like_server();
+        let program = self.arguments(binaries.major()).into_iter().fold(program, PgProgram::arg);
         program.run(timeout, |line| tracing::debug!(line, "initdb")).await?;
         let target = layout.data();
         durable::run_off_thread(&fresh.clone(), move || {
@@ -122,5 +98,28 @@ impl Initdb {
         })
         .await?;
         Ok(())
+    }
+
+    /// All arguments of `initdb` but the directory.
+    pub(crate) fn arguments(&self, major: Major) -> Vec<String> {
+        let (provider, provider_locale) = self.provider.options();
+        let mut arguments = vec!["--username", SUPERUSER, "--auth-local=peer", "--auth-host=reject"];
+        arguments.extend(["--encoding", self.encoding.as_str(), "--locale", self.locale.as_str()]);
+        arguments.extend(["--locale-provider", provider, "--no-instructions"]);
+        if let Some((option, locale)) = provider_locale {
+            arguments.extend([option, locale.as_str()]);
+        }
+        if self.data_checksums {
+            arguments.push("--data-checksums");
+        } else if major >= Major(18) {
+            arguments.push("--no-data-checksums");
+        }
+        if major >= Major(16) {
+            // If the node has huge pages, PostgreSQL can map them even in a container that has requested
+            // none. PostgreSQL would then be killed at its first write to such a page.
+            arguments.extend(["--set", "huge_pages=off"]);
+        }
+        let segment_size = self.wal_segment_mib.map(|mib| format!("--wal-segsize={mib}"));
+        arguments.into_iter().map(str::to_owned).chain(segment_size).collect()
     }
 }

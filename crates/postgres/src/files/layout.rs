@@ -62,6 +62,31 @@ impl Layout {
         self.volume.join("diverged")
     }
 
+    /// The data directory of the next major version, until the upgrade is committed.
+    pub fn upgrade_data(&self) -> PathBuf {
+        self.volume.join("pgdata.upgrade")
+    }
+
+    /// After a major upgrade, the old data directory is moved here and then removed.
+    pub fn former_data(&self) -> PathBuf {
+        self.volume.join("pgdata.former")
+    }
+
+    /// The logs and dumps of a major upgrade.
+    pub fn upgrade_work(&self) -> PathBuf {
+        self.volume.join("upgrade")
+    }
+
+    /// What standbys need of the leader's [`Self::upgrade_data`].
+    pub fn upgrade_archive(&self) -> PathBuf {
+        self.upgrade_work().join("catalog.archive")
+    }
+
+    /// A file that exists once [`Self::upgrade_data`] is complete.
+    pub fn upgrade_marker(&self) -> PathBuf {
+        self.state_directory().join("upgrade.json")
+    }
+
     pub fn wal(&self) -> PathBuf {
         self.data().join("pg_wal")
     }

@@ -25,6 +25,14 @@ pub(crate) fn keep(data: &Path) -> Result<(), DurableError> {
     durable::write(&data.join(FILE), only_choices(&written).as_bytes(), 0o600)
 }
 
+/// Gives an upgraded data directory the choices of the old one.
+pub(crate) fn copy(old: &Path, new: &Path) -> Result<(), DurableError> {
+    match lines(old)?.as_str() {
+        "" => Ok(()),
+        choices => durable::write(&new.join(FILE), choices.as_bytes(), 0o600),
+    }
+}
+
 /// The lines that precede the user's parameters in `postgresql.conf`. Empty if [`FILE`] does not exist.
 pub(super) fn lines(data: &Path) -> Result<String, DurableError> {
     let path = data.join(FILE);

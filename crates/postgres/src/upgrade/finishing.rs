@@ -1,0 +1,132 @@
+//! Analyses the upgraded databases, and lists what is left for the user to do.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio_postgres::error::SqlState;
+
+use super::UpgradeError;
+use super::obstacles::{list_databases, texts};
+use super::trial::survey;
+use crate::catalog::collations::CollationVersions;
+use crate::files::durable_file::DurableFile;
+use crate::{Layout, Session};
+
+/// `ANALYZE` reads a sample of bounded size, but one from each partition.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Rough statistics for all tables help more than exact ones for the first few.
+const STAGES: [&str; 2] =
+    ["SET default_statistics_target = 1; SET vacuum_cost_delay = 0", "SET default_statistics_target = 10"];
+/// The agent's sessions ignore a database's parameters, but this one should count.
+const LAST_STAGE: &str = "RESET default_statistics_target";
+
+// The server quotes the names that these two queries return.
+const WITHOUT_STATISTICS: &str = "
+    SELECT oid::regclass::text FROM pg_class c WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND oid >= 16384
+        AND (NOT EXISTS (SELECT FROM pg_statistic WHERE starelid = c.oid)
+            OR oid IN (SELECT stxrelid FROM pg_statistic_ext e
+                       WHERE NOT EXISTS (SELECT FROM pg_statistic_ext_data WHERE stxoid = e.oid)))";
+/// Partitions are analysed with their parents.
+const ALL_TABLES: &str = "
+    SELECT oid::regclass::text FROM pg_class c
+    WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't' AND NOT relispartition ORDER BY c.oid DESC";
+
+const OUTDATED_EXTENSIONS: &str = "
+    SELECT format('%I.%I (%s, now %s)', current_database(), name, installed_version, default_version)
+    FROM pg_available_extensions WHERE installed_version <> default_version ORDER BY name";
+/// From PostgreSQL 18 on, text search and `pg_trgm` fold case by the database's provider, and not by the C library.
+const TEXT_SEARCH_INDEXES: &str = "
+    SELECT format('%I.%s', current_database(), indexrelid::regclass)
+    FROM pg_index JOIN pg_opclass c ON c.oid = ANY (indclass)
+    WHERE opcname IN ('tsvector_ops', 'gin_trgm_ops', 'gist_trgm_ops')
+        AND $1::int < 18 AND current_setting('server_version_num')::int >= 180000
+        AND (SELECT datlocprovider <> 'c' FROM pg_database WHERE datname = current_database())";
+
+/// What the data directory remembers of the time before its last upgrade. The catalog does not tell, because
+/// `initdb` has recorded the new image's versions for all predefined collations.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct FormerVersion {
+    pub(super) major: u16,
+    pub(super) collations: CollationVersions,
+}
+
+impl FormerVersion {
+    pub(super) fn file(data: &Path) -> DurableFile<Self> {
+        DurableFile::new(data.join("former-version.json"))
+    }
+}
+
+/// Each name begins with its database.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Finished {
+    pub outdated_extensions: Vec<String>,
+    pub indexes_to_rebuild: Vec<String>,
+    /// Tables that were locked, or that `ANALYZE` has refused.
+    pub unanalysed: Vec<String>,
+}
+
+/// Needs a primary of the new version, and can be repeated.
+pub async fn finish(layout: &Layout) -> Result<Finished, UpgradeError> {
+    let databases = list_databases(layout).await?;
+    analyse_in_stages(layout, &databases).await?;
+    let former = FormerVersion::file(&layout.data()).load()?;
+    let former_major = former.as_ref().map(|former| i32::from(former.major));
+    let (mut finished, mut indexes) = (Finished::default(), BTreeSet::new());
+    for database in &databases {
+        let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
+        let tables = texts(&session, "list the tables", ALL_TABLES, &[]).await?;
+        for table in analyse(&session, LAST_STAGE, &tables).await? {
+            finished.unanalysed.push(format!("{database}.{table}"));
+        }
+        finished
+            .outdated_extensions
+            .extend(texts(&session, "list outdated extensions", OUTDATED_EXTENSIONS, &[]).await?);
+        indexes.extend(
+            texts(&session, "list text search indexes", TEXT_SEARCH_INDEXES, &[&former_major]).await?,
+        );
+    }
+    let collations = former.map(|former| former.collations).unwrap_or_default();
+    indexes.extend(survey(layout).await?.change_from(&collations).unwrap_or_default().indexes);
+    finished.indexes_to_rebuild.extend(indexes);
+    Ok(finished)
+}
+
+async fn analyse_in_stages(layout: &Layout, databases: &[String]) -> Result<(), UpgradeError> {
+    let mut missing = Vec::new();
+    for database in databases {
+        let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
+        let tables = texts(&session, "list the tables without statistics", WITHOUT_STATISTICS, &[]).await?;
+        if !tables.is_empty() {
+            missing.push((database, tables));
+        }
+    }
+    for stage in STAGES {
+        for (database, tables) in &missing {
+            analyse(&Session::open_database(layout, database, TABLE_TIMEOUT).await?, stage, tables).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the tables that failed. One team's broken index expression must not hold up the others.
+async fn analyse(session: &Session, stage: &str, tables: &[String]) -> Result<Vec<String>, UpgradeError> {
+    session.batch("choose the size of samples", stage).await?;
+    let mut failed = Vec::new();
+    for table in tables {
+        let Err(error) = session.batch("analyse a table", &format!("ANALYZE {table}")).await else {
+            continue;
+        };
+        match error.code() {
+            None => return Err(error.into()),
+            Some(code) if *code == SqlState::UNDEFINED_TABLE => {}
+            Some(code) => {
+                tracing::warn!(table, code = code.code(), "a table cannot be analysed");
+                failed.push(table.clone());
+            }
+        }
+    }
+    Ok(failed)
+}

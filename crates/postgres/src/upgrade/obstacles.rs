@@ -1,0 +1,153 @@
+//! Finds what in the data or on the volume keeps a cluster from a major upgrade.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio_postgres::types::ToSql;
+
+use super::UpgradeError;
+use super::new_directory::TIMEOUT;
+use crate::command::deadline::Deadline;
+use crate::files::durable::DurableError;
+use crate::replication::subscriptions::list_subscriptions;
+use crate::server::session::{SqlError, column};
+use crate::{Layout, Major, Session};
+
+/// How long a consumer may take to confirm. The leader's stop waits as long for it.
+const CONFIRMATION: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DataObstacle {
+    #[error("the tablespace {0:?} cannot be upgraded: move its content to pg_default, and drop it")]
+    Tablespace(String),
+    #[error("pg_upgrade refuses the line break in the name of the database {0:?}: rename it")]
+    DatabaseName(String),
+    #[error("the volume has no {feature} ({why}): move the cluster to another storage class")]
+    Volume { feature: &'static str, why: String },
+    #[error("the volume has {} MiB free, too little for two copies of the new catalog: enlarge it", .free >> 20)]
+    Room { free: u64 },
+    #[error("the new image cannot create a directory like the data's: {0}; use an image with its locale")]
+    Initdb(String),
+    #[error("pg_upgrade --check objects: {0}; change or drop what it names")]
+    Check(String),
+    #[error("the new version does not run with the cluster's settings: {0}; correct spec.postgres")]
+    Settings(String),
+    #[error(
+        "{what} cannot be carried over to the new version: {why}; change or drop that object, or use an image \
+         with the same extensions and the latest minor version"
+    )]
+    Restore { what: String, why: String },
+    #[error(
+        "an upgrade from PostgreSQL 15 or 16 would lose the position of the {0}: drop it, and create it again afterwards"
+    )]
+    LogicalReplication(String),
+    #[error(
+        "the consumer of the slot {0:?} has not confirmed the present position within 5 s: let it catch up \
+         and confirm more often, or drop the slot"
+    )]
+    SlotBehind(String),
+}
+
+impl DataObstacle {
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::Tablespace(_) => "Tablespace",
+            Self::DatabaseName(_) => "DatabaseName",
+            Self::Volume { .. } => "VolumeUnsuitable",
+            Self::Room { .. } => "VolumeTooSmall",
+            Self::Initdb(_) | Self::Check(_) | Self::Restore { .. } => "DataIncompatible",
+            Self::Settings(_) => "SettingsIncompatible",
+            Self::LogicalReplication(_) => "LogicalReplication",
+            Self::SlotBehind(_) => "SlotBehind",
+        }
+    }
+}
+
+/// The first column of each row.
+pub(super) async fn texts(
+    session: &Session,
+    what: &'static str,
+    query: &'static str,
+    parameters: &[&(dyn ToSql + Sync)],
+) -> Result<Vec<String>, SqlError> {
+    session.rows(what, query, parameters).await?.iter().map(|row| column(what, row, 0)).collect()
+}
+
+/// The databases that admit connections.
+pub(super) async fn list_databases(layout: &Layout) -> Result<Vec<String>, UpgradeError> {
+    const QUERY: &str =
+        "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid";
+    Ok(texts(&Session::open(layout, TIMEOUT).await?, "list the databases", QUERY, &[]).await?)
+}
+
+pub(super) async fn in_catalog(layout: &Layout) -> Result<Vec<DataObstacle>, UpgradeError> {
+    const QUERY: &str =
+        "SELECT spcname::text FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global') ORDER BY 1";
+    let tablespaces =
+        texts(&Session::open(layout, TIMEOUT).await?, "list the tablespaces", QUERY, &[]).await?;
+    let names = list_databases(layout).await?.into_iter().filter(|name| name.contains(['\n', '\r']));
+    Ok(tablespaces
+        .into_iter()
+        .map(DataObstacle::Tablespace)
+        .chain(names.map(DataObstacle::DatabaseName))
+        .collect())
+}
+
+/// Needs an empty work directory.
+pub(super) fn on_volume(layout: &Layout) -> Result<Vec<DataObstacle>, UpgradeError> {
+    let probe = layout.upgrade_work().join("probe");
+    File::create(&probe).map_err(DurableError::at("create", &probe))?;
+    let tried = [
+        ("hard links", fs::hard_link(&probe, probe.with_extension("link"))),
+        ("file locks", lock_twice(&probe)),
+    ];
+    let lacking = tried.into_iter().filter_map(|(feature, result)| {
+        Some(DataObstacle::Volume { feature, why: result.err()?.to_string() })
+    });
+    Ok(lacking.collect())
+}
+
+fn lock_twice(path: &Path) -> io::Result<()> {
+    let (first, second) = (File::create(path)?, File::create(path)?);
+    first.try_lock()?;
+    match second.try_lock() {
+        Err(TryLockError::WouldBlock) => Ok(()),
+        Err(TryLockError::Error(error)) => Err(error),
+        Ok(()) => Err(io::Error::other("it grants one lock twice")),
+    }
+}
+
+/// `pg_upgrade` keeps logical slots and the state of subscriptions only from PostgreSQL 17 on, and refuses a
+/// slot with changes that its consumer has not confirmed.
+pub async fn replication_obstacles(layout: &Layout, old: Major) -> Result<Vec<DataObstacle>, UpgradeError> {
+    const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary ORDER BY 1";
+    let session = Session::open(layout, TIMEOUT).await?;
+    if old >= Major(17) {
+        return Ok(slots_behind(&session).await?.into_iter().map(DataObstacle::SlotBehind).collect());
+    }
+    let slots = texts(&session, "list logical slots", SLOTS, &[]).await?;
+    let subscriptions = list_subscriptions(&session).await?;
+    let slots = slots.iter().map(|name| format!("logical slot {name:?}"));
+    Ok(slots
+        .chain(subscriptions.iter().map(ToString::to_string))
+        .map(DataObstacle::LogicalReplication)
+        .collect())
+}
+
+async fn slots_behind(session: &Session) -> Result<Vec<String>, SqlError> {
+    const BEHIND: &str = "
+        SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary
+            AND (confirmed_flush_lsn >= $1::text::pg_lsn) IS NOT TRUE ORDER BY 1";
+    let present: String =
+        session.value("read the WAL position", "SELECT pg_current_wal_flush_lsn()::text", &[]).await?;
+    let deadline = Deadline::after(CONFIRMATION);
+    loop {
+        let behind = texts(session, "list the slots that are behind", BEHIND, &[&present]).await?;
+        if behind.is_empty() || deadline.passed() {
+            return Ok(behind);
+        }
+        deadline.sleep(Duration::from_millis(100)).await;
+    }
+}

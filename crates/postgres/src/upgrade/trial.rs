@@ -1,0 +1,238 @@
+//! Rehearses the conversion while the old server works.
+//!
+//! `pg_upgrade --check` restores nothing, so it misses a view on a removed column of the catalog, for example.
+//! The trial therefore also dumps and restores all definitions, with the options that `pg_upgrade` uses.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::directories::{exclusively, start_afresh};
+use super::new_directory::TIMEOUT;
+use super::obstacles::{self, list_databases};
+use super::programs::{private_options, private_socket};
+use super::{DataObstacle, NewPrograms, Upgrade, UpgradeError, excerpts};
+use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
+use crate::command::controldata::ControlData;
+use crate::command::deadline::Deadline;
+use crate::files::volume::VolumeSpace;
+use crate::server::session::ConnectError;
+use crate::{Layout, Major, Session};
+
+/// About the size of the catalogs that `initdb` creates.
+const EMPTY_CATALOG_BYTES: u64 = 24 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Clone, Default)]
+pub struct Trial {
+    pub obstacles: Vec<DataObstacle>,
+    /// About as long as the conversion will take. `None` unless all definitions were restored.
+    pub duration: Option<Duration>,
+    pub collation_change: Option<CollationChange>,
+    /// `None` if there are obstacles.
+    pub prepared: Option<Prepared>,
+}
+
+/// An empty directory of the new version, which serves one conversion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Prepared {
+    pub system_identifier: u64,
+    /// The versions in the old image.
+    pub(super) collations: CollationVersions,
+}
+
+impl Trial {
+    /// Notes the failure of a program as an obstacle, and returns whether it has succeeded.
+    fn passes(
+        &mut self,
+        result: Result<(), UpgradeError>,
+        obstacle: impl FnOnce(String) -> DataObstacle,
+    ) -> Result<bool, UpgradeError> {
+        match result {
+            Err(UpgradeError::Failed { excerpt, .. }) => {
+                self.obstacles.push(obstacle(excerpt));
+                Ok(false)
+            }
+            other => other.map(|()| true),
+        }
+    }
+}
+
+impl<P: NewPrograms> Upgrade<'_, P> {
+    /// Needs the old server running as a primary, and only reads from it.
+    pub async fn trial(&self) -> Result<Trial, UpgradeError> {
+        self.clear().await?;
+        let old = self.read_old_control().await?;
+        let collations = survey(self.layout).await?.actual_versions();
+        let mut trial = Trial { obstacles: obstacles::in_catalog(self.layout).await?, ..Trial::default() };
+        trial.obstacles.extend(exclusively(self.layout, obstacles::on_volume).await?);
+        let rehearsed = self.rehearse_within_room(&old, &collations, &mut trial).await;
+        self.clear().await?;
+        rehearsed?;
+        if trial.obstacles.is_empty() {
+            self.create_directory(&old).await?;
+            let system_identifier = self.read_new_control().await?.system_identifier;
+            trial.prepared = Some(Prepared { system_identifier, collations });
+        }
+        Ok(trial)
+    }
+
+    async fn clear(&self) -> Result<(), UpgradeError> {
+        self.end_programs().await?;
+        exclusively(self.layout, start_afresh).await
+    }
+
+    /// The conversion needs room for the new directory and its archive. So the rehearsal ends once it has taken
+    /// half of the free space, which also keeps it from filling the volume of a working server.
+    async fn rehearse_within_room(
+        &self,
+        old: &ControlData,
+        collations: &CollationVersions,
+        trial: &mut Trial,
+    ) -> Result<(), UpgradeError> {
+        let free = free_space(self.layout).await?;
+        if free / 2 >= EMPTY_CATALOG_BYTES + 2 * old.segment.bytes() {
+            tokio::select! {
+                rehearsed = Box::pin(self.rehearse(old, collations, trial)) => return rehearsed,
+                short = wait_for_less_space(self.layout, free / 2) => short?,
+            }
+        }
+        trial.obstacles.push(DataObstacle::Room { free });
+        Ok(())
+    }
+
+    async fn rehearse(
+        &self,
+        old: &ControlData,
+        collations: &CollationVersions,
+        trial: &mut Trial,
+    ) -> Result<(), UpgradeError> {
+        let began = Instant::now();
+        if !trial.passes(self.create_directory(old).await, DataObstacle::Initdb)? {
+            return Ok(());
+        }
+        self.configure_directory().await?;
+        let checked = self.run_program(self.pg_upgrade(self.layout).flags("--check")).await;
+        trial.passes(checked, DataObstacle::Check)?;
+
+        let private = private_socket(self.layout);
+        let postgres = self
+            .program("postgres")
+            .path("-D", &self.layout.upgrade_data())
+            .path("-k", private.socket_directory())
+            .option("-p", private.port())
+            .flags("-b -c listen_addresses= -c fsync=off -c full_page_writes=off -c synchronous_commit=off")
+            .flags(&private_options(self.new.major()));
+        let log = postgres.output.clone();
+        let mut server = Box::pin(self.new.run(postgres));
+        let restore = async {
+            wait_for_start(&private).await?;
+            if self.restore_all(trial).await? {
+                trial.duration = Some(began.elapsed());
+                trial.collation_change = survey(&private).await?.change_from(collations);
+            }
+            Ok::<_, UpgradeError>(())
+        };
+        let restored = tokio::select! {
+            restored = Box::pin(restore) => Some(restored),
+            ended = &mut server => ended.map(|_| None).map_err(UpgradeError::Programs)?,
+        };
+        let Some(restored) = restored else {
+            trial.obstacles.push(DataObstacle::Settings(excerpts::of_server(&log)));
+            return Ok(());
+        };
+        // A killed server would leave its shared memory behind. If this fails, it is killed all the same.
+        let stop =
+            self.program("pg_ctl").path("-D", &self.layout.upgrade_data()).flags("-W -m immediate stop");
+        let _ = tokio::join!(self.run_program(stop), tokio::time::timeout(TIMEOUT, server));
+        restored
+    }
+
+    /// Returns whether everything was restored.
+    async fn restore_all(&self, trial: &mut Trial) -> Result<bool, UpgradeError> {
+        let roles = |why| DataObstacle::Restore { what: "the roles".to_owned(), why };
+        if !trial.passes(self.restore_roles().await, roles)? {
+            return Ok(false);
+        }
+        let mut is_complete = true;
+        for name in list_databases(self.layout).await? {
+            let restored = self.restore_database(&name).await;
+            if restored.is_err() && !list_databases(self.layout).await?.contains(&name) {
+                continue;
+            }
+            let what = format!("the database {name:?}");
+            is_complete &= trial.passes(restored, |why| DataObstacle::Restore { what, why })?;
+        }
+        Ok(is_complete)
+    }
+
+    /// Leaves out tablespaces here and below, because the new server would write into their directories.
+    async fn restore_roles(&self) -> Result<(), UpgradeError> {
+        let dump = self
+            .program("pg_dumpall")
+            .connected_to(self.layout)
+            .flags("--roles-only --binary-upgrade --quote-all-identifiers --no-sync --file=roles.sql");
+        self.run_program(dump).await?;
+        let restore = self
+            .program("psql")
+            .connected_to(&private_socket(self.layout))
+            .database("template1")
+            .flags("--no-psqlrc --set=ON_ERROR_STOP=on --set=VERBOSITY=terse --file=roles.sql");
+        self.run_program(restore).await
+    }
+
+    async fn restore_database(&self, name: &str) -> Result<(), UpgradeError> {
+        let major = self.new.major();
+        let dump = self
+            .program("pg_dump")
+            .connected_to(self.layout)
+            .database(name)
+            .flags(if major >= Major(18) {
+                "--no-data --sequence-data --statistics"
+            } else {
+                "--schema-only"
+            })
+            .flags("--binary-upgrade --quote-all-identifiers --no-tablespaces --lock-wait-timeout=10000")
+            .flags("--verbose --no-sync --format=custom --file=database.dump");
+        self.run_program(dump).await?;
+        let restore = self
+            .program("pg_restore")
+            .connected_to(&private_socket(self.layout))
+            .database(if name == "template1" { "postgres" } else { "template1" })
+            .flags(if matches!(name, "template1" | "postgres") { "--clean" } else { "" })
+            .flags(if major >= Major(17) { "--transaction-size=1000" } else { "" })
+            .flags("--create --no-tablespaces --exit-on-error --verbose database.dump");
+        self.run_program(restore).await
+    }
+}
+
+/// Fails unless every database could be read.
+pub(super) async fn survey(server: &Layout) -> Result<CollationSurvey, UpgradeError> {
+    let mut survey = Box::pin(CollationSurvey::read(server)).await?;
+    match survey.unread.take() {
+        Some((_, error)) => Err(error.into()),
+        None => Ok(survey),
+    }
+}
+
+/// A server that rejects its `pg_hba.conf` listens for a moment, so no error is final before the deadline.
+async fn wait_for_start(server: &Layout) -> Result<(), ConnectError> {
+    let deadline = Deadline::after(TIMEOUT);
+    loop {
+        match Session::open(server, TIMEOUT).await {
+            Err(_) if !deadline.passed() => deadline.sleep(POLL_INTERVAL).await,
+            opened => return opened.map(drop),
+        }
+    }
+}
+
+async fn free_space(layout: &Layout) -> Result<u64, UpgradeError> {
+    exclusively(layout, |layout| Ok(VolumeSpace::of(layout.volume())?.free)).await
+}
+
+async fn wait_for_less_space(layout: &Layout, than: u64) -> Result<(), UpgradeError> {
+    while free_space(layout).await? >= than {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
