@@ -82,6 +82,7 @@ pub(crate) fn view(record: Record, postgres: Postgres) -> View {
         promoting: false,
         promotion_moved_at: None,
         rewound_wal_end: None,
+        upgrade: ha::UpgradeView::default(),
         checkpoints_pending: false,
         role: ha::Role::Regular,
         spool: None,

@@ -30,6 +30,7 @@ fn view() -> View {
         promoting: false,
         promotion_moved_at: None,
         rewound_wal_end: None,
+        upgrade: ha::UpgradeView::default(),
         checkpoints_pending: false,
         role: ha::Role::Regular,
         spool: None,

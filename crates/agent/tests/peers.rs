@@ -70,6 +70,8 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         ready_slots: [].into(),
         wants_clone_since: None,
         allowed_clones: None,
+        system_identifier: None,
+        upgrade: ha::UpgradeNews::default(),
     }
 }
 

@@ -34,6 +34,10 @@ pub enum Purpose {
     Handover,
     /// Renews, adds or removes the leader's time-limited lease, which only asynchronous mode uses.
     Renew,
+    /// Begins an attempt at a major upgrade: sets [`Record::upgrade`] (§11).
+    BeginUpgrade,
+    /// Replaces the old system by the new one, for good: sets [`Record::upgraded`] (§11).
+    CommitUpgrade,
 }
 
 /// A compare-and-swap: write `record` if the Lease still has the version `expect`.
@@ -232,6 +236,35 @@ pub enum ServerAction {
     TrimSpool {
         to: Position,
     },
+    /// Hold the session proxies, stop cleanly, and note the shutdown checkpoint. Here and below,
+    /// `system_identifier` is that of the new system (§11).
+    StopForUpgrade {
+        system_identifier: u64,
+    },
+    /// Run `pg_upgrade` on the stopped leader's directory, and pack the catalog archive.
+    Convert {
+        system_identifier: u64,
+        checkpoint: Position,
+    },
+    /// Replay the leader's shutdown checkpoint, write it out, and note what the control file then shows.
+    Prove {
+        system_identifier: u64,
+        checkpoint: Position,
+    },
+    /// Build a converted copy from the leader's catalog archive and this standby's own files.
+    Link {
+        system_identifier: u64,
+        from: Upstream,
+    },
+    /// End `pg_upgrade`, and make the data directory startable again. The converted copy stays, because the
+    /// commit may still be on its way.
+    Revert,
+    /// Remove a converted copy whose attempt has ended. PostgreSQL may be running.
+    DiscardConversion,
+    /// Make the converted copy the data directory, and note that in the promise.
+    Adopt {
+        system_identifier: u64,
+    },
 }
 
 /// A [`ServerAction`] without its fields, for remembering which actions were started.
@@ -255,6 +288,13 @@ pub enum ServerActionKind {
     OpenGate,
     Receive,
     TrimSpool,
+    StopForUpgrade,
+    Convert,
+    Prove,
+    Link,
+    Revert,
+    DiscardConversion,
+    Adopt,
 }
 
 impl ServerAction {
@@ -278,6 +318,13 @@ impl ServerAction {
             Self::OpenGate => ServerActionKind::OpenGate,
             Self::Receive { .. } => ServerActionKind::Receive,
             Self::TrimSpool { .. } => ServerActionKind::TrimSpool,
+            Self::StopForUpgrade { .. } => ServerActionKind::StopForUpgrade,
+            Self::Convert { .. } => ServerActionKind::Convert,
+            Self::Prove { .. } => ServerActionKind::Prove,
+            Self::Link { .. } => ServerActionKind::Link,
+            Self::Revert => ServerActionKind::Revert,
+            Self::DiscardConversion => ServerActionKind::DiscardConversion,
+            Self::Adopt { .. } => ServerActionKind::Adopt,
         }
     }
 }
@@ -304,6 +351,13 @@ impl ServerActionKind {
             Self::OpenGate => "admitting clients",
             Self::Receive => "starting pg_receivewal",
             Self::TrimSpool => "removing received WAL that the new leader lacks",
+            Self::StopForUpgrade => "stopping PostgreSQL for the upgrade",
+            Self::Convert => "running pg_upgrade",
+            Self::Prove => "replaying the last WAL before the upgrade",
+            Self::Link => "converting the data for the new version",
+            Self::Revert => "returning to the old version",
+            Self::DiscardConversion => "removing the files of an abandoned upgrade",
+            Self::Adopt => "switching to the upgraded data",
         }
     }
 
@@ -328,6 +382,13 @@ impl ServerActionKind {
             Self::OpenGate => "open-gate",
             Self::Receive => "receive",
             Self::TrimSpool => "trim-spool",
+            Self::StopForUpgrade => "stop-for-upgrade",
+            Self::Convert => "convert",
+            Self::Prove => "prove",
+            Self::Link => "link",
+            Self::Revert => "revert",
+            Self::DiscardConversion => "discard-conversion",
+            Self::Adopt => "adopt",
         }
     }
 }

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::record::Record;
 use crate::types::{Boot, Epoch, Instant, Lsn, MemberId, MemberName, Position, Timeline};
+use crate::upgrade::UpgradeNews;
 
 /// How often an agent sends its announcement when nothing changes.
 pub const HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(200);
@@ -141,6 +143,12 @@ pub struct Announcement {
     /// for that member. `None` if nobody needs to ask.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_clones: Option<BTreeMap<MemberName, Echo>>,
+    /// The system that all positions in this announcement belong to, including that of `report`. `None` until
+    /// the sender has stored the record of a major upgrade, and while it has no data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system_identifier: Option<u64>,
+    #[serde(default, skip_serializing_if = "UpgradeNews::is_empty")]
+    pub upgrade: UpgradeNews,
     /// For display only: whether PostgreSQL needs a restart to apply changed parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
@@ -156,6 +164,13 @@ pub struct Announcement {
     /// For the operator only: a digest of the certificates and CAs that the sender currently uses (K10).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<String>,
+}
+
+impl Announcement {
+    /// Whether the sender's positions can be compared with those of `record` and its leader (§11).
+    pub fn is_of(&self, record: &Record) -> bool {
+        record.has_system(self.system_identifier)
+    }
 }
 
 /// The fields of an [`Announcement`] that are only for display and for the operator.

@@ -26,6 +26,7 @@ mod shadow;
 mod standby;
 mod suspicion;
 mod switchover;
+mod upgrade;
 mod upstream;
 mod votes;
 mod zones;
@@ -161,14 +162,25 @@ fn without_record(
 }
 
 fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decision, snapshot: Snapshot<'_>) {
+    let comparable = upgrade::without_other_systems(view, snapshot.record, memory.rules);
+    let view = comparable.as_ref().unwrap_or(view);
     let mut ctx = DecisionContext { memory, view, now, snapshot, out };
     observe(&mut ctx);
     if snapshot.record.phase == Phase::Uninitialised {
         bootstrap::initialise_cluster(&mut ctx);
         return;
     }
+    if !upgrade::takes_over(&mut ctx) {
+        decide_by_role(&mut ctx);
+        upgrade::work_when_idle(&mut ctx);
+    }
+}
+
+fn decide_by_role(ctx: &mut DecisionContext<'_>) {
+    let (view, snapshot) = (ctx.view, ctx.snapshot);
     if let (Some(ours), Some(theirs)) = (view.promise.system_identifier, snapshot.record.system_identifier)
         && ours != theirs
+        && ctx.holds(Rule::OneSystem)
         && view.promise.bootstrap != crate::promise::Bootstrap::Unrecorded
     {
         ctx.because(Reason::RecordTampered {
@@ -182,15 +194,15 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
     if view.settings.paused && view.settings.leaving.contains(&view.member.name) {
         ctx.because(Reason::Paused);
     }
-    if fencing::fence_unresponsive_server(&mut ctx) {
+    if fencing::fence_unresponsive_server(ctx) {
         return;
     }
     if ctx.is_passive() {
-        passive::decide_as_passive(&mut ctx);
+        passive::decide_as_passive(ctx);
     } else if snapshot.record.names(&view.member) {
-        recorded_leader::decide_as_recorded_leader(&mut ctx);
+        recorded_leader::decide_as_recorded_leader(ctx);
     } else {
-        standby::decide_as_standby(&mut ctx);
+        standby::decide_as_standby(ctx);
     }
 }
 
@@ -226,6 +238,7 @@ fn observe(ctx: &mut DecisionContext<'_>) {
     }
     asynchronous::observe_lease(ctx);
     decoding::observe_own_stream(ctx);
+    upgrade::observe(ctx);
     for peer in view.peers.values() {
         let said = &peer.announcement;
         if let Some(report) = &said.report {
@@ -237,6 +250,7 @@ fn observe(ctx: &mut DecisionContext<'_>) {
             if newer {
                 let reported = Reported {
                     report: report.clone(),
+                    system_identifier: said.system_identifier,
                     boot: said.boot,
                     released: said.released.then_some(said.record_epoch),
                     older_life: said.older_life && ctx.holds(Rule::DoubtOlderLives),

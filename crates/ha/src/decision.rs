@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::Action;
 use crate::announcement::Echo;
 use crate::types::{Epoch, Instant, Lsn, MemberId, MemberName, Position};
+use crate::upgrade::GiveUp;
 use crate::wait_reasons::Awaited;
 
 /// Why a member refuses a forced promotion.
@@ -167,6 +168,16 @@ pub enum Reason {
     PostgresBusy {
         with: String,
     },
+    /// This member takes a step of a major upgrade.
+    Upgrading {
+        major: u16,
+    },
+    /// The leader ends its attempt at a major upgrade, and goes on with the old version.
+    UpgradeGivenUp {
+        cause: GiveUp,
+    },
+    /// This member removes what is left of an attempt at a major upgrade.
+    UpgradeOver,
     Waiting {
         what: Awaited,
     },
@@ -189,6 +200,10 @@ impl Reason {
             Self::RewindFails { .. } => "rewinding its data failed repeatedly, so it is cloned anew",
             Self::Diverged { .. } => "its WAL has diverged from the leader's",
             Self::ForceWaits { .. } => "a forced promotion waits for a safe election first",
+            Self::Upgrading { .. } => "it is being upgraded to a new major version",
+            Self::UpgradeGivenUp { cause } => {
+                return Some(format!("it gives up the major upgrade, because {cause}"));
+            }
             Self::RecordTampered { why } => return Some(format!("the record (Lease) is not usable: {why}")),
             Self::SuccessorLacksSlot { slot } => {
                 return Some(format!(
@@ -219,6 +234,7 @@ impl Reason {
             | Self::Promoting { .. }
             | Self::StartingAsStandby
             | Self::Paused
+            | Self::UpgradeOver
             | Self::ForceRefused { .. }
             | Self::Forcing { .. }
             | Self::PostgresUnknown { .. }

@@ -26,6 +26,7 @@ pub mod rules;
 pub mod self_report;
 pub mod settings;
 pub mod types;
+pub mod upgrade;
 pub mod view;
 pub mod wait_reasons;
 
@@ -44,6 +45,10 @@ pub use record::{DataLoss, Handover, HistoryEntry, LeaderId, Phase, Record, Swit
 pub use rules::{Rule, Rules};
 pub use settings::{DurabilityMode, Forced, RequestedSwitchover, Settings, WhenShort};
 pub use types::{Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version};
+pub use upgrade::{
+    ConvertedCopy, GiveUp, StoppedRun, Upgrade, UpgradeNews, UpgradeOffer, UpgradeProgress, UpgradeStep,
+    UpgradeView, Upgraded,
+};
 pub use view::{
     Gate, Names, Peer, Postgres, Primary, RecordView, Role, Route, Spool, Standby, Stopped, Upstream, View,
     Walsender,

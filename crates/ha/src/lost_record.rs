@@ -19,6 +19,7 @@
 //! leading. Both are ruled out if all of these hold (I3, I4):
 //! - No member in the record is sealed for a later epoch, so there was no election.
 //! - The cluster is not in asynchronous mode, where an election needs no quorum of seals.
+//! - No major upgrade is under way. A former member that alone has seen its commit may have acted on it.
 //! - The recorded life itself has answered. The answer of a later life is not enough: the recorded life may
 //!   have raised the epoch just before it ended, and only the former member may have seen that swap.
 //!
@@ -207,7 +208,10 @@ fn is_last_term(record: &Record, named: &BTreeSet<MemberId>, answers: &BTreeMap<
         kept.and_then(|kept| kept.sealed_below).is_some_and(|below| below <= record.epoch)
     };
     let leads = |leader: &LeaderId| answers.get(&leader.name).is_some_and(|kept| kept.boot == leader.boot);
-    record.lease_millis.is_none() && record.leader.as_ref().is_some_and(leads) && named.iter().all(unsealed)
+    record.lease_millis.is_none()
+        && record.upgrade.is_none()
+        && record.leader.as_ref().is_some_and(leads)
+        && named.iter().all(unsealed)
 }
 
 /// Every member that the record names as leader or in an electorate.
@@ -303,6 +307,12 @@ mod tests {
             record.lease_millis = Some(15_000);
         }
         assert_eq!(rebuilt(&asynchronous), silent, "there a lease is enough");
+        let mut upgrading = sealed([Some(3); 3]);
+        for record in upgrading.values_mut().filter_map(|kept| kept.record.as_mut()) {
+            let attempt = crate::Upgrade { major: 18, system_identifier: 2, max_pause_millis: 1, run: None };
+            record.upgrade = Some(Box::new(attempt));
+        }
+        assert_eq!(rebuilt(&upgrading), silent, "it may have seen the commit");
         let mut later = sealed([Some(3); 3]);
         if let Some(kept) = later.get_mut(&id(0).name) {
             kept.boot = Boot(7);

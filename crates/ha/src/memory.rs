@@ -8,6 +8,7 @@ use crate::announcement::SealReport;
 use crate::record::Record;
 use crate::rules::{Rule, Rules};
 use crate::types::{Boot, Epoch, Incarnation, Instant, Lsn, MemberId, Version};
+use crate::upgrade::GiveUp;
 use crate::view::Names;
 
 /// One agent's memory. Every start of the agent begins with [`Memory::default`].
@@ -103,6 +104,22 @@ pub struct Memory {
     /// The version of the record that the last swap tried to replace, and when the first attempt was sent.
     /// Retries do not change the time, because the first attempt may have succeeded without a response.
     pub(crate) swapped: Option<(Version, Instant)>,
+    /// The new system of the last major upgrade that this agent has tried to begin.
+    pub(crate) began_upgrade: Option<u64>,
+    /// The attempt at a major upgrade that the record shows.
+    pub(crate) attempt: Option<Attempt>,
+}
+
+/// What an agent remembers of one attempt at a major upgrade.
+#[derive(Debug, Clone)]
+pub(crate) struct Attempt {
+    pub(crate) system_identifier: u64,
+    /// When this agent first saw the attempt in the record.
+    pub(crate) seen_at: Instant,
+    /// Since when the leader could commit.
+    pub(crate) ready_since: Option<Instant>,
+    /// Once the leader has given up, it never sends the commit again.
+    pub(crate) given_up: Option<GiveUp>,
 }
 
 /// How a data directory becomes a copy of the leader's again.
@@ -120,6 +137,8 @@ pub(crate) enum Repair {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reported {
     pub(crate) report: SealReport,
+    /// The system of the reported position, as announced.
+    pub(crate) system_identifier: Option<u64>,
     pub(crate) boot: Boot,
     /// The epoch in which the sender announced that it had stopped leading. The sender announces this only if
     /// its PostgreSQL is down and none of its older lives can still run.

@@ -83,6 +83,14 @@ impl Promise {
         }
     }
 
+    /// Notes that the converted copy of a major upgrade has become the data directory. Timelines begin anew,
+    /// but epochs go on, so the seal stays.
+    pub fn adopt(&mut self, system_identifier: u64) {
+        self.system_identifier = Some(system_identifier);
+        self.last_timeline = Timeline(1);
+        self.planted.clear();
+    }
+
     /// Stores `record` if it supersedes `last_record`. If `record` names the current life (`me` and `boot`)
     /// as leader, also stores this life in `led`.
     ///

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::electorate::Electorate;
 use crate::settings::RequestedSwitchover;
 use crate::types::{Boot, Epoch, Incarnation, Lsn, MemberId, MemberName, Position, Timeline};
+use crate::upgrade::{Upgrade, Upgraded};
 
 /// How many terms the history keeps (K20).
 pub const HISTORY_KEPT: usize = 64;
@@ -166,6 +167,15 @@ pub struct Record {
     /// The most recent switchover that a user requested. No decision of a member depends on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switched_over: Option<SwitchedOver>,
+    /// The attempt at a major upgrade that has begun in this term (§11).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Box<Upgrade>>,
+    /// The most recent major upgrade. This field is never cleared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgraded: Option<Box<Upgraded>>,
+    /// The digest of the most recent attempt at a major upgrade. This field is never cleared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempted_upgrade: Option<String>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
@@ -194,6 +204,9 @@ impl Record {
             written: None,
             data_loss: None,
             switched_over: None,
+            upgrade: None,
+            upgraded: None,
+            attempted_upgrade: None,
         }
     }
 
@@ -247,6 +260,21 @@ impl Record {
         self.leader.as_ref().is_some_and(|leader| leader.member() == *member)
     }
 
+    /// Whether a major upgrade has replaced the system with this identifier.
+    pub fn is_former_system(&self, identifier: u64) -> bool {
+        self.upgraded.as_ref().is_some_and(|upgraded| upgraded.former.contains(&identifier))
+    }
+
+    /// Whether this epoch began with the commit of a major upgrade, so that the new system has yet to start.
+    pub fn is_in_epoch_of_upgrade(&self) -> bool {
+        self.upgraded.as_ref().is_some_and(|upgraded| upgraded.epoch == self.epoch)
+    }
+
+    /// Whether an announced identifier is this record's. `None` stands for the cluster's first system.
+    pub(crate) fn has_system(&self, announced: Option<u64>) -> bool {
+        announced == self.upgraded.as_ref().and(self.system_identifier)
+    }
+
     /// Adds an electorate as the newest. If it is already listed, it moves to the end of the list (§2).
     pub fn widen(&mut self, electorate: Electorate) {
         self.electorates.retain(|known| *known != electorate);
@@ -256,7 +284,10 @@ impl Record {
     /// Adds the current term to the history, and keeps only the last [`HISTORY_KEPT`] terms. `parent` is the
     /// timeline that the term forked from. It is `None` for the first term, and for a term that continues on
     /// the previous term's timeline.
+    ///
+    /// A new term may change the files that converted copies share, so it ends any attempt at an upgrade.
     pub fn remember_term(&mut self, parent: Option<Timeline>) {
+        self.upgrade = None;
         self.history.push(HistoryEntry {
             epoch: self.epoch,
             timeline: self.timeline,

@@ -119,6 +119,12 @@ pub enum Rule {
     AckFromAnotherZone,
     /// A member of an electorate clones only after the leader has halted logical decoding (§10).
     CloneAfterHalt,
+    /// A standby converts its copy only if its control file shows the leader's shutdown checkpoint (§11).
+    ProofBeforeLink,
+    /// An upgrade is committed only when the electorate and all other electable members are converted (§11).
+    AllConverted,
+    /// Positions of another system count for nothing, and a copy of a former system takes no part (§11).
+    OneSystem,
 
     // The rules of the generic Lease election:
     /// The holder's deadline counts from when a request is sent, not from the response.

@@ -4,7 +4,7 @@
 use crate::announcement::{Announcement, Condition, Echo, SealReport, ServerDetails};
 use crate::decide::with_failover;
 use crate::decision::Decision;
-use crate::promise::Bootstrap;
+use crate::promise::{Bootstrap, Promise};
 use crate::types::{Epoch, Instant};
 use crate::view::{Gate, Postgres, RecordView, Role, View};
 
@@ -34,6 +34,11 @@ pub fn older_life_may_lead(view: &View) -> bool {
         let excluded = view.holds_volume_lock && (led.node == view.node || led.stopped);
         led.boot != view.boot && !excluded
     })
+}
+
+/// A member stores the record of an upgrade before it has data of the new system.
+fn announced_system(promise: &Promise) -> Option<u64> {
+    promise.last_record.as_ref()?.upgraded.as_ref().and(promise.system_identifier)
 }
 
 impl Announcement {
@@ -127,6 +132,8 @@ impl Announcement {
                 .unwrap_or_default(),
             wants_clone_since: decision.wants_clone_since,
             allowed_clones: recorded_life.and(with_failover(view)).map(|_| decision.allowed_clones.clone()),
+            system_identifier: announced_system(&view.promise),
+            upgrade: view.upgrade.news(),
             // The protocol does not use the remaining fields. `with_server_details` fills them in.
             pending_restart: None,
             observed_generation: None,

@@ -15,6 +15,7 @@ use crate::settings::Settings;
 use crate::types::{
     Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version,
 };
+use crate::upgrade::UpgradeView;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "state")]
@@ -312,6 +313,8 @@ pub struct View {
     /// `None` unless the rules for logical replication apply to this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logical: Option<Logical>,
+    #[serde(default, skip_serializing_if = "UpgradeView::is_empty")]
+    pub upgrade: UpgradeView,
 }
 
 impl View {

@@ -63,6 +63,11 @@ awaited! {
     EndOfSpool = "the release of the last usable WAL",
     EndOfHold = "the end of the hold",
     HaltedDecoding = "the halt of logical decoding",
+    Conversion = "the end of the conversion",
+    ConvertedMembers = "converted copies on the other members",
+    NewImage = "programs of the recorded major version",
+    RecordOfUpgrade = "the record that commits the upgrade",
+    CloneAfterUpgrade = "a committed epoch of the new system",
 }
 
 impl Awaited {
@@ -148,6 +153,17 @@ impl Awaited {
             }
             Self::HaltedDecoding => {
                 "it waits for the primary to pause logical decoding, so that consumers get no commit that the standbys lack"
+            }
+            Self::Conversion => "pg_upgrade converts its data to the new major version",
+            Self::ConvertedMembers => "the major upgrade waits for the standbys to convert their data",
+            Self::NewImage => {
+                "the cluster has been upgraded, so it waits for the image of the new major version"
+            }
+            Self::RecordOfUpgrade => {
+                "it has the image of the new major version, but has not read of the upgrade in the cluster's Lease; if the upgrade has failed, give the pod its old image back"
+            }
+            Self::CloneAfterUpgrade => {
+                "its data is from before the major upgrade, so it is cloned anew once another member runs as primary"
             }
             Self::EndOfHold => {
                 "it can no longer follow the leader, and is cloned anew when it is no longer held; dump what you need before you end the hold"

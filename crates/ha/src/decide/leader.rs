@@ -21,7 +21,7 @@ use crate::wait_reasons::Awaited;
 
 use super::context::{DecisionContext, names_for};
 use super::standby::leader_opens_first_until;
-use super::{asynchronous, decoding, electorate_change, fencing, forced_promotion, switchover};
+use super::{asynchronous, decoding, electorate_change, fencing, forced_promotion, switchover, upgrade};
 
 /// With this many electorates or more, the leader reports [`Reason::ManyElectorates`] (§2).
 const MANY_ELECTORATES: usize = 8;
@@ -41,7 +41,7 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
         ctx.because(Reason::ManyElectorates { count });
     }
     electorate_change::observe_standbys(ctx, primary);
-    if switchover::switch_over(ctx, primary) {
+    if upgrade::stops_primary(ctx) || switchover::switch_over(ctx, primary) {
         // In asynchronous mode, the leader still needs its lease. A switchover begins with a checkpoint,
         // during which the leader serves clients. That checkpoint may outlast the lease.
         asynchronous::renew_lease(ctx, primary);
@@ -55,6 +55,7 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     raise_epoch_over_seals(ctx);
     forced_promotion::end_requested_epoch(ctx);
     electorate_change::change_electorate(ctx, primary);
+    upgrade::begin(ctx, primary);
 }
 
 /// Orders a replication slot and a database role for every peer that was heard recently, so that a peer with

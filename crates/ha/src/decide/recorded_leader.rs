@@ -129,7 +129,10 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     }
     let leaving = view.terminating || record.handover.is_some();
     // A clean stop without a switchover or pod termination is a brief restart, which needs no election.
-    let restarting = !leaving && stopped.clean && stopped.end.is_some() && ctx.names_this_life();
+    // So is the change of the image after a major upgrade.
+    let is_planned =
+        (stopped.clean && stopped.end.is_some() && ctx.names_this_life()) || record.is_in_epoch_of_upgrade();
+    let restarting = !leaving && is_planned;
     ctx.out.released = ctx.excludes_older_lives() && !restarting;
     if leaving && stopped.clean && stopped.end.is_some() && ctx.excludes_older_lives() {
         ctx.because(Reason::HandingOver);

@@ -58,6 +58,13 @@ pub(super) fn clone_anew(ctx: &mut DecisionContext<'_>) {
     }
 }
 
+/// Replaces a copy from before a major upgrade. Its WAL cannot be compared with the leader's, so none is saved.
+pub(super) fn replace_former_system(ctx: &mut DecisionContext<'_>) {
+    if let Some(from) = clone_source(ctx) {
+        order_reclone(ctx, from, false);
+    }
+}
+
 /// Counts a start of PostgreSQL as a repair attempt if a leader serves and the rewound directory is not yet
 /// consistent. Several failed starts mean that this leader cannot make the directory consistent.
 pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {

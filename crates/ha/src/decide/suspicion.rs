@@ -17,6 +17,7 @@ use crate::types::{Epoch, MemberId};
 use crate::view::Postgres;
 
 use super::context::DecisionContext;
+use super::upgrade;
 
 /// How long a live leader may take for a switchover or a promotion. For a promotion, the time starts again
 /// whenever the promotion makes progress, because it may have a lot of WAL to replay.
@@ -26,6 +27,9 @@ pub(super) const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
     let (record, now) = (ctx.record(), ctx.now);
     let leader = record.leader.as_ref()?;
+    if upgrade::awaits_first_start(ctx) {
+        return None;
+    }
     if let Some(peer) = ctx.leader_peer() {
         let said = &peer.announcement;
         let current = said.record_epoch >= record.epoch;
@@ -40,6 +44,7 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
             |since: Option<crate::types::Instant>| since.is_some_and(|at| now.since(at) < PROMOTION_TIMEOUT);
         let at_work = excused(ctx.memory.epoch_seen.map(|(_, at)| at))
             || (record.handover.is_some() && excused(ctx.memory.switchover_since))
+            || upgrade::excuses_leader(ctx)
             || said.promotion_moved_at.is_some_and(|at| said.sent_at.since(at) < PROMOTION_TIMEOUT);
         let leads = said.leads.is_some_and(|epoch| epoch >= record.epoch);
         if said.boot == leader.boot && current && (leads || at_work) {

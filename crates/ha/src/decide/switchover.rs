@@ -57,6 +57,7 @@ pub(super) fn without_leave_request_until_checkpointed(view: &View) -> Option<Vi
         let mut staying = View { terminating: false, ..view.clone() };
         staying.settings.leaving.remove(&view.member.name);
         staying.settings.switchover = None;
+        staying.upgrade.offer = None;
         staying
     })
 }

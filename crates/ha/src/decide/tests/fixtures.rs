@@ -74,6 +74,7 @@ pub(super) fn view(n: u64, record: Record, postgres: Postgres) -> View {
         promoting: false,
         promotion_moved_at: None,
         rewound_wal_end: None,
+        upgrade: crate::UpgradeView::default(),
         checkpoints_pending: false,
         role: Role::Regular,
         spool: None,
@@ -119,6 +120,8 @@ pub(super) fn sent_by(n: u64) -> Announcement {
         ready_slots: [].into(),
         wants_clone_since: None,
         allowed_clones: None,
+        system_identifier: None,
+        upgrade: crate::UpgradeNews::default(),
         echoes: BTreeMap::new(),
     }
 }
