@@ -14,6 +14,7 @@ mod facts;
 mod gate;
 mod lifecycle;
 mod logical_slots;
+mod major_upgrade;
 mod members;
 mod migration;
 mod paced_checkpoint;

@@ -1,0 +1,171 @@
+//! Tests the trial and the conversion. An image has one version, which `pg_upgrade` accepts on both sides;
+//! `tests/agent` upgrades between versions.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use ha::{Lsn, Position, Timeline};
+use postgres::settings::HbaLine;
+use postgres::upgrade::{self, DataObstacle, Invocation, NewPrograms, Upgrade, UpgradeError};
+use postgres::verification::amcheck::Amcheck;
+use postgres::{Major, server::quoting::quote_identifier, settings::WalLevel};
+
+use crate::common::{PgLab, PgMember, ShutdownMode, TestQueries, each_major};
+
+impl NewPrograms for PgLab {
+    fn major(&self) -> Major {
+        self.binaries.major()
+    }
+
+    fn forwarders(&self) -> PathBuf {
+        self.binaries.directory().to_owned()
+    }
+
+    async fn run(&self, invocation: Invocation) -> io::Result<bool> {
+        let mut command = tokio::process::Command::from(invocation.command(&self.binaries)?);
+        Ok(command.kill_on_drop(true).status().await?.success())
+    }
+
+    fn end_all(&self) -> impl Future<Output = io::Result<()>> + Send {
+        std::future::ready(Ok(()))
+    }
+}
+
+fn upgrade_of(member: &PgMember) -> Upgrade<'_, PgLab> {
+    Upgrade {
+        layout: &member.layout,
+        old: &member.lab.binaries,
+        new: &member.lab,
+        settings: &member.settings,
+    }
+}
+
+const DATABASE: &str = r#"-x port=1 'a' "b" \ $(c); ä"#;
+const SCHEMA: &str = r#"
+    SET search_path = public;
+    CREATE EXTENSION citext VERSION '1.4';
+    CREATE TABLE "t;" AS SELECT generate_series(1, 1000) AS x;
+    CREATE UNIQUE INDEX ON "t;" (x);
+    CREATE TABLE touched AS SELECT 1 AS x;
+    CREATE UNLOGGED TABLE cache (id serial PRIMARY KEY, value text);
+    INSERT INTO cache (value) VALUES ('lost');
+    SELECT lo_from_bytea(7, 'large')"#;
+const CONTENT: &str = r#"SELECT concat_ws(' ', (SELECT count(*) FROM public."t;"), (TABLE public.touched),
+    convert_from(lo_get(7), 'UTF8'), (SELECT value FROM public.cache))"#;
+
+each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, async |lab| {
+    let (mut one, mut two) = PgMember::pair(&lab).await;
+    let name = quote_identifier(DATABASE).unwrap();
+    one.sql(&format!("CREATE DATABASE {name}")).await;
+    for setting in ["default_transaction_read_only = on", "statement_timeout = 1", "role = pg_monitor"] {
+        one.sql(&format!("ALTER DATABASE {name} SET {setting}")).await;
+    }
+    let session = one.session_in(DATABASE).await;
+    session.sql(SCHEMA).await;
+    let touched: String = session.get("SELECT pg_relation_filepath('touched')").await;
+    let untouched: String = session.get(r#"SELECT pg_relation_filepath('"t;"')"#).await;
+
+    let trial = upgrade_of(&one).trial().await.unwrap();
+    assert_eq!((trial.obstacles, trial.collation_change), (Vec::new(), None));
+    let prepared = trial.prepared.unwrap();
+
+    one.stop(ShutdownMode::Fast).await;
+    let stop = Position { timeline: Timeline(1), lsn: one.control().await.checkpoint };
+    for wrong in [Position { timeline: Timeline(2), ..stop }, Position { lsn: Lsn(stop.lsn.0 - 8), ..stop }] {
+        assert!(matches!(upgrade_of(&one).convert(&prepared, wrong).await, Err(UpgradeError::NotStopped(_))));
+        assert!(matches!(upgrade::prove(&two.layout, wrong).await, Err(UpgradeError::Unproved { .. })));
+    }
+    let conversion = upgrade_of(&one).convert(&prepared, stop).await.unwrap();
+    let shared = one.layout.data().join(&touched);
+    fs::write(&shared, fs::read(&shared).unwrap()).unwrap();
+    let converted = conversion.pack(&one.layout).await.unwrap();
+
+    let proof = upgrade::prove(&two.layout, stop).await.unwrap();
+    fs::copy(one.layout.upgrade_archive(), upgrade::prepare_download(&two.layout).await.unwrap()).unwrap();
+    let link = async |identifier| upgrade::link(&two.layout, proof, identifier, &converted.archive).await;
+    assert!(matches!(link(1).await, Err(UpgradeError::Archive(_))));
+    assert_eq!(link(prepared.system_identifier).await.unwrap(), converted.marker);
+    let links =
+        [untouched, touched].map(|path| two.layout.upgrade_data().join(path).metadata().unwrap().nlink());
+    assert_eq!(links, [2, 1]);
+
+    two.stop(ShutdownMode::Immediate).await;
+    assert!(upgrade::switch_directories(&two.layout, prepared.system_identifier).await.unwrap());
+    upgrade::remove_former(&two.layout).await.unwrap();
+    assert!(two.layout.data().join("initdb.conf").exists());
+    two.start_standby(None).await;
+    assert_eq!(two.seal().await.lsn, converted.end);
+    two.promote(Timeline(2)).await;
+    let session = two.session_in(DATABASE).await;
+    session.sql("INSERT INTO public.cache (value) VALUES ('new')").await;
+    assert_eq!(session.get::<String>(CONTENT).await, "1000 1 large new");
+    let finished = upgrade::finish(&two.layout).await.unwrap();
+    assert!(matches!(&finished.outdated_extensions[..], [it] if it.contains("citext (1.4")), "{finished:?}");
+    assert!(finished.unanalysed.is_empty() && finished.indexes_to_rebuild.is_empty(), "{finished:?}");
+    assert!(session.get::<bool>("SELECT EXISTS (SELECT FROM pg_stats WHERE tablename = 'touched')").await);
+    Amcheck::open(&two.layout, DATABASE).await.unwrap().run(&[]).await.unwrap();
+
+    assert!(upgrade::revert(&one.layout).await.unwrap());
+    upgrade::discard(&one.layout).await.unwrap();
+    one.start_primary().await;
+    assert_eq!(one.session_in(DATABASE).await.get::<String>(CONTENT).await, "1000 1 large lost");
+});
+
+each_major!(a_trial_lists_all_obstacles, async |lab| {
+    let mut one = PgMember::new(&lab, 1);
+    one.settings.protocol.wal_level = WalLevel::Logical;
+    one.settings.user = one.settings.user.clone().with_decoding();
+    one.initialize().await;
+    let location = lab.path().join("fast");
+    fs::create_dir(&location).unwrap();
+    one.sql(&format!("CREATE TABLESPACE fast LOCATION '{}'", location.display())).await;
+    // The function stands in for one that the new version has removed.
+    one.sql(
+        "CREATE TABLE public.t (x int) TABLESPACE fast;
+         CREATE FUNCTION pg_catalog.removed() RETURNS int RETURN 1;
+         CREATE VIEW public.outdated AS SELECT removed(), 'secret' AS password",
+    )
+    .await;
+    let trial = upgrade_of(&one).trial().await.unwrap();
+    let [DataObstacle::Tablespace(_), DataObstacle::Check(_), DataObstacle::Restore { why, .. }] =
+        &trial.obstacles[..]
+    else {
+        panic!("{trial:?}")
+    };
+    assert!(why.contains("VIEW outdated") && why.contains("removed()") && !why.contains("secret"), "{why}");
+    assert!(trial.prepared.is_none() && trial.duration.is_none() && !one.layout.upgrade_data().exists());
+
+    one.sql("DROP TABLE public.t; CREATE TABLE public.procedures (p regproc)").await;
+    one.sql("DROP TABLESPACE fast").await;
+    one.settings.hba.user_lines = vec![HbaLine::new("host all all all scram-sha-256 removed=1").unwrap()];
+    let trial = upgrade_of(&one).trial().await.unwrap();
+    let [DataObstacle::Check(check), DataObstacle::Settings(settings)] = &trial.obstacles[..] else {
+        panic!("{trial:?}")
+    };
+    assert!(check.contains("public.procedures.p") && settings.contains("removed"), "{trial:?}");
+
+    one.sql("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')").await;
+    one.make_table().await;
+    let of_slots = async |old| upgrade::replication_obstacles(&one.layout, Major(old)).await.unwrap();
+    assert!(matches!(of_slots(16).await[..], [DataObstacle::LogicalReplication(_)]));
+    assert_eq!(of_slots(17).await, [DataObstacle::SlotBehind("feed".to_owned())]);
+    let consume = async {
+        loop {
+            one.sql("SELECT pg_replication_slot_advance('feed', pg_current_wal_lsn())").await;
+        }
+    };
+    tokio::select! {
+        found = of_slots(17) => assert_eq!(found, []),
+        () = consume => {}
+    }
+
+    // PostgreSQL 19 refuses to create such a name.
+    one.sql(r"UPDATE pg_database SET datname = E'a\nb' WHERE datname = 'template1'").await;
+    one.sql("UPDATE pg_database SET datctype = 'missing' WHERE datname = 'template0'").await;
+    let trial = upgrade_of(&one).trial().await.unwrap();
+    assert!(
+        matches!(trial.obstacles[..], [DataObstacle::DatabaseName(_), DataObstacle::Initdb(_)]),
+        "{trial:?}"
+    );
+});
