@@ -38,6 +38,9 @@ pub(crate) const RELEASED: &str = "MATRIARCH_RELEASED";
 pub(crate) const SHARED: &str = "MATRIARCH_SHARED";
 pub(crate) const SUPERVISOR: &str = "MATRIARCH_SUPERVISOR";
 
+/// This environment variable names the root file system of the major version that a test upgrades to.
+pub(crate) const NEXT_ROOT: &str = "MATRIARCH_NEXT_ROOT";
+
 /// Paths that are not unpacked: large files that no test needs, and `/dev`, which is mounted instead.
 const LEFT_OUT: [&str; 4] = ["./dev/*", "*/libLLVM*", "*/llvmjit*", "./var/lib/apt/*"];
 
@@ -158,6 +161,13 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     if let Ok(wanted) = std::env::var(slow_disk::VARIABLE) {
         slow_disk::mount(&inside.root, &wanted)?;
         tools.push(("TMPDIR", Path::new("/").join(slow_disk::MOUNT_POINT)));
+    }
+    if let Some(next) = std::env::var_os(NEXT_ROOT) {
+        mount_inside(Path::new(&next), &below("mnt"))?;
+        for shared in ["dev", "proc", "tmp"] {
+            mount_inside(&below(shared), &below("mnt").join(shared))?;
+        }
+        tools.push((NEXT_ROOT, "/mnt".into()));
     }
     std::env::set_current_dir(&inside.root).context("going to the root file system")?;
     pivot_root(".", ".").context("going inside")?;

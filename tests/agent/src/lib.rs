@@ -11,6 +11,7 @@
 
 pub mod api_server;
 pub mod member;
+pub mod next_image;
 pub mod objects;
 pub mod scratch;
 pub mod steps;

@@ -12,6 +12,7 @@ mod dirty_pages;
 mod faults;
 mod hba_secret;
 mod logical_slots;
+mod major_upgrade;
 mod passwords;
 mod pools;
 mod proxy;
@@ -27,11 +28,11 @@ use agent_tests::{api_server, member, objects, scratch, steps, under_test};
 
 fn main() -> std::process::ExitCode {
     match std::env::args().nth(1).as_deref() {
-        Some("supervise" | "run" | "archive" | "fetch") => under_test::main(),
+        Some("supervise" | "run" | "archive" | "fetch" | "next" | "next-program") => under_test::main(),
         Some("dirty-pages-bench") => dirty_pages::benchmark(),
         Some("proxy-bench") => proxy::bench::main(),
         Some("with-proxy") => proxy::with_proxy::main(),
         Some(proxy::PROCESS) => ::proxy::main(std::env::args_os().skip(1)),
-        _ => suite::main(),
+        _ => agent::supervisor::next_container::run_if_forwarder().unwrap_or_else(suite::main),
     }
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use api::PoolRole;
@@ -12,6 +12,7 @@ use api::names::ports;
 use postgres::Layout;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::next_image::NextImage;
 use crate::objects::{CLUSTER, CLUSTER_UID, NAMESPACE};
 use crate::{steps, under_test};
 
@@ -25,6 +26,7 @@ pub struct LocalMember {
     /// Whether the agent reports its steps (actions with an outside effect) to the test.
     watched: bool,
     pool: Option<(String, PoolRole)>,
+    next_image: OnceLock<NextImage>,
     supervisor: Mutex<Option<Child>>,
 }
 
@@ -48,6 +50,7 @@ impl LocalMember {
             binaries,
             watched: true,
             pool: None,
+            next_image: OnceLock::new(),
             supervisor: Mutex::default(),
         }
     }
@@ -62,6 +65,19 @@ impl LocalMember {
     /// Gives the pod the environment of a member of `pool`, from its next start on.
     pub fn join_pool(&mut self, pool: &str, role: PoolRole) {
         self.pool = Some((pool.to_owned(), role));
+    }
+
+    /// Gives the stopped container the image of the new major version.
+    pub fn set_image(&self, image: &NextImage) {
+        self.next_image.get_or_init(|| image.clone());
+    }
+
+    pub fn has_new_image(&self) -> bool {
+        self.next_image.get().is_some()
+    }
+
+    pub(crate) fn log_file(&self) -> PathBuf {
+        self.directory.join("log")
     }
 
     /// The directory that stands in for the pod's in-memory volume with certificates and keys.
@@ -81,12 +97,16 @@ impl LocalMember {
     /// Starts the container with more environment variables, as a platform's webhook adds them.
     pub fn start_with(&self, variables: &[(&str, String)]) {
         let at = |port: u16| format!("{}:{port}", self.address);
-        let log = File::options().create(true).append(true).open(self.directory.join("log")).unwrap();
+        let log = File::options().create(true).append(true).open(self.log_file()).unwrap();
         let steps = self.watched.then(|| (under_test::SOCKET, steps::socket(&self.root)));
         let pool = self.pool.iter().flat_map(|(pool, role)| {
             [("MATRIARCH_POOL", pool.as_str()), ("MATRIARCH_POOL_ROLE", role.as_str())]
         });
-        let child = Command::new(std::env::current_exe().unwrap())
+        let (mut command, binaries) = match self.next_image.get() {
+            Some(image) => (image.command(&self.directory, &[]), image.binaries()),
+            None => (Command::new(std::env::current_exe().unwrap()), self.binaries.clone()),
+        };
+        let child = command
             .arg("supervise")
             // `Self::processes` identifies the container's processes by this working directory.
             .current_dir(&self.directory)
@@ -104,7 +124,7 @@ impl LocalMember {
             .env("MATRIARCH_PGDATA", self.layout.data())
             .env("MATRIARCH_TLS_DIR", self.tls())
             .env("MATRIARCH_SOCKET_DIR", self.layout.socket_directory())
-            .env("MATRIARCH_PG_BIN", &self.binaries)
+            .env("MATRIARCH_PG_BIN", binaries)
             .env("MATRIARCH_PG_LISTEN", self.address.to_string())
             .env("MATRIARCH_LIVE_LISTEN", at(ports::LIVE))
             .env("MATRIARCH_HTTP_LISTEN", at(ports::HTTP))
@@ -201,8 +221,11 @@ impl LocalMember {
     fn processes(&self) -> Vec<i32> {
         let all = fs::read_dir("/proc").unwrap().flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+        let image = self.next_image.get();
+        let directory =
+            image.map_or_else(|| self.directory.clone(), |it| it.path_from_outside(&self.directory));
         pids.filter(|pid| {
-            fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(&self.directory))
+            fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(&directory))
         })
         .collect()
     }
@@ -221,7 +244,7 @@ impl LocalMember {
 
     /// The supervisor's and the agent's last log lines. With `whole`, all lines, including PostgreSQL's.
     pub fn log(&self, whole: bool) -> String {
-        let text = fs::read(self.directory.join("log")).unwrap_or_default();
+        let text = fs::read(self.log_file()).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let is_shown = |line: &&str| whole || !line.contains(r#""logger":"postgres""#);
         let all: Vec<&str> = text.lines().filter(is_shown).collect();

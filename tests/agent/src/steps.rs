@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 
 use serde_json::Value;
 
@@ -33,11 +33,23 @@ pub struct Steps(Arc<Mutex<StepLog>>);
 #[derive(Default)]
 struct StepLog {
     order: Option<KillOrder>,
+    holds: Vec<StepHold>,
     /// How often the agent of each member has started.
     starts: BTreeMap<String, usize>,
     promises: BTreeMap<String, Value>,
     /// The steps of all members, for the report of a failure.
     all: Vec<String>,
+}
+
+struct StepHold {
+    member: String,
+    is_step: Box<dyn Fn(&str) -> bool + Send>,
+    reached: mpsc::Sender<HeldAgent>,
+}
+
+/// The agent's thread waits after its step until this is dropped.
+pub struct HeldAgent {
+    _release: mpsc::Sender<()>,
 }
 
 struct KillOrder {
@@ -76,6 +88,18 @@ impl Steps {
         self.0.lock().unwrap().order = Some(order);
     }
 
+    /// Holds this member's agent once, after the first step that `is_step` accepts.
+    pub fn hold(
+        &self,
+        member: &str,
+        is_step: impl Fn(&str) -> bool + Send + 'static,
+    ) -> mpsc::Receiver<HeldAgent> {
+        let (reached, held) = mpsc::channel();
+        let hold = StepHold { member: member.to_owned(), is_step: Box::new(is_step), reached };
+        self.0.lock().unwrap().holds.push(hold);
+        held
+    }
+
     pub fn taken(&self) -> Vec<AgentStep> {
         self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
     }
@@ -103,17 +127,26 @@ impl Steps {
         let Some(member) = whole_line(&mut reader) else { return };
         *self.0.lock().unwrap().starts.entry(member.clone()).or_default() += 1;
         while let Some(line) = whole_line(&mut reader) {
-            let end = self.record_step(&member, &line, root, api);
+            let name = step_name(&mut self.0.lock().unwrap().promises, &member, &line, root, api);
+            let end = self.record_step(&member, name.clone());
+            self.wait_while_held(&member, &name);
             if agent.write_all(&[if end { KILL_AGENT } else { CONTINUE }]).is_err() {
                 return;
             }
         }
     }
 
+    fn wait_while_held(&self, member: &str, step: &str) {
+        let is_due = |hold: &mut StepHold| hold.member == member && (hold.is_step)(step);
+        let Some(hold) = self.0.lock().unwrap().holds.extract_if(.., is_due).next() else { return };
+        let (release, released) = mpsc::channel();
+        drop(hold.reached.send(HeldAgent { _release: release }));
+        let _ = released.recv();
+    }
+
     /// Records the step, and returns whether the agent must be killed now.
-    fn record_step(&self, member: &str, line: &str, root: &Path, api: &FakeApiServer) -> bool {
+    fn record_step(&self, member: &str, name: String) -> bool {
         let mut log = self.0.lock().unwrap();
-        let name = step_name(&mut log.promises, member, line, root, api);
         log.all.push(format!("{member}: {name}"));
         let alive = log.starts[member];
         let Some(order) = log.order.as_mut().filter(|order| order.member == member) else { return false };

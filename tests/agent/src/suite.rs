@@ -12,7 +12,7 @@ use crate::faults::{damaged_files, full_volumes, stuck_receiver};
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, logical_slots,
-    passwords, pools, proxy, slow, strangers, subscriptions,
+    major_upgrade, passwords, pools, proxy, slow, strangers, subscriptions,
 };
 
 /// A test runs its cluster in the loopback network `127.1.<NETWORK>.0/24`.
@@ -27,6 +27,7 @@ pub(crate) fn main() -> ExitCode {
         vec![on_new_cluster("slow-switchover", slow::with_switchover).with_kind("long")],
         vec![on_new_cluster("stuck-receiver", stuck_receiver::scenario).with_kind("long")],
         vec![on_new_cluster("subscriptions", subscriptions::scenario).with_kind("long")],
+        major_upgrade::trials(),
         full_volumes::trials(),
         pools::trials(),
         logical_slots::trials(),

@@ -37,12 +37,16 @@ pub(crate) struct TestCluster {
 impl TestCluster {
     /// Creates two stopped members with empty volumes in the loopback network `127.1.<number>.0/24`.
     pub(crate) async fn new(number: u8, binaries: &Binaries) -> Self {
+        Self::with_members(number, binaries, 2).await
+    }
+
+    pub(crate) async fn with_members(number: u8, binaries: &Binaries, count: u8) -> Self {
         let (binaries, major) = (binaries.directory(), binaries.major().0);
         let root = Scratch::new_in(&std::env::temp_dir(), "w").unwrap();
         let at = |host: u8| Ipv4Addr::new(127, 1, number, host);
         let api = FakeApiServer::start((at(10), 8001).into()).await;
         let addresses: BTreeMap<String, Ipv4Addr> =
-            [0, 1].map(|it| (names::pod(CLUSTER, it), at(u8::try_from(it).unwrap() + 1))).into();
+            (0..count).map(|it| (names::pod(CLUSTER, it.into()), at(it + 1))).collect();
         objects::create_all(&api, major, &addresses);
         let members = addresses
             .iter()

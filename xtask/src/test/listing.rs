@@ -7,8 +7,9 @@ use anyhow::{Result, bail};
 
 use super::case::{TestCase, Tier};
 use super::fixtures::Need;
-use crate::command;
+use crate::images::debian;
 use crate::workspace::TestProgram;
+use crate::{command, servers};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ListedTest {
@@ -34,29 +35,38 @@ fn parse(list: &str) -> Vec<ListedTest> {
     tests.collect()
 }
 
+fn successor(major: u8) -> Option<u8> {
+    debian::majors().filter(|other| *other > major).min()
+}
+
 impl ListedTest {
-    /// The tag `major=17` limits a test to that version.
+    /// The tag `major=17` limits a test to that version, and `upgrades` to those that have a successor.
     pub(super) fn runs_on(&self, major: u8) -> bool {
-        self.tags
-            .split_whitespace()
-            .filter_map(|tag| tag.strip_prefix("major="))
-            .all(|only| only.parse() == Ok(major))
+        self.tags.split_whitespace().all(|tag| match tag.strip_prefix("major=") {
+            Some(only) => only.parse() == Ok(major),
+            None => tag != "upgrades" || successor(major).is_some(),
+        })
     }
 
     /// With a `major` version, the test runs in the root file system of that PostgreSQL.
     pub(super) fn to_case(&self, program: &TestProgram, major: Option<u8>) -> Result<TestCase> {
         let parts = [major.map(|major| major.to_string()), program.prefix.clone(), Some(self.name.clone())];
         let (program, name) = (program.clone(), self.name.clone());
+        let upgrades = self.tags.split_whitespace().any(|tag| tag == "upgrades");
+        let next = major.filter(|_| upgrades).and_then(successor);
         let mut case =
             TestCase::process(&parts.into_iter().flatten().collect::<Vec<_>>().join("::"), move |fixtures| {
                 let mut command = match major {
                     Some(major) => program.command_inside(fixtures.servers(major)?)?,
                     None => program.command(),
                 };
+                if let Some(next) = next {
+                    command.env(servers::NEXT_ROOT, &fixtures.servers(next)?.root);
+                }
                 command.args(["--include-ignored", "--nocapture", "--exact", &name]);
                 Ok(command)
             });
-        case.needs.extend(major.map(Need::Servers));
+        case.needs.extend(major.into_iter().chain(next).map(Need::Servers));
         case.is_alone = self.name.split("::").any(|part| part.starts_with("timed_"));
         for tag in self.tags.split_whitespace() {
             case = match tag.split_once('=').unwrap_or((tag, "")) {
@@ -66,7 +76,7 @@ impl ListedTest {
                 ("debezium", _) => case.needing(Need::Debezium),
                 ("earlier", _) => case.needing(Need::EarlierRevision),
                 ("image", name) => case.needing(Need::Image(name.to_owned())),
-                ("major", _) => case,
+                ("major" | "upgrades", _) => case,
                 ("package", name) => case.needing(Need::Package(name.to_owned())),
                 ("prometheus", _) => case.needing(Need::Prometheus),
                 ("release", _) => case.needing(Need::ReleaseProfile),

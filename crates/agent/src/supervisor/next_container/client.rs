@@ -149,12 +149,9 @@ async fn run_program(
         match said {
             FromKeeper::Ready => {
                 keeper.send(&invocation).await.map_err(NextError::Unreachable)?;
-                steps::report(StepKind::Program, || format!("{program} has begun"));
+                steps::report(StepKind::Program, || format!("the new {program} has begun"));
             }
-            FromKeeper::Ended { succeeded } => {
-                steps::report(StepKind::Program, || format!("{program} has ended"));
-                return Ok(succeeded);
-            }
+            FromKeeper::Ended { succeeded } => return Ok(succeeded),
             FromKeeper::Failed { why } => return Err(NextError::Program { program, why }),
         }
         let received = tokio::select! {

@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -64,7 +64,7 @@ fn serve_request(config: &KeeperConfig, agent: &UnixStream) -> anyhow::Result<bo
 /// Returns whether the program has succeeded.
 fn run_while_connected(mut command: Command, agent: &UnixStream) -> anyhow::Result<bool> {
     let mut signals = Signals::register()?;
-    let program = Pid::from_child(&command.stdin(Stdio::null()).spawn().context("it cannot be started")?);
+    let program = Pid::from_child(&command.spawn().context("it cannot be started")?);
     loop {
         signals.drain();
         while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
