@@ -14,6 +14,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod checkpoint_before_stop;
 pub(crate) mod collations;
 pub(crate) mod context;
+pub(crate) mod major_upgrade;
 mod promises;
 mod record_checks;
 pub(crate) mod repair;
@@ -27,6 +28,7 @@ use ha::ServerAction;
 
 use bootstrap::{initialise, provision};
 use context::Context;
+use major_upgrade::{attempt, outcome};
 use repair::{clone, rewind};
 use replication::{follow, gate, logical_slots, prepare_members, promote, seal, standby_names};
 
@@ -76,5 +78,20 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
             Ok(())
         }
         ServerAction::TrimSpool { to } => shadow::trim_spool(context, to).await,
+        ServerAction::StopForUpgrade { system_identifier } => {
+            attempt::stop_leader(context, system_identifier).await
+        }
+        ServerAction::Convert { system_identifier, checkpoint } => {
+            attempt::convert(context, system_identifier, checkpoint).await
+        }
+        ServerAction::Prove { system_identifier, checkpoint } => {
+            attempt::prove(context, system_identifier, checkpoint).await
+        }
+        ServerAction::Link { system_identifier, from } => {
+            attempt::link(context, system_identifier, &from).await
+        }
+        ServerAction::Revert => outcome::revert(context).await,
+        ServerAction::DiscardConversion => outcome::discard_conversion(context).await,
+        ServerAction::Adopt { system_identifier } => outcome::adopt(context, system_identifier).await,
     }
 }

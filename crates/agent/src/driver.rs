@@ -11,6 +11,7 @@
 
 mod act;
 mod decision_log;
+mod image_change;
 mod observe;
 mod pod_termination;
 mod publish;
@@ -31,6 +32,7 @@ use tokio::task::JoinHandle;
 
 use crate::acts::act_slot::ActSlot;
 use crate::acts::context::Context;
+use crate::acts::major_upgrade::jobs::UpgradeJobs;
 use crate::acts::upkeep::UpkeepTimes;
 use crate::clock;
 use crate::configuration::agent_config::AgentConfig;
@@ -44,6 +46,7 @@ use crate::server::crash_loop::CrashLoop;
 use crate::server::postgres_probe::PostgresProbe;
 use crate::server::postmaster::Postmaster;
 use decision_log::DecisionLog;
+use image_change::ImageChange;
 use pod_termination::{PodTermination, Work};
 use record_upkeep::RecordUpkeep;
 use switchover_checkpoints::SwitchoverCheckpoints;
@@ -89,6 +92,8 @@ struct Driver {
     upkeep_times: UpkeepTimes,
     record_upkeep: RecordUpkeep,
     switchover_checkpoints: SwitchoverCheckpoints,
+    upgrade_jobs: UpgradeJobs,
+    image_change: ImageChange,
     pod_termination: PodTermination,
 }
 
@@ -122,7 +127,10 @@ impl Driver {
         self.log.decided(now, &view, &decision);
         let announcement = self.publish(&wanted, &view, &decision, now);
         self.act(&wanted, &view, &decision, &announcement, now);
-        let finished = view.terminating && self.pod_termination.may_end(&view, self.work(), now);
+        let is_gone = self.context.server.postmaster.current_state().is_gone();
+        let finished = view.terminating
+            && ((is_gone && image_change::is_due(&view))
+                || self.pod_termination.may_end(&view, self.work(), now));
         Some(IterationOutcome { wake_at: decision.wake_at, finished })
     }
 

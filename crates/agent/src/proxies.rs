@@ -34,6 +34,7 @@ use crate::reporting::findings::SharedFindings;
 use crate::server::local_server::LocalServer;
 use heard::HeardProxies;
 use major_upgrade::UpgradeBoundary;
+pub(crate) use role::newest_record;
 use role::{Role, ServerState, Term};
 
 /// Cheap to clone.

@@ -233,7 +233,10 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
         | ServerActionKind::WipeUnrecorded
         | ServerActionKind::Clone
         | ServerActionKind::Rewind
-        | ServerActionKind::Reclone => true,
+        | ServerActionKind::Reclone
+        | ServerActionKind::Convert
+        | ServerActionKind::Revert
+        | ServerActionKind::Adopt => true,
         ServerActionKind::StartStandby
         | ServerActionKind::StartPrimary
         | ServerActionKind::Follow
@@ -246,7 +249,11 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
         | ServerActionKind::Provision
         | ServerActionKind::OpenGate
         | ServerActionKind::Receive
-        | ServerActionKind::TrimSpool => false,
+        | ServerActionKind::TrimSpool
+        | ServerActionKind::StopForUpgrade
+        | ServerActionKind::Prove
+        | ServerActionKind::Link
+        | ServerActionKind::DiscardConversion => false,
     }
 }
 
@@ -254,7 +261,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
 fn urgency(actions: &[ServerAction]) -> u8 {
     let urgency = |action: &ServerAction| match action {
         ServerAction::Stop { mode: StopMode::Immediate } => 4,
-        ServerAction::Stop { mode: StopMode::Fast } => 3,
+        ServerAction::Stop { mode: StopMode::Fast } | ServerAction::StopForUpgrade { .. } => 3,
         ServerAction::Seal { .. } => 2,
         ServerAction::Initialise
         | ServerAction::WipeUnrecorded
@@ -271,7 +278,13 @@ fn urgency(actions: &[ServerAction]) -> u8 {
         | ServerAction::Provision
         | ServerAction::OpenGate
         | ServerAction::Receive { .. }
-        | ServerAction::TrimSpool { .. } => 1,
+        | ServerAction::TrimSpool { .. }
+        | ServerAction::Convert { .. }
+        | ServerAction::Prove { .. }
+        | ServerAction::Link { .. }
+        | ServerAction::Revert
+        | ServerAction::Adopt { .. } => 1,
+        ServerAction::DiscardConversion => 0,
     };
     actions.iter().map(urgency).max().unwrap_or(0)
 }
@@ -285,6 +298,11 @@ fn supersedes(first: &ServerAction, running: &[ServerAction]) -> bool {
                 (ServerAction::Follow { .. }, ServerAction::Follow { .. })
                 | (ServerAction::SetNames { .. }, ServerAction::SetNames { .. })
                 | (ServerAction::Promote { .. }, ServerAction::Promote { .. })
+                | (ServerAction::Convert { .. }, ServerAction::Revert)
+                | (
+                    ServerAction::Prove { .. } | ServerAction::Link { .. },
+                    ServerAction::Follow { .. } | ServerAction::Promote { .. },
+                )
                 | (
                     ServerAction::StartPrimary { .. },
                     ServerAction::StartPrimary { .. } | ServerAction::StartStandby,

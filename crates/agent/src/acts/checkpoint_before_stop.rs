@@ -32,6 +32,15 @@ pub(crate) async fn write_paced(context: &Context) -> Result<(), CheckpointError
     .await
 }
 
+/// Removes the checkpoints' progress from the member's status, also when their task is aborted.
+pub(crate) struct ForgetProgress<'a>(pub(crate) &'a Context);
+
+impl Drop for ForgetProgress<'_> {
+    fn drop(&mut self) {
+        self.0.act_progress.forget();
+    }
+}
+
 /// Repeats checkpoints until one is short, or takes more than half as long as the previous one. In the second
 /// case, clients dirty pages about as fast as the disk writes them, so more checkpoints would not help.
 async fn repeat_until_short<F>(write: impl Fn() -> F) -> Result<(), CheckpointError>

@@ -18,6 +18,7 @@ use postgres::settings::{GateState, Hba, Protocol, ServerSettings, TimeoutsFor};
 use super::act_progress::ActProgress;
 use super::bootstrap::init_attempt::FailedAttempt;
 use super::collations::ImageCheck;
+use super::major_upgrade::SharedUpgrade;
 use super::replication::first_checkpoint::FirstCheckpoint;
 use super::replication::logical_slots::{self, SlotMemory};
 use super::shadow::{Shadow, is_shadow};
@@ -56,6 +57,7 @@ pub(crate) struct Context {
     pub(crate) image_check: ImageCheck,
     pub(crate) memory: ActMemory,
     pub(crate) shadow: Arc<Shadow>,
+    pub(crate) upgrade: SharedUpgrade,
 }
 
 /// What one act leaves for a later one.

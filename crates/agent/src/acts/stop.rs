@@ -18,6 +18,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use api::DurabilityMode;
 use ha::{Instant, StopMode};
 use postgres::command::stall::{poll_interval, run_unless_stalled};
@@ -56,6 +57,8 @@ const STUCK_AFTER: Duration = Duration::from_millis(100);
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 /// The same for the walsender of a passive member, which must not delay the stop noticeably.
 const PASSIVE_SIGNAL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long all walsenders may run on in the stop for a major upgrade.
+const UPGRADE_WALSENDER_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 struct WalsenderProcess {
@@ -121,6 +124,38 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
         Box::pin(push.run(&context.backups)).await;
     }
     Ok(())
+}
+
+/// Stops a primary and lets it exit by itself, because a major upgrade needs every standby and every consumer
+/// of a slot to have all its WAL. Calls `on_pause` when clients begin to wait.
+pub(super) async fn stop_for_upgrade(context: &Context, on_pause: impl FnOnce()) -> anyhow::Result<()> {
+    let session = prepare_stop(context).await?;
+    on_pause();
+    let _holding = context.proxies.hold_transactions().await;
+    let awaited = find_awaited_processes(context, &session).await?.context("PostgreSQL is a standby")?;
+    drop(session);
+    let _stopping = context.server.facts.mark_stopping();
+    context.server.probe_now.notify_one();
+    tokio::select! {
+        stopped = context.server.postmaster.stop_fast(wait_for_stop_timeout(context)) => stopped?,
+        never = end_late_walsenders(context, &awaited) => match never {},
+    };
+    context.server.facts.reset();
+    Ok(())
+}
+
+/// A standby that keeps up is spared until the shutdown checkpoint is written, however long that takes.
+async fn end_late_walsenders(context: &Context, awaited: &AwaitedProcesses) -> Infallible {
+    tokio::time::sleep(UPGRADE_WALSENDER_GRACE).await;
+    let mut is_written = false;
+    loop {
+        awaited.passive.iter().for_each(ProcessHandle::terminate);
+        for stream in awaited.streams.iter().filter(|stream| is_written || !stream.can_take_over) {
+            stream.process.terminate();
+        }
+        is_written = stopped_server::is_primary_shut_down(&context.server).await;
+        tokio::time::sleep(LAST_FLUSH_TIMEOUT).await;
+    }
 }
 
 /// Writes checkpoints and pauses archiving.

@@ -53,6 +53,7 @@ impl Driver {
             self.context.memory.first_checkpoint.observe(record);
             self.context.memory.first_checkpoint.hurry_for_repairs(record, view, now);
         }
+        self.upgrade_jobs.run_due(&self.context, wanted.upgrade.as_ref(), view, decision, now);
         self.start_upkeep(view, decision.rewind_source, now);
         self.record_upkeep.run_due(&self.context, view, decision, self.swap.is_some(), now);
     }

@@ -21,7 +21,10 @@ impl Driver {
             terminating: *self.context.server.postmaster.terminating().borrow(),
             checkpoints_pending: self.switchover_checkpoints.are_pending(),
         };
-        let view = view::gather(&self.context, wanted, loop_state);
+        let mut view = view::gather(&self.context, wanted, loop_state);
+        // The act sets this itself, but its task may not have run yet.
+        view.upgrade.needs_revert |= self.act_slot.busy_with() == Some(ServerActionKind::Convert);
+        self.image_change.defer_termination(&mut view, &self.context.record, now);
         self.pod_termination.observe_route(&view, now);
         if view.terminating {
             let is_gone = self.context.server.postmaster.current_state().is_gone();
@@ -40,10 +43,16 @@ impl Driver {
             let progress = self.context.act_progress.text();
             return Postgres::Busy { with: progress.unwrap_or_else(|| with.activity().to_owned()) };
         }
+        if self.probe.get().probed_at < self.context.upgrade.get().control_file_changed_at {
+            return Postgres::Busy { with: "reading the control file".to_owned() };
+        }
         let gone = self.context.server.postmaster.current_state().pid().is_none();
         let stopping = matches!(
             self.act_slot.running_act(),
-            Some(SlotAct::Protocol(ServerActionKind::Stop) | SlotAct::Upkeep(Upkeep::Restart))
+            Some(
+                SlotAct::Protocol(ServerActionKind::Stop | ServerActionKind::StopForUpgrade)
+                    | SlotAct::Upkeep(Upkeep::Restart)
+            )
         );
         match self.probe.get().postgres {
             // Hide `Stopped` until the act that stops PostgreSQL ends, because the next act must wait for it.

@@ -2,10 +2,12 @@
 //!
 //! This step calls no API. [`crate::routes`] writes what the members publish to the cluster's status.
 
+use std::sync::Arc;
+
 use api::MemberSettings;
 use ha::{Announcement, Decision, Instant, ServerActionKind, View};
 
-use super::Driver;
+use super::{Driver, image_change};
 use crate::acts::shadow;
 use crate::peers::MemberNotes;
 use crate::reporting::http::Findings;
@@ -127,6 +129,11 @@ impl Driver {
         }
         if context.cluster_config.get().databases.is_some() {
             notes.databases = context.databases.report();
+        }
+        if let Some((upgrade, record)) = wanted.upgrade.as_ref().zip(crate::proxies::newest_record(view)) {
+            notes.upgrade = Some(Arc::new(context.upgrade.get().into_report(upgrade, record)));
+            notes.problem =
+                notes.problem.map(|problem| image_change::remedy(view, wanted).unwrap_or(problem));
         }
         context.backups.archiving.add_to_notes(wanted, view, &mut notes);
         notes

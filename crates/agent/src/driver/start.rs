@@ -15,6 +15,7 @@ use kubernetes::watch::Watch;
 
 use super::Driver;
 use super::decision_log::DecisionLog;
+use super::image_change::ImageChange;
 use super::pod_termination::PodTermination;
 use super::record_upkeep::RecordUpkeep;
 use super::switchover_checkpoints::SwitchoverCheckpoints;
@@ -24,6 +25,8 @@ use crate::acts::act_slot::ActSlot;
 use crate::acts::collations::ImageCheck;
 use crate::acts::collations::monitor::monitor_collations;
 use crate::acts::context::{ActMemory, Context};
+use crate::acts::major_upgrade::jobs::UpgradeJobs;
+use crate::acts::major_upgrade::{self, SharedUpgrade};
 use crate::acts::repair::harmless_wal::monitor_diverged_wal;
 use crate::acts::replication::logical_slots;
 use crate::acts::shadow;
@@ -97,6 +100,7 @@ impl Driver {
         tokio::spawn(monitor_collations(Arc::clone(&context)));
         tokio::spawn(monitor_diverged_wal(Arc::clone(server), context.findings.clone()));
         backups::start(&context.backups);
+        major_upgrade::start(&context)?;
         shadow::start(&context).await?;
         logical_slots::monitor::start(&context).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
@@ -117,6 +121,8 @@ impl Driver {
             upkeep_times: UpkeepTimes::default(),
             record_upkeep: RecordUpkeep::default(),
             switchover_checkpoints: SwitchoverCheckpoints::default(),
+            upgrade_jobs: UpgradeJobs::default(),
+            image_change: ImageChange::default(),
             pod_termination: PodTermination::default(),
             context,
         })
@@ -152,6 +158,7 @@ async fn open_context(
     Ok(Context {
         parameters: Parameters::load(config.places.state().join("kept").join("parameters.json")),
         image_check: ImageCheck::load(&config),
+        upgrade: SharedUpgrade::new(&config),
         proxies: Proxies::new(Arc::clone(&server)),
         server,
         config,

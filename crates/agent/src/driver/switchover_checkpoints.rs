@@ -11,7 +11,7 @@ use postgres::server::checkpoint::CheckpointError;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::acts::checkpoint_before_stop::{write_paced, write_until_short};
+use crate::acts::checkpoint_before_stop::{ForgetProgress, write_paced, write_until_short};
 use crate::acts::context::Context;
 use crate::peers::peer_presence::may_succeed;
 
@@ -130,15 +130,6 @@ async fn pace_then_hurry(
         Some(Ok(())) | None => {}
     }
     at_full_speed.await
-}
-
-/// Removes the checkpoints' progress from the member's status, also when their task is aborted.
-struct ForgetProgress<'a>(&'a Context);
-
-impl Drop for ForgetProgress<'_> {
-    fn drop(&mut self) {
-        self.0.act_progress.forget();
-    }
 }
 
 #[cfg(test)]

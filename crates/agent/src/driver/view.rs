@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
-use ha::{MemberName, Postgres, Role, Route, Settings, View};
+use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View};
 
 use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
@@ -55,7 +55,20 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
         },
         spool,
         held,
+        upgrade: observe_upgrade(context, wanted),
     }
+}
+
+fn observe_upgrade(context: &Context, wanted: &MemberSettings) -> UpgradeView {
+    let (state, record) = (context.upgrade.get(), context.protocol.last_known_record());
+    // The first search for the programs runs them, which a cluster without upgrades need not wait for.
+    let matters = wanted.upgrade.is_some()
+        || state.converted.is_some()
+        || record
+            .as_ref()
+            .is_some_and(|record| record.attempted_upgrade.is_some() || record.upgraded.is_some());
+    let major = matters.then(|| context.server.image_major(record.as_ref())).flatten();
+    state.into_view(wanted.upgrade.as_ref(), major.map(|major| major.0))
 }
 
 fn protocol_settings(wanted: &MemberSettings) -> Settings {

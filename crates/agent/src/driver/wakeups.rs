@@ -12,6 +12,7 @@ use kubernetes::watch::WatchState;
 use tokio::sync::watch;
 
 use crate::acts::context::Context;
+use crate::acts::major_upgrade::UpgradeState;
 use crate::configuration::cluster_config;
 use crate::peers::Channel;
 use crate::protocol_state::record::{self, RecordClient};
@@ -27,6 +28,7 @@ pub(super) struct Wakeups {
     promise: watch::Receiver<ha::Promise>,
     processes: watch::Receiver<PostmasterState>,
     terminating: watch::Receiver<bool>,
+    upgrade: watch::Receiver<UpgradeState>,
     lease: watch::Receiver<WatchState<Lease>>,
     record_client: RecordClient,
 }
@@ -46,6 +48,7 @@ impl Wakeups {
             promise: context.promise.subscribe(),
             processes: context.server.postmaster.watch_state(),
             terminating: context.server.postmaster.terminating(),
+            upgrade: context.upgrade.subscribe(),
             lease,
             record_client: context.record.clone(),
         }
@@ -62,6 +65,7 @@ impl Wakeups {
             Ok(()) = self.promise.changed() => {}
             Ok(()) = self.processes.changed() => {}
             Ok(()) = self.terminating.changed() => {}
+            Ok(()) = self.upgrade.changed() => {}
             Ok(()) = self.lease.changed() => {
                 if !is_read_already(&self.lease.borrow(), self.record.borrow().view()) {
                     self.record_client.request_read();

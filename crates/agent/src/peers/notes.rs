@@ -59,6 +59,9 @@ pub struct MemberNotes {
     /// The leader only: its answer to a restore that asked for its position. It is not sent to peers.
     #[serde(skip)]
     pub wal_switch: Option<api::WalSwitch>,
+    /// The leader only: how far it has come with a major upgrade. It is not sent to peers.
+    #[serde(skip)]
+    pub upgrade: Option<Arc<api::major_upgrade::UpgradeReport>>,
     /// The revisions of the session proxies that the member hears. They are not sent to peers.
     #[serde(skip)]
     pub proxies: Option<api::ProxyRevisions>,

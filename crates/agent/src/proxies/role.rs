@@ -45,7 +45,7 @@ pub(super) struct Term {
 }
 
 /// An agent that restarts without the API server knows only the record in its promise.
-pub(super) fn newest_record(view: &View) -> Option<&ha::Record> {
+pub(crate) fn newest_record(view: &View) -> Option<&ha::Record> {
     match &view.record {
         RecordView::Known { record, .. } => Some(record.as_ref()),
         _ => view.promise.last_record.as_ref(),

@@ -55,7 +55,10 @@ pub(crate) fn leader_status(
                 name: name.clone(),
                 pool: Some(plan.pool.clone()),
                 role: Some(if own { MemberRole::Master } else { MemberRole::Replica }),
-                timeline: peer.and_then(|peer| peer.timeline).map(|timeline| i64::from(timeline.0)),
+                timeline: peer
+                    .filter(|peer| peer.is_of(leading.record))
+                    .and_then(|peer| peer.timeline)
+                    .map(|timeline| i64::from(timeline.0)),
                 streaming,
                 sealed_below: peer.and_then(|peer| number(peer.sealed_below.0)),
                 version: peer.and_then(|peer| peer.version.clone()),
@@ -111,6 +114,7 @@ pub(crate) fn leader_status(
         wal_switch: own.and_then(|notes| notes.wal_switch.clone()),
         proxies: own.and_then(|notes| notes.proxies.clone()),
         logical_slots: own.and_then(|notes| notes.logical_slots.as_deref()).map(<[_]>::to_vec),
+        upgrade_report: own.and_then(|notes| notes.upgrade.as_deref().cloned()),
         last_failover,
         ..PostgresClusterStatus::default()
     }

@@ -45,6 +45,7 @@ impl EventSender {
                 ServerActionKind::Reclone => {
                     ("Rebuilt", "copied the leader's data again; diverged WAL is kept aside")
                 }
+                ServerActionKind::Adopt => ("Converted", "took its files over to the new major version"),
                 ServerActionKind::WipeUnrecorded
                 | ServerActionKind::StartStandby
                 | ServerActionKind::Follow
@@ -56,7 +57,13 @@ impl EventSender {
                 | ServerActionKind::Provision
                 | ServerActionKind::OpenGate
                 | ServerActionKind::Receive
-                | ServerActionKind::TrimSpool => return,
+                | ServerActionKind::TrimSpool
+                | ServerActionKind::StopForUpgrade
+                | ServerActionKind::Convert
+                | ServerActionKind::Prove
+                | ServerActionKind::Link
+                | ServerActionKind::Revert
+                | ServerActionKind::DiscardConversion => return,
             },
             SlotAct::Upkeep(Upkeep::Restart) => {
                 ("Restarted", "restarted PostgreSQL for parameters that need it")

@@ -147,6 +147,7 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
         wal_switch,
         proxies,
         logical_slots,
+        upgrade_report,
         last_failover,
         ..
     } = stored;
@@ -178,6 +179,7 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
         wal_switch,
         proxies,
         logical_slots,
+        upgrade_report,
         last_failover,
         ..PostgresClusterStatus::default()
     }

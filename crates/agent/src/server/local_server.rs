@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use ha::Bootstrap;
+use ha::{Bootstrap, Record};
 use postgres::Layout;
 use postgres::command::controldata::{self, ControlData};
-use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED};
+use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED, version_of};
 use postgres::server::session::ConnectError;
 use postgres::wal::SegmentSize;
 use tokio::sync::Notify;
@@ -40,6 +40,7 @@ pub(crate) struct LocalServer {
     pub(super) promise: PromiseStore,
     pub(super) stopped_server_cache: StoppedServerCache,
     known_binaries: Mutex<Option<Binaries>>,
+    installed_binaries: OnceLock<Vec<Binaries>>,
     session_pool: SessionPool,
 }
 
@@ -71,6 +72,7 @@ impl LocalServer {
             promise,
             stopped_server_cache: StoppedServerCache::default(),
             known_binaries: Mutex::default(),
+            installed_binaries: OnceLock::new(),
             session_pool: SessionPool::default(),
         }
     }
@@ -86,8 +88,12 @@ impl LocalServer {
     }
 
     /// Returns the binaries for the data directory, or for the spec's major version if there is no data yet.
+    /// After a major upgrade the record decides, because both of these may still have the old version.
     pub(crate) fn binaries(&self) -> anyhow::Result<Binaries> {
         let mut known = self.known_binaries.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(upgraded) = self.upgraded_binaries(self.promise.get().last_record.as_ref()) {
+            return Ok(known.insert(upgraded.clone()).clone());
+        }
         let wanted =
             self.cluster_config.settings().ok().and_then(|s| u16::try_from(s.version).ok()).map(Major);
         let has_data = self.layout.has_data();
@@ -106,6 +112,43 @@ impl LocalServer {
                 .map_err(|error| explain_unsuitable_image(error, has_data))?
         };
         Ok(known.insert(found).clone())
+    }
+
+    /// The programs of each major version in this container, the oldest first.
+    pub(crate) fn installed_binaries(&self) -> &[Binaries] {
+        if self.installed_binaries.get().is_none() {
+            let found = match &self.config.pg_bin {
+                Some(directory) => Binaries::at(directory).into_iter().collect(),
+                None => Binaries::installed(),
+            };
+            // A search can fail for lack of memory or processes.
+            if !found.is_empty() {
+                self.installed_binaries.get_or_init(|| found);
+            }
+        }
+        self.installed_binaries.get().map_or(&[], Vec::as_slice)
+    }
+
+    fn upgraded_binaries(&self, record: Option<&Record>) -> Option<&Binaries> {
+        let major = Major(record?.upgraded.as_ref()?.major);
+        self.installed_binaries().iter().find(|binaries| binaries.major() == major)
+    }
+
+    /// The major version that this container can run, even if the data has another.
+    pub(crate) fn image_major(&self, record: Option<&Record>) -> Option<Major> {
+        self.upgraded_binaries(record)
+            .map(Binaries::major)
+            .or_else(|| self.known_binaries().as_ref().map(Binaries::major))
+            .or_else(|| self.installed_binaries().last().map(Binaries::major))
+    }
+
+    /// Whether a major upgrade has left a data directory whose control file this container cannot read.
+    pub(super) fn has_superseded_data(&self) -> bool {
+        let is_older = |upgraded: &Binaries| {
+            version_of(&self.layout.data()).ok().flatten().is_some_and(|data| data < upgraded.major())
+        };
+        postgres::upgrade::is_disabled(&self.layout)
+            || self.upgraded_binaries(self.promise.get().last_record.as_ref()).is_some_and(is_older)
     }
 
     /// The last result of [`Self::binaries`]. Unlike that function, this reads no file.

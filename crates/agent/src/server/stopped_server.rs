@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use ha::{Bootstrap, Postgres, Stopped};
+use ha::{Bootstrap, Postgres, Stopped, Timeline};
 use postgres::command::controldata::ClusterState;
 use postgres::command::waldump::WalReader;
 
@@ -18,6 +18,14 @@ const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns [`Postgres::Stopped`], [`Postgres::Absent`] or [`Postgres::Unknown`]. The result is the server's
 /// actual state only if all PostgreSQL processes have exited.
 pub(crate) async fn read(server: &LocalServer) -> Postgres {
+    if server.has_superseded_data() && server.promise.get().bootstrap != Bootstrap::Empty {
+        return Postgres::Stopped(Stopped {
+            timeline: Timeline(0),
+            was_standby: false,
+            clean: false,
+            end: None,
+        });
+    }
     let files = DataDirectoryStamp::of(&server.layout, server.promise.get().bootstrap, server.acts.ended());
     if let Some(known) = server.stopped_server_cache.known(&files) {
         return known;

@@ -1,0 +1,222 @@
+//! The leader's check: looks for obstacles again and again, and offers an attempt when there is none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use api::MemberSettings;
+use api::major_upgrade::{UpgradeObstacle, UpgradeReport, UpgradeSettings};
+use ha::{Names, StoppedRun, UpgradeOffer, UpgradeStep};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use postgres::settings::{GateState, ServerSettings};
+use postgres::upgrade::{Trial, Upgrade};
+use tokio::time::{Instant, timeout};
+
+use super::{UpgradeState, millis, obstacles, timed};
+use crate::acts::checkpoint_before_stop::{ForgetProgress, write_paced, write_until_short};
+use crate::acts::context::Context;
+use crate::backups;
+
+/// How often the obstacles that need no trial are looked for. The operator's consent lasts as long.
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
+const TRIAL_INTERVAL: Duration = Duration::from_secs(3600);
+/// An attempt does not rely on an older trial.
+const FRESH_TRIAL: Duration = Duration::from_secs(300);
+/// A trial that found obstacles is repeated after this time, because a user may be removing them.
+const FAILED_TRIAL_INTERVAL: Duration = Duration::from_secs(35);
+/// Such repetitions pause at least this many times as long as they work.
+const REST_FACTOR: u32 = 4;
+/// The check begins right after a roll-out, when a member may need a moment to stream again.
+const MEMBER_GRACE: Duration = Duration::from_secs(10);
+
+struct LastTrial {
+    settings: Arc<MemberSettings>,
+    took: Duration,
+    ended: Instant,
+    estimate: Option<Duration>,
+    obstacles: Vec<UpgradeObstacle>,
+}
+
+impl LastTrial {
+    fn is_current(&self, settings: &MemberSettings, may_begin: bool) -> bool {
+        let lasts = match (self.obstacles.is_empty(), may_begin) {
+            (false, _) => (self.took * REST_FACTOR).clamp(FAILED_TRIAL_INTERVAL, TRIAL_INTERVAL),
+            (true, true) => FRESH_TRIAL,
+            (true, false) => TRIAL_INTERVAL,
+        };
+        self.settings.postgres == settings.postgres && self.ended.elapsed() < lasts
+    }
+}
+
+/// Runs until it is cancelled, or the settings no longer have this digest.
+pub(super) async fn check_repeatedly(context: &Context, digest: &str) -> anyhow::Result<()> {
+    let shared = &context.upgrade;
+    shared.update(|state| {
+        state.report = UpgradeReport { digest: digest.to_owned(), ..UpgradeReport::default() }
+    });
+    let mut trial: Option<LastTrial> = None;
+    loop {
+        let settings = context.settings()?;
+        let wanted = settings
+            .upgrade
+            .as_ref()
+            .filter(|it| it.digest == digest)
+            .context("the settings have changed")?;
+        trial.take_if(|last| {
+            let is_blocked = !shared.get().report.obstacles.is_empty();
+            !last.is_current(&settings, wanted.may_begin && !is_blocked)
+        });
+        let is_new = trial.is_none();
+        if is_new {
+            wait_for_members(context).await;
+            if obstacles::of_own_images(context, wanted).is_empty() {
+                trial = Some(timed("trial", judge_trial(context, &settings, wanted)).await);
+            }
+        }
+        if Box::pin(report_obstacles(context, wanted, trial.as_ref(), is_new)).await && wanted.may_begin {
+            if !trial.as_ref().is_some_and(|last| last.is_current(&settings, true)) {
+                continue;
+            }
+            Box::pin(offer_attempt(context, wanted, trial.as_ref())).await?;
+        }
+        timeout(CHECK_INTERVAL, wait_for_change(context, wanted.may_begin)).await.ok();
+        shared.update(UpgradeState::withdraw_offer);
+    }
+}
+
+async fn wait_for_members(context: &Context) {
+    let are_ready =
+        |state: &UpgradeState| state.member_obstacles.is_empty() && matches!(state.next_major, Some(Ok(_)));
+    timeout(MEMBER_GRACE, context.upgrade.wait_until(are_ready)).await.ok();
+}
+
+async fn wait_for_change(context: &Context, may_begin: bool) {
+    let mut config = context.cluster_config.subscribe();
+    let differs =
+        |settings: &MemberSettings| settings.upgrade.as_ref().is_some_and(|it| it.may_begin != may_begin);
+    config.wait_for(|known| known.settings.as_deref().is_some_and(differs)).await.ok();
+}
+
+async fn judge_trial(
+    context: &Context,
+    settings: &Arc<MemberSettings>,
+    wanted: &UpgradeSettings,
+) -> LastTrial {
+    let began = Instant::now();
+    let (estimate, obstacles) = match Box::pin(run_trial(context)).await {
+        Ok(trial) => (obstacles::estimate_pause(&trial), obstacles::of_trial(&trial, wanted)),
+        Err(error) => (None, vec![obstacles::of_error(&error)]),
+    };
+    LastTrial {
+        settings: Arc::clone(settings),
+        took: began.elapsed(),
+        ended: Instant::now(),
+        estimate,
+        obstacles,
+    }
+}
+
+async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
+    let Context { server, upgrade: shared, .. } = context;
+    let _directory = shared.directory.lock().await;
+    shared.results().prepared = None;
+    ensure!(!shared.read_marker(&server.layout)?, "the files of the last attempt are not removed yet");
+    let (old, settings) = (server.binaries()?, server_settings(context)?);
+    let new = shared.next.open(&old, &server.postmaster).await?;
+    let programs = Upgrade { layout: &server.layout, old: &old, new: &new, settings: &settings };
+    let trial = Box::pin(programs.trial()).await?;
+    shared.results().prepared.clone_from(&trial.prepared);
+    Ok(trial)
+}
+
+/// The gate is open, so that the new version has to accept the user's `hba` lines.
+pub(super) fn server_settings(context: &Context) -> anyhow::Result<ServerSettings> {
+    context.configuration(None, &Names::Placeholder, GateState::Open)
+}
+
+/// Returns whether there is no obstacle. `is_new` means that the trial has not been reported before.
+async fn report_obstacles(
+    context: &Context,
+    wanted: &UpgradeSettings,
+    trial: Option<&LastTrial>,
+    is_new: bool,
+) -> bool {
+    let mut found = trial.map(|trial| trial.obstacles.clone()).unwrap_or_default();
+    let is_up_to_date = is_new || found.is_empty();
+    found.extend(obstacles::of_replication(context).await);
+    found.extend(backups::major_upgrade::obstacles(&context.backups).await);
+    if trial.is_some() {
+        wait_for_members(context).await;
+    }
+    found.extend(obstacles::of_own_images(context, wanted));
+    found.extend(context.upgrade.get().member_obstacles);
+    let is_clear = found.is_empty();
+    if is_clear && trial.is_none() {
+        // `next` has just become usable, and nothing is known until the trial has run.
+        return true;
+    }
+    context.upgrade.update(|UpgradeState { report, .. }| {
+        let has_changed = report.obstacles != found;
+        if has_changed {
+            tracing::info!(obstacles = ?found, "the obstacles to the major upgrade have changed");
+        }
+        // Each new time is a write of the status, which only a user who removes obstacles waits for.
+        if is_up_to_date && (is_new || has_changed || !is_clear) {
+            report.checked_at = Some(Time(jiff::Timestamp::now()));
+        }
+        (report.obstacles, report.estimated_pause_ms) = (found, trial.and_then(|it| it.estimate).map(millis));
+    });
+    is_clear
+}
+
+/// Has all members write checkpoints, and asks for the operator's consent.
+async fn offer_attempt(
+    context: &Context,
+    wanted: &UpgradeSettings,
+    trial: Option<&LastTrial>,
+) -> anyhow::Result<()> {
+    let shared = &context.upgrade;
+    let system =
+        shared.results().prepared.as_ref().context("the trial's directory is gone")?.system_identifier;
+    if shared.get().checkpointed_for != Some(system) {
+        write_checkpoints(context, system).await;
+        // A standby also answers if its checkpoint fails or stalls. One that is lost becomes an obstacle.
+        let have_answered = |state: &UpgradeState| {
+            state.checkpointed_for == Some(system) || !state.member_obstacles.is_empty()
+        };
+        shared.wait_until(have_answered).await;
+        if !Box::pin(report_obstacles(context, wanted, trial, false)).await {
+            return Ok(());
+        }
+    }
+    let boot = context.server.postmaster.boot();
+    let upgrade = ha::Upgrade {
+        major: u16::try_from(wanted.to)?,
+        system_identifier: system,
+        max_pause_millis: wanted.max_pause_ms,
+        run: context.server.facts.get().primary_started.map(|started| StoppedRun { boot, started }),
+    };
+    tracing::info!(to = wanted.to, "the major upgrade waits for the operator's consent");
+    shared.update(|state| {
+        state.offer = Some(UpgradeOffer { digest: wanted.digest.clone(), upgrade });
+        state.report.request = Some(format!("{:016x}", rand::random::<u64>()));
+    });
+    Ok(())
+}
+
+pub(super) async fn write_checkpoints(context: &Context, system: u64) {
+    let _progress = ForgetProgress(context);
+    let write = async {
+        if context.server.facts.get().primary_started.is_some() {
+            Box::pin(write_paced(context)).await?;
+        }
+        write_until_short(context).await
+    };
+    if let Err(error) = timed("checkpoints", write).await {
+        tracing::warn!(
+            error = telemetry::report(&error),
+            "no checkpoint before the upgrade: the pause may be longer"
+        );
+    }
+    context.upgrade.announce(system, UpgradeStep::Checkpointed);
+}

@@ -1,0 +1,146 @@
+//! Describes what keeps the leader from beginning an upgrade, and what the user can do about it.
+
+use std::time::Duration;
+
+use api::major_upgrade::{ObstacleCode, UpgradeObstacle, UpgradeSettings};
+use ha::{Instant, MemberName, Record, View};
+use postgres::upgrade::{self, DataObstacle, Trial};
+
+use crate::acts::context::Context;
+use crate::peers::peer_presence::is_present;
+
+/// What the stop, the standbys' linking and the commit add to the conversion.
+const OVERHEAD: Duration = Duration::from_secs(5);
+
+pub(super) fn estimate_pause(trial: &Trial) -> Option<Duration> {
+    trial.duration.map(|duration| duration + OVERHEAD)
+}
+
+pub(super) fn of_trial(trial: &Trial, wanted: &UpgradeSettings) -> Vec<UpgradeObstacle> {
+    let mut found: Vec<_> = trial.obstacles.iter().map(of_data).collect();
+    let allowed = Duration::from_millis(wanted.max_pause_ms);
+    if let Some(estimate) = estimate_pause(trial).filter(|estimate| *estimate > allowed) {
+        let message = format!(
+            "the conversion would take about {}s, but spec.update.major.maxPause is {allowed:?}: raise it, and \
+             spec.proxy.holdTimeout with it",
+            estimate.as_millis().div_ceil(1000)
+        );
+        found.push(UpgradeObstacle::new(ObstacleCode::PauseTooLong, message));
+    }
+    if let Some(change) = trial.collation_change.as_ref().filter(|_| !wanted.accept_collation_change) {
+        let message = format!(
+            "{change}; use an image of the present distribution, or set spec.update.major.acceptCollationChange \
+             and then follow docs/reference/collations.md"
+        );
+        found.push(UpgradeObstacle::new(ObstacleCode::Collation, message));
+    }
+    found
+}
+
+fn of_data(obstacle: &DataObstacle) -> UpgradeObstacle {
+    let code = match obstacle {
+        DataObstacle::Tablespace(_) => ObstacleCode::Tablespace,
+        DataObstacle::Volume { .. } | DataObstacle::Room { .. } => ObstacleCode::Volume,
+        DataObstacle::LogicalReplication(_) => ObstacleCode::LogicalReplication,
+        DataObstacle::SlotBehind(_) => ObstacleCode::SlotBehind,
+        DataObstacle::DatabaseName(_)
+        | DataObstacle::Initdb(_)
+        | DataObstacle::Check(_)
+        | DataObstacle::Settings(_)
+        | DataObstacle::Restore { .. } => ObstacleCode::TrialFailed,
+    };
+    UpgradeObstacle::new(code, obstacle.to_string())
+}
+
+pub(super) fn of_error(error: &anyhow::Error) -> UpgradeObstacle {
+    UpgradeObstacle::new(
+        ObstacleCode::TrialFailed,
+        format!("the check could not be completed, and will be repeated: {error:#}"),
+    )
+}
+
+pub(super) async fn of_replication(context: &Context) -> Vec<UpgradeObstacle> {
+    let search = async {
+        let major = context.server.binaries()?.major();
+        anyhow::Ok(upgrade::replication_obstacles(&context.server.layout, major).await?)
+    };
+    match Box::pin(search).await {
+        Ok(found) => found.iter().map(of_data).collect(),
+        Err(error) => vec![of_error(&error)],
+    }
+}
+
+/// The obstacles in the two images of this pod. A trial needs both.
+pub(super) fn of_own_images(context: &Context, wanted: &UpgradeSettings) -> Vec<UpgradeObstacle> {
+    let (name, to) = (context.config.member(), wanted.to);
+    let next = match context.upgrade.get().next_major {
+        Some(Err(why)) => Some(UpgradeObstacle::new(ObstacleCode::Member, format!("{name}: {why}"))),
+        known => of_next_container(&name, known.and_then(Result::ok), to),
+    };
+    // An agent takes the new programs as the sign that its container has the new image.
+    let has_both = context.server.installed_binaries().iter().any(|it| i32::from(it.major().0) == to);
+    let present = has_both.then(|| {
+        let message = format!(
+            "the present image also contains PostgreSQL {to}, so members could not tell it from the new one: set \
+             spec.version back, and first change to an image without PostgreSQL {to}"
+        );
+        UpgradeObstacle::new(ObstacleCode::WrongImage, message)
+    });
+    next.into_iter().chain(present).collect()
+}
+
+fn of_next_container(name: &MemberName, major: Option<u16>, to: i32) -> Option<UpgradeObstacle> {
+    let Some(major) = major else {
+        let message = format!("{name} has no working container next: see kubectl logs {name} -c next");
+        return Some(UpgradeObstacle::new(ObstacleCode::Member, message));
+    };
+    let message = format!("the new image of {name} has PostgreSQL {major}, not {to}: correct spec.image");
+    (i32::from(major) != to).then(|| UpgradeObstacle::new(ObstacleCode::WrongImage, message))
+}
+
+/// The obstacles in the other electable members.
+pub(super) fn of_members(view: &View, record: &Record, now: Instant) -> Vec<UpgradeObstacle> {
+    let mut found = Vec::new();
+    for name in view.settings.electable.iter().filter(|name| **name != view.member.name) {
+        let said = view.peers.get(name).filter(|peer| is_present(peer, now)).map(|peer| &peer.announcement);
+        if said.is_none_or(|said| said.streams_from.as_ref() != Some(&view.member)) {
+            let message = format!(
+                "{name} does not stream from the leader: repair or remove it; status.members has its problem"
+            );
+            found.push(UpgradeObstacle::new(ObstacleCode::Member, message));
+        }
+        if let Some((said, to)) = said.zip(view.upgrade.wanted) {
+            found.extend(of_next_container(name, said.upgrade.next_major, to.into()));
+        }
+    }
+    if record.electorates.len() > 1 {
+        let message = "the set of standbys that commits wait for is changing: wait until they have caught up";
+        found.push(UpgradeObstacle::new(ObstacleCode::Member, message));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{id, peer, primary, record, seconds, view};
+
+    #[test]
+    fn every_electable_member_must_stream_and_have_the_new_programs() {
+        let codes = |streams: bool, next_major, now| {
+            let mut view = view(record(0, 1), primary(ha::Gate::Open));
+            view.upgrade.wanted = Some(18);
+            view.peers.extend([
+                peer(1, |said| (said.streams_from, said.upgrade.next_major) = (Some(id(0)), Some(18))),
+                peer(2, |said| {
+                    (said.streams_from, said.upgrade.next_major) = (streams.then(|| id(0)), next_major)
+                }),
+            ]);
+            of_members(&view, &record(0, 1), seconds(now)).iter().map(|it| it.code).collect::<Vec<_>>()
+        };
+        assert_eq!(codes(true, Some(18), 1), []);
+        assert_eq!(codes(true, None, 1), [ObstacleCode::Member]);
+        assert_eq!(codes(false, Some(19), 1), [ObstacleCode::Member, ObstacleCode::WrongImage]);
+        assert_eq!(codes(true, Some(18), 60), [ObstacleCode::Member; 2]);
+    }
+}
