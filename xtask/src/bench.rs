@@ -81,8 +81,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     program.envs(end_to_end::prepare("release")?);
     let names_major =
         |argument: &String| argument.contains("\"version\"") || argument.contains("rig.test/pg:");
-    let majors = (task == UPGRADE || arguments.iter().any(names_major)).then_some("majors");
-    for image in [peer_image(arguments), clock_image(arguments), majors].into_iter().flatten() {
+    let majors = arguments.iter().any(names_major).then_some("majors");
+    let oldest = (task == UPGRADE).then_some("oldest");
+    for image in [peer_image(arguments), clock_image(arguments), majors, oldest].into_iter().flatten() {
         end_to_end::load_image(image)?;
     }
     run_program(program.arg(task).args(arguments))

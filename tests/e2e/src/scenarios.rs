@@ -281,7 +281,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario!(long "major-upgrade-twice", "the same from 17 to 18, and on to 19", rig: true,
         |world| major_upgrade::under_load(world, 17, &[18, 19])).needing("image=majors"),
     scenario!(long "major-upgrade-cancelled", "the plugin lists obstacles and cancels; a single member is then upgraded", rig: true,
-        |world| major_upgrade::manual::block_and_cancel(world)).needing("image=majors").side_by_side(),
+        |world| major_upgrade::manual::block_and_cancel(world)).needing("image=oldest").side_by_side(),
     scenario!(long "major-upgrade-continuity", "passwords, teams, pools, logical replication, backups and restores go on after an upgrade", rig: true,
         |world| backup::go_on_after_upgrade(world)).needing("image=majors"),
     scenario!(long "major-upgrade-faults", "the operator, containers and the leader's node die before the commit and after it", rig: true,

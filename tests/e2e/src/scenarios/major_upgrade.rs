@@ -85,9 +85,24 @@ pub(crate) async fn upgrade(
 
 /// `options` are further fields of `update.major`.
 pub(crate) async fn request(world: &E2eWorld, cluster: &Cluster, to: i32, options: &Value) -> Result<()> {
+    if to > 17 {
+        forget_column_versions(world, cluster).await?;
+    }
     let mut major = json!({"to": to, "maxPause": format!("{MAX_PAUSE_SECONDS}s"), "checkOnly": false});
     merge(&mut major, options);
     cluster.patch(world, &json!({"spec": {"version": to, "update": {"major": major}}})).await
+}
+
+/// PostgreSQL 15.20 and 17.12 give columns the option `pg_attver`. The rig's 18 and 19 were released earlier and
+/// refuse it, also in a plain `pg_upgrade`. Remove this when they have caught up.
+async fn forget_column_versions(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+    let forget = "UPDATE pg_attribute SET attoptions = NULL WHERE attrelid >= 16384 AND attoptions::text LIKE '{pg_attver=%'";
+    let leader = cluster.leader(world).await?;
+    for database in sql(world, cluster, "SELECT datname FROM pg_database WHERE datallowconn").await?.lines() {
+        exec(world, &cluster.namespace, &leader, &["psql", "--username=postgres", "-Xc", forget, database])
+            .await?;
+    }
+    Ok(())
 }
 
 /// Prints each step. Fails as soon as the upgrade ends otherwise, and then prints the last step's logs.
@@ -107,7 +122,8 @@ pub(crate) async fn wait_for_step(
             anyhow::bail!("the upgrade does not reach {wanted:?}: {upgrade:?}");
         }
         if let Some(upgrade) = upgrade {
-            let line = format!("{:?}: {}", upgrade.step, upgrade.message);
+            let why = upgrade.obstacles.first().map_or(&upgrade.message, |it| &it.message);
+            let line = format!("{:?}: {why}", upgrade.step);
             if shown.as_ref() != Some(&line) {
                 world.say(format!("{:.1?} {line}", cluster.applied.elapsed()));
                 (shown, changed, step_began) = (Some(line), Instant::now(), Timestamp::now());

@@ -59,7 +59,7 @@ impl UpgradeWatch {
         }
         match (upgrade.step, self.goal) {
             (UpgradeStep::Blocked, _) if self.awaits_next_check(upgrade) => {
-                Progress::Running(format!("waiting for the next check: {}", upgrade.message))
+                Progress::Running(format!("waiting for the next check: {}", first_obstacle(upgrade)))
             }
             (UpgradeStep::Blocked, Goal::Check) => Progress::Doubtful(format!(
                 "{name} cannot go to PostgreSQL {to} yet; remove these obstacles and repeat the command, or pass --cancel"
@@ -73,7 +73,7 @@ impl UpgradeWatch {
             (UpgradeStep::Checked, Goal::Upgrade) => Progress::Failed(
                 "somebody, such as a GitOps tool, has set spec.update.major.checkOnly".into(),
             ),
-            (UpgradeStep::Failed, _) => Progress::Failed(upgrade.message.clone()),
+            (UpgradeStep::Failed, _) => Progress::Failed(first_obstacle(upgrade).to_owned()),
             (UpgradeStep::Done, _) => Progress::Done(format!("{name} runs PostgreSQL {to}")),
             _ => step(upgrade),
         }
@@ -97,6 +97,10 @@ pub(super) fn of_cancellation(cluster: &PostgresCluster, from: i32) -> Progress 
         .or_else(|| Progress::of_obstacle(cluster))
         .or_else(|| status(cluster).filter(|it| it.to > from).map(step))
         .unwrap_or_else(|| Progress::Done(format!("{name} stays on PostgreSQL {from}")))
+}
+
+fn first_obstacle(upgrade: &UpgradeStatus) -> &str {
+    upgrade.obstacles.first().map_or(&upgrade.message, |it| &it.message)
 }
 
 fn step(upgrade: &UpgradeStatus) -> Progress {

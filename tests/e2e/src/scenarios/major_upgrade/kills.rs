@@ -96,7 +96,8 @@ async fn fail_after_commit(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     Fault::OperatorDown.inject(world, cluster, before.leader_pod()?).await?;
     let is_committed = |seen: &ClusterSnapshot| seen.record.as_ref().is_some_and(|it| it.upgraded.is_some());
     let committed = cluster.wait_until(world, "the commit", HEAL_TIMEOUT, is_committed).await?;
-    let explained = user.expect_words(3, "explain", "If it is down, run").await?;
+    let explain = async || user.expect_words(3, "explain", "If it is down, run").await.map(Ok);
+    let explained = wait::until("explain names the command", HANG_LIMIT, explain).await?;
     world.say(&explained);
 
     Fault::NodePower.inject(world, cluster, committed.leader_pod()?).await?;

@@ -52,10 +52,10 @@ pub(crate) async fn block_and_cancel(world: &E2eWorld) -> Result<()> {
     let user = PluginUser::new(world, &cluster.namespace, "edit").await?;
     sql(world, &cluster, RELATIONS).await?;
     sql(world, &cluster, "CREATE TABLE hindrance (function regproc)").await?;
-    let mistyped = cluster.patch(world, &json!({"spec": {"version": 18}})).await;
+    let mistyped = cluster.patch(world, &json!({"spec": {"version": 17}})).await;
     ensure!(mistyped.is_err(), "a higher version alone is accepted");
 
-    let obstacles = user.expect_words(3, "upgrade --to 18 --yes", "hindrance").await?;
+    let obstacles = user.expect_words(3, "upgrade --to 17 --yes", "hindrance").await?;
     ensure!(obstacles.contains("withoutBackup"), "{obstacles}");
     world.say(obstacles);
     user.expect_words(3, "status", "UpgradeBlocked").await?;

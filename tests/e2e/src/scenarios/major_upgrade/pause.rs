@@ -17,8 +17,8 @@ use crate::wait;
 use crate::workbench::Workbench;
 use crate::world::E2eWorld;
 
-const FROM: i32 = 17;
-const TO: i32 = 18;
+const FROM: i32 = 15;
+const TO: i32 = 17;
 const TARGET_SURCHARGE: Duration = Duration::from_secs(10);
 const SCRIPT: &str = include_str!("pause.sh");
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(1200);
