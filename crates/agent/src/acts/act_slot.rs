@@ -341,6 +341,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_way_back_replaces_a_conversion() {
+        let mut slot = ActSlot::default();
+        let checkpoint = ha::Position { timeline: ha::Timeline(1), lsn: ha::Lsn(1) };
+        let convert = ServerAction::Convert { system_identifier: 2, checkpoint };
+        assert!(offer_endless(&mut slot, convert, millis(0)));
+        assert!(offer_endless(&mut slot, ServerAction::Revert, millis(1)));
+        assert!(!offer_endless(&mut slot, ServerAction::Revert, millis(2)));
+        assert_eq!(slot.busy_with(), Some(ServerActionKind::Revert));
+    }
+
+    #[tokio::test]
     async fn a_promotion_counts_as_running_until_the_next_probe() {
         let mut slot = ActSlot::default();
         assert!(!slot.may_be_promoting(millis(0)));
