@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use agent_tests::next_image::{NextImage, RunningNext};
@@ -214,6 +215,8 @@ impl UpgradingCluster {
             let found: i32 = session(member).await?.value("read the version", query, &[]).await?;
             ensure!(found == i32::from(major), "{} runs PostgreSQL {found}", member.name);
         }
+        let has_next = |member: &LocalMember| UnixStream::connect(member.tls().join("next/version")).is_ok();
+        self.until("every `next` listens", || self.cluster.members.iter().all(has_next)).await?;
         let standbys = self.cluster.members.len() - 1;
         let is_whole = || matches!(&self.record().electorates[..], [only] if only.members.len() == standbys);
         self.until("all standbys are in the electorate", is_whole).await
