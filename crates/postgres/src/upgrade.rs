@@ -2,8 +2,8 @@
 //!
 //! | step | on the leader | on a standby |
 //! |---|---|---|
-//! | while clients work | [`Upgrade::trial`], [`replication_obstacles`] | |
-//! | after the leader's clean stop | [`Upgrade::convert`], [`Conversion::pack`] | [`prove`], [`link`] |
+//! | while clients work | [`Converter::trial`], [`replication_obstacles`] | |
+//! | after the leader's clean stop | [`Converter::convert`], [`Conversion::pack`] | [`prove`], [`link`] |
 //! | if the attempt fails | [`revert`], [`discard`] | [`discard`] |
 //! | if it is committed | [`switch_directories`], [`finish`] | [`switch_directories`] |
 //!
@@ -47,10 +47,10 @@ pub use finishing::{Finished, finish};
 pub use obstacles::{DataObstacle, replication_obstacles};
 pub use programs::{Invocation, NewPrograms};
 pub use standby::{Proof, link, prepare_download, prove};
-pub use trial::{Prepared, Trial};
+pub use trial::{PreparedDirectory, Trial};
 
 /// What the leader needs to try or to convert its data.
-pub struct Upgrade<'a, P> {
+pub struct Converter<'a, P> {
     pub layout: &'a Layout,
     pub old: &'a Binaries,
     pub new: &'a P,

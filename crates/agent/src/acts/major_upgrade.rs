@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use ha::{ConvertedCopy, Record, UpgradeProgress, UpgradeStep};
 use postgres::Layout;
-use postgres::upgrade::{self, Prepared, Proof};
+use postgres::upgrade::{self, PreparedDirectory, Proof};
 use tokio::sync::watch;
 
 use super::context::Context;
@@ -44,7 +44,7 @@ pub(crate) struct SharedUpgrade {
 /// Each result is good for one run of the step that takes it.
 #[derive(Default)]
 struct StepResults {
-    prepared: Option<Prepared>,
+    prepared: Option<PreparedDirectory>,
     last_wal: Option<LastWal>,
     proof: Option<Proof>,
 }

@@ -11,7 +11,9 @@ use super::directories::{control_file, exclusively, flush_volume, refuse_if_conv
 use super::finishing::FormerVersion;
 use super::programs::private_socket;
 use super::relations::FileStamps;
-use super::{ArchiveDigest, Invocation, NewPrograms, Prepared, Upgrade, UpgradeError, UpgradeMarker};
+use super::{
+    ArchiveDigest, Converter, Invocation, NewPrograms, PreparedDirectory, UpgradeError, UpgradeMarker,
+};
 use crate::command::controldata::{ClusterState, ControlData};
 use crate::files::durable::DurableError;
 use crate::{Layout, settings};
@@ -33,10 +35,14 @@ pub struct Converted {
     pub archive: ArchiveDigest,
 }
 
-impl<P: NewPrograms> Upgrade<'_, P> {
+impl<P: NewPrograms> Converter<'_, P> {
     /// `stop` is the start of the old server's shutdown checkpoint. Whatever the result, that server needs
     /// [`super::revert`] before it can start again.
-    pub async fn convert(&self, prepared: &Prepared, stop: Position) -> Result<Conversion, UpgradeError> {
+    pub async fn convert(
+        &self,
+        prepared: &PreparedDirectory,
+        stop: Position,
+    ) -> Result<Conversion, UpgradeError> {
         let old = self.read_old_control().await?;
         let checkpoint = Position { timeline: old.timeline, lsn: old.checkpoint };
         if old.state != ClusterState::ShutDown || checkpoint != stop || self.layout.standby_signal().exists()

@@ -8,7 +8,7 @@ use ha::Names;
 
 use super::directories::exclusively;
 use super::programs::private_socket;
-use super::{NewPrograms, Upgrade, UpgradeError};
+use super::{Converter, NewPrograms, UpgradeError};
 use crate::Session;
 use crate::command::controldata::{self, ControlData};
 use crate::command::initdb::{Initdb, LocaleProvider};
@@ -19,7 +19,7 @@ use crate::settings::{self, GateState, Protocol, ServerSettingsError};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
-impl<P: NewPrograms> Upgrade<'_, P> {
+impl<P: NewPrograms> Converter<'_, P> {
     /// Runs `initdb` as the data needs it. The spec may say otherwise, for example after a restore.
     pub(super) async fn create_directory(&self, old: &ControlData) -> Result<(), UpgradeError> {
         const WHAT: &str = "read the encoding and locale";

@@ -50,21 +50,6 @@ pub enum DataObstacle {
     SlotBehind(String),
 }
 
-impl DataObstacle {
-    pub fn reason(&self) -> &'static str {
-        match self {
-            Self::Tablespace(_) => "Tablespace",
-            Self::DatabaseName(_) => "DatabaseName",
-            Self::Volume { .. } => "VolumeUnsuitable",
-            Self::Room { .. } => "VolumeTooSmall",
-            Self::Initdb(_) | Self::Check(_) | Self::Restore { .. } => "DataIncompatible",
-            Self::Settings(_) => "SettingsIncompatible",
-            Self::LogicalReplication(_) => "LogicalReplication",
-            Self::SlotBehind(_) => "SlotBehind",
-        }
-    }
-}
-
 /// The first column of each row.
 pub(super) async fn texts(
     session: &Session,

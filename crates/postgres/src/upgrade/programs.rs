@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Upgrade, UpgradeError, excerpts};
+use super::{Converter, UpgradeError, excerpts};
 use crate::command::environment::server_environment;
 use crate::command::stall::{Sample, run_unless_stalled};
 use crate::files::volume::bytes_below;
 use crate::settings::SUPERUSER;
-use crate::steps::{self, StepKind};
 use crate::{Binaries, Layout, Major};
 
 /// How long a program may stay silent. One query of `pg_dump` can take minutes in a huge catalog.
@@ -114,7 +113,7 @@ pub(super) fn private_options(major: Major) -> String {
     )
 }
 
-impl<P: NewPrograms> Upgrade<'_, P> {
+impl<P: NewPrograms> Converter<'_, P> {
     pub(super) fn program(&self, name: &str) -> Invocation {
         let since_17 = if self.old.major() >= Major(17) { " -c transaction_timeout=0" } else { "" };
         Invocation {
@@ -154,7 +153,6 @@ impl<P: NewPrograms> Upgrade<'_, P> {
             .await
             .map_err(|stalled| UpgradeError::Stalled(program.clone(), stalled))?
             .map_err(UpgradeError::Programs)?;
-        steps::report(StepKind::Program, || format!("the new {program} has ended"));
         if succeeded {
             return Ok(());
         }

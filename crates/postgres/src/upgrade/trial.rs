@@ -11,7 +11,7 @@ use super::directories::{exclusively, start_afresh};
 use super::new_directory::TIMEOUT;
 use super::obstacles::{self, list_databases};
 use super::programs::{private_options, private_socket};
-use super::{DataObstacle, NewPrograms, Upgrade, UpgradeError, excerpts};
+use super::{Converter, DataObstacle, NewPrograms, UpgradeError, excerpts};
 use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
 use crate::command::controldata::ControlData;
 use crate::command::deadline::Deadline;
@@ -30,12 +30,12 @@ pub struct Trial {
     pub duration: Option<Duration>,
     pub collation_change: Option<CollationChange>,
     /// `None` if there are obstacles.
-    pub prepared: Option<Prepared>,
+    pub prepared: Option<PreparedDirectory>,
 }
 
 /// An empty directory of the new version, which serves one conversion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Prepared {
+pub struct PreparedDirectory {
     pub system_identifier: u64,
     /// The versions in the old image.
     pub(super) collations: CollationVersions,
@@ -58,7 +58,7 @@ impl Trial {
     }
 }
 
-impl<P: NewPrograms> Upgrade<'_, P> {
+impl<P: NewPrograms> Converter<'_, P> {
     /// Needs the old server running as a primary, and only reads from it.
     pub async fn trial(&self) -> Result<Trial, UpgradeError> {
         self.clear().await?;
@@ -69,10 +69,13 @@ impl<P: NewPrograms> Upgrade<'_, P> {
         let rehearsed = self.rehearse_within_room(&old, &collations, &mut trial).await;
         self.clear().await?;
         rehearsed?;
+        if let Some(change) = &trial.collation_change {
+            tracing::warn!(?change, "the new version's image changes collations");
+        }
         if trial.obstacles.is_empty() {
             self.create_directory(&old).await?;
             let system_identifier = self.read_new_control().await?.system_identifier;
-            trial.prepared = Some(Prepared { system_identifier, collations });
+            trial.prepared = Some(PreparedDirectory { system_identifier, collations });
         }
         Ok(trial)
     }

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use ha::{Lsn, Position, Timeline};
 use postgres::settings::HbaLine;
-use postgres::upgrade::{self, DataObstacle, Invocation, NewPrograms, Upgrade, UpgradeError};
+use postgres::upgrade::{self, Converter, DataObstacle, Invocation, NewPrograms, UpgradeError};
 use postgres::verification::amcheck::Amcheck;
 use postgres::{Major, server::quoting::quote_identifier, settings::WalLevel};
 
@@ -32,8 +32,8 @@ impl NewPrograms for PgLab {
     }
 }
 
-fn upgrade_of(member: &PgMember) -> Upgrade<'_, PgLab> {
-    Upgrade {
+fn converter(member: &PgMember) -> Converter<'_, PgLab> {
+    Converter {
         layout: &member.layout,
         old: &member.lab.binaries,
         new: &member.lab,
@@ -66,17 +66,17 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     let touched: String = session.get("SELECT pg_relation_filepath('touched')").await;
     let untouched: String = session.get(r#"SELECT pg_relation_filepath('"t;"')"#).await;
 
-    let trial = upgrade_of(&one).trial().await.unwrap();
+    let trial = converter(&one).trial().await.unwrap();
     assert_eq!((trial.obstacles, trial.collation_change), (Vec::new(), None));
     let prepared = trial.prepared.unwrap();
 
     one.stop(ShutdownMode::Fast).await;
     let stop = Position { timeline: Timeline(1), lsn: one.control().await.checkpoint };
     for wrong in [Position { timeline: Timeline(2), ..stop }, Position { lsn: Lsn(stop.lsn.0 - 8), ..stop }] {
-        assert!(matches!(upgrade_of(&one).convert(&prepared, wrong).await, Err(UpgradeError::NotStopped(_))));
+        assert!(matches!(converter(&one).convert(&prepared, wrong).await, Err(UpgradeError::NotStopped(_))));
         assert!(matches!(upgrade::prove(&two.layout, wrong).await, Err(UpgradeError::Unproved { .. })));
     }
-    let conversion = upgrade_of(&one).convert(&prepared, stop).await.unwrap();
+    let conversion = converter(&one).convert(&prepared, stop).await.unwrap();
     let shared = one.layout.data().join(&touched);
     fs::write(&shared, fs::read(&shared).unwrap()).unwrap();
     let converted = conversion.pack(&one.layout).await.unwrap();
@@ -127,7 +127,7 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
          CREATE VIEW public.outdated AS SELECT removed(), 'secret' AS password",
     )
     .await;
-    let trial = upgrade_of(&one).trial().await.unwrap();
+    let trial = converter(&one).trial().await.unwrap();
     let [DataObstacle::Tablespace(_), DataObstacle::Check(_), DataObstacle::Restore { why, .. }] =
         &trial.obstacles[..]
     else {
@@ -139,7 +139,7 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
     one.sql("DROP TABLE public.t; CREATE TABLE public.procedures (p regproc)").await;
     one.sql("DROP TABLESPACE fast").await;
     one.settings.hba.user_lines = vec![HbaLine::new("host all all all scram-sha-256 removed=1").unwrap()];
-    let trial = upgrade_of(&one).trial().await.unwrap();
+    let trial = converter(&one).trial().await.unwrap();
     let [DataObstacle::Check(check), DataObstacle::Settings(settings)] = &trial.obstacles[..] else {
         panic!("{trial:?}")
     };
@@ -163,7 +163,7 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
     // PostgreSQL 19 refuses to create such a name.
     one.sql(r"UPDATE pg_database SET datname = E'a\nb' WHERE datname = 'template1'").await;
     one.sql("UPDATE pg_database SET datctype = 'missing' WHERE datname = 'template0'").await;
-    let trial = upgrade_of(&one).trial().await.unwrap();
+    let trial = converter(&one).trial().await.unwrap();
     assert!(
         matches!(trial.obstacles[..], [DataObstacle::DatabaseName(_), DataObstacle::Initdb(_)]),
         "{trial:?}"

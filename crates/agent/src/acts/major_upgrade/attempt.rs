@@ -6,7 +6,7 @@
 use anyhow::{Context as _, ensure};
 use ha::{Position, UpgradeStep, Upstream};
 use postgres::command::controldata::ClusterState;
-use postgres::upgrade::{self, Upgrade};
+use postgres::upgrade::{self, Converter};
 
 use super::{check, continuity, pause_clock, timed};
 use crate::acts::context::Context;
@@ -56,7 +56,7 @@ async fn convert_and_pack(
 
     let (layout, old, settings) = (&server.layout, server.binaries()?, check::server_settings(context)?);
     let new = shared.next.open(&old, &server.postmaster).await?;
-    let programs = Upgrade { layout, old: &old, new: &new, settings: &settings };
+    let programs = Converter { layout, old: &old, new: &new, settings: &settings };
     let conversion = timed("pg_upgrade", programs.convert(&prepared, checkpoint)).await?;
     timed("notes", continuity::write_notes(context, major, checkpoint)).await?;
     let converted = timed("pack", conversion.pack(layout)).await?;

@@ -9,7 +9,7 @@ use api::major_upgrade::{UpgradeObstacle, UpgradeReport, UpgradeSettings};
 use ha::{Names, StoppedRun, UpgradeOffer, UpgradeStep};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use postgres::settings::{GateState, ServerSettings};
-use postgres::upgrade::{Trial, Upgrade};
+use postgres::upgrade::{Converter, Trial};
 use tokio::time::{Instant, timeout};
 
 use super::{UpgradeState, millis, obstacles, timed};
@@ -123,7 +123,7 @@ async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
     ensure!(!shared.read_marker(&server.layout)?, "the files of the last attempt are not removed yet");
     let (old, settings) = (server.binaries()?, server_settings(context)?);
     let new = shared.next.open(&old, &server.postmaster).await?;
-    let programs = Upgrade { layout: &server.layout, old: &old, new: &new, settings: &settings };
+    let programs = Converter { layout: &server.layout, old: &old, new: &new, settings: &settings };
     let trial = Box::pin(programs.trial()).await?;
     shared.results().prepared.clone_from(&trial.prepared);
     Ok(trial)
