@@ -11,6 +11,7 @@ use ha::{
 use crate::api_server::AgentRequest;
 use crate::dice::MS;
 use crate::event::Event;
+use crate::major_upgrade::major_of;
 use crate::member::{Agent, LongAct, Member, Pending, PostgresState, ShortAct};
 use crate::world::World;
 
@@ -26,7 +27,12 @@ impl World {
         match action {
             Action::Swap(swap) => self.request_swap(m, life, swap),
             Action::Route(action) => self.request_route(m, life, action),
-            Action::Server(action) => self.begin_server_action(m, life, action, quick, slow),
+            Action::Server(action) => {
+                if self.preempt_upgrade_act(m, &action) {
+                    self.judge_use_of_directory(m, &action);
+                    self.begin_server_action(m, life, action, quick, slow);
+                }
+            }
         }
     }
 
@@ -105,6 +111,13 @@ impl World {
                     self.stop_fast(m);
                 }
             }
+            ServerAction::StopForUpgrade { .. }
+            | ServerAction::Convert { .. }
+            | ServerAction::Prove { .. }
+            | ServerAction::Link { .. }
+            | ServerAction::Revert
+            | ServerAction::DiscardConversion
+            | ServerAction::Adopt { .. } => self.begin_upgrade_act(m, &action),
             // These actions need a stopped server, and do nothing otherwise.
             ServerAction::Rewind { .. }
             | ServerAction::Reclone { .. }
@@ -124,6 +137,9 @@ impl World {
             }
             ServerAction::Reclone { .. } => {
                 self.end_receiver(m);
+                if self.data(m).is_some_and(|data| data.major < major_of(self.newest())) {
+                    self.count_upgrade(|counts| &mut counts.former_copies_replaced);
+                }
                 if self.replay_of(m).is_some() {
                     self.count(|counts| &mut counts.shadows_recloned);
                 }
@@ -407,7 +423,14 @@ impl World {
             ServerAction::WipeUnrecorded
             | ServerAction::StartStandby
             | ServerAction::StartPrimary { .. }
-            | ServerAction::Promote { .. } => {}
+            | ServerAction::Promote { .. }
+            | ServerAction::StopForUpgrade { .. }
+            | ServerAction::Convert { .. }
+            | ServerAction::Prove { .. }
+            | ServerAction::Link { .. }
+            | ServerAction::Revert
+            | ServerAction::DiscardConversion
+            | ServerAction::Adopt { .. } => {}
         }
         self.wake_agent(m);
     }

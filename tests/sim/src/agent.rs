@@ -15,6 +15,7 @@ use ha::{
 use crate::api_server::Hidden;
 use crate::dice::{Dice, MS, SECOND};
 use crate::event::Event;
+use crate::major_upgrade::driver::UpgradeDriver;
 use crate::member::{Agent, LongAct, Member, PostgresState, Sender, StandbyState};
 use crate::replay;
 use crate::world::World;
@@ -63,7 +64,11 @@ impl World {
             first_answer_at,
             next_tick: now,
             receiver: None,
+            upgrade: UpgradeDriver::default(),
         });
+        if let Some(member) = self.members.get_mut(m) {
+            member.look_for_interrupted_conversion();
+        }
         self.say(|| format!("pg-{m} agent starts"));
         self.later(0, Event::Tick { m, agent: life });
         self.later(first_answer_at - now, Event::Tick { m, agent: life });
@@ -139,12 +144,16 @@ impl World {
             spool: self.spool_view(m),
             held: self.is_held(m),
             logical: self.logical_view(member),
+            upgrade: self.upgrade_view(member).unwrap_or_default(),
         })
     }
 
     fn postgres_view(&self, member: &Member, busy: Option<LongAct>) -> Postgres {
         if let Some(with) = busy {
             return Postgres::Busy { with: with.name().to_owned() };
+        }
+        if let Some(postgres) = member.postgres_in_upgrade() {
+            return postgres;
         }
         let Some(pod) = &member.pod else { return Postgres::Absent };
         let Some(data) = &member.data else { return Postgres::Absent };
@@ -222,6 +231,7 @@ impl World {
         if self.outside.is_some() {
             self.advance_member_slots(m);
         }
+        self.drive_upgrade(m);
         let Some(view) = self.view(m) else { return };
         let Some(agent) = self.agent_mut(m, life) else { return };
         let decision = ha::decide(&mut agent.memory, &view, clock);
@@ -368,6 +378,7 @@ impl World {
                 || old.leads != said.leads
                 || old.rewind_source != said.rewind_source
                 || old.boot != said.boot
+                || old.upgrade != said.upgrade
         });
         agent.peers.insert(
             said.member.name.clone(),

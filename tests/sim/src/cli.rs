@@ -81,6 +81,9 @@ struct Arguments {
     /// Add a consumer of a logical slot, and a subscription (S9, S10).
     #[arg(long, conflicts_with = "asynchronous")]
     logical: bool,
+    /// Ask for major upgrades, with faults after their steps.
+    #[arg(long, conflicts_with = "logical")]
+    upgrades: bool,
     /// Inject these kinds of faults much more often.
     #[arg(long, value_delimiter = ',', value_parser = FAULTS.map(|(name, ..)| name))]
     focus: Vec<String>,
@@ -105,6 +108,7 @@ impl Arguments {
             ("--pools", self.pools),
             ("--zones", self.zones),
             ("--logical", self.logical),
+            ("--upgrades", self.upgrades),
         ] {
             if given {
                 command.extend([" ", flag]);
@@ -141,6 +145,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         pools: arguments.pools,
         zones: arguments.zones,
         logical: arguments.logical,
+        upgrades: arguments.upgrades,
         focus: &[],
     };
     let (mut rules, mut world_rules) = (Rules::default(), WorldRules::default());
@@ -155,6 +160,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         kind.pools |= mutation.pools;
         kind.zones |= mutation.zones;
         kind.logical |= mutation.logical;
+        kind.upgrades |= mutation.upgrades;
         mutation.switch_off(&mut rules, &mut world_rules);
     }
     if !arguments.focus.is_empty() {
@@ -218,6 +224,18 @@ fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: See
             sum(|outcome| outcome.logical.slots_failed_over),
             sum(|outcome| outcome.logical.slots_blocked),
             sum(|outcome| outcome.logical.rows_confirmed),
+        );
+    }
+    if kind.upgrades {
+        println!(
+            "{} upgrades committed, {} of them late, {} reverted, {} elections before a commit and {} just after one, {} conversions discarded, {} former copies replaced",
+            sum(|outcome| outcome.upgrades.committed),
+            sum(|outcome| outcome.upgrades.late_commits),
+            sum(|outcome| outcome.upgrades.reverted),
+            sum(|outcome| outcome.upgrades.elections_before_commit),
+            sum(|outcome| outcome.upgrades.elections_after_commit),
+            sum(|outcome| outcome.upgrades.conversions_discarded),
+            sum(|outcome| outcome.upgrades.former_copies_replaced),
         );
     }
     if kind.pools {

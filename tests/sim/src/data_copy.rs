@@ -34,6 +34,10 @@ impl World {
             return;
         }
         let Some(member) = self.members.get_mut(m) else { return };
+        if member.pod.as_ref().is_some_and(|pod| pod.major != source.major) {
+            self.report_violation(format!("S2: pg-{m} copies from pg-{p}, which has another major"));
+            return;
+        }
         if rewinds {
             let Some(data) = &mut member.data else { return };
             data.rewind_to(&source);

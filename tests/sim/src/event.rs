@@ -244,6 +244,12 @@ pub enum Event {
     Calm,
     /// The consumer, the publisher and the slot sync workers each take a step.
     LogicalTurn,
+    /// The kubelets look at the pods' images, and the user at the major upgrade.
+    UpgradeTurn,
+    /// A fault follows a step that this member has taken in a major upgrade.
+    UpgradeFault {
+        m: usize,
+    },
 }
 
 #[derive(Debug)]

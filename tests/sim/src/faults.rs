@@ -2,6 +2,7 @@
 
 mod freeze;
 mod healing;
+mod major_upgrade;
 mod manual_changes;
 mod supervisor;
 pub(crate) mod triggered;
@@ -111,6 +112,10 @@ impl World {
             (false, false) => self.dice.millis(900, 9_000),
         };
         self.later(pause, Event::Fault);
+        self.inject_numbered(Self::inject_fault);
+    }
+
+    fn inject_numbered(&mut self, fault: impl FnOnce(&mut Self)) {
         self.fault_count += 1;
         let number = self.fault_count;
         if self.skip.contains(&number) {
@@ -119,7 +124,7 @@ impl World {
         // Each fault has its own random generator, so that skipping one fault does not change later ones.
         let own = Dice::new(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number);
         let usual = std::mem::replace(&mut self.dice, own);
-        self.inject_fault();
+        fault(self);
         self.dice = usual;
     }
 
@@ -358,9 +363,10 @@ impl World {
         let leader_well = self
             .leader()
             .is_some_and(|leader| self.members.get(leader).is_some_and(|member| member.primary().is_some()));
+        let is_upgrading = record.upgrade.is_some() || record.is_in_epoch_of_upgrade();
         let whole = newest.members.len() + 1 == n
             && record.electorates.len() == 1
-            && record.fence_xid.is_some()
+            && (record.fence_xid.is_some() || is_upgrading)
             && newest.seals_needed().is_some_and(|needed| needed < n)
             && n > 2
             && newest.members.iter().all(|id| active().any(|member| member.id() == *id))
@@ -374,7 +380,7 @@ impl World {
                     })
             })
         });
-        whole && leader_well && others_hold
+        whole && (leader_well || is_upgrading) && others_hold
     }
 
     pub(crate) fn replace_volume(&mut self, m: usize) {
@@ -385,6 +391,7 @@ impl World {
         let Some(member) = self.members.get_mut(m) else { return };
         let old = member.promise.incarnation;
         member.data = None;
+        member.conversion = None;
         member.volume = incarnation;
         member.promise = Promise::new(if keep { old } else { Incarnation(incarnation) }, "cluster");
         self.later(delay, Event::PodStart { m });

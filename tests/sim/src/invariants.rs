@@ -10,6 +10,7 @@ mod clients;
 mod electorate;
 mod forced_promotion;
 mod logical;
+mod major_upgrade;
 pub(crate) mod pools;
 mod record;
 mod report;
@@ -46,7 +47,8 @@ pub struct Oracle {
     /// The number of epochs that began.
     pub epochs: u64,
     seals: BTreeMap<Incarnation, Seal>,
-    timelines: BTreeMap<u32, MemberId>,
+    /// The writer of each timeline of each major.
+    timelines: BTreeMap<(u16, u32), MemberId>,
     followed: BTreeMap<(Incarnation, Epoch), (Incarnation, Boot)>,
     published: Epoch,
     /// For each life, the last epoch that it began as leader.
@@ -329,8 +331,9 @@ impl World {
     }
 
     /// Checks that a timeline has only one writer (I11).
-    pub fn judge_timeline(&mut self, timeline: u32, id: &MemberId) {
-        if let Some(other) = self.oracle.timelines.insert(timeline, id.clone()).filter(|other| other != id) {
+    pub fn judge_timeline(&mut self, m: usize, timeline: u32, id: &MemberId) {
+        let key = (self.data(m).map_or(0, |data| data.major), timeline);
+        if let Some(other) = self.oracle.timelines.insert(key, id.clone()).filter(|other| other != id) {
             self.report_violation(format!("I11: timeline {timeline} was {other}'s and is now {id}'s"));
         }
     }

@@ -21,6 +21,7 @@ pub mod invariants;
 pub mod labels;
 pub mod logical;
 pub mod lost_record;
+pub mod major_upgrade;
 pub mod member;
 pub mod misreading;
 pub mod mutation;

@@ -96,8 +96,9 @@ impl World {
     /// The delay of a message between the operator and this member, or `None` if the message is lost. A
     /// member that is cut off from all peers is cut off from the operator, too.
     fn message_delay(&self, all: &mut Operators, m: usize) -> Option<u64> {
-        let linked = (0..self.member_count())
-            .any(|other| other != m && self.net.link(other, m).up && self.net.link(m, other).up);
+        let linked = self.member_count() == 1
+            || (0..self.member_count())
+                .any(|other| other != m && self.net.link(other, m).up && self.net.link(m, other).up);
         let lost = all.dice.permille(self.net.loss);
         let most = if all.dice.permille(50) { 900 } else { self.net.delay.max(1) };
         let delay = all.dice.millis(0, most);

@@ -15,6 +15,8 @@ use ha::{
 
 use crate::api_server::Hidden;
 use crate::logical::slots::{Decoding, Slot};
+use crate::major_upgrade::directories::Conversion;
+use crate::major_upgrade::driver::UpgradeDriver;
 use crate::pools::shadow::Receiver;
 use crate::wal::Wal;
 
@@ -51,6 +53,10 @@ pub struct Data {
     /// The log that a shadow has received, from its very beginning. `wal` is the part that was released.
     pub spool: Option<Wal>,
     pub slot: Option<Slot>,
+    /// The number of major upgrades behind this directory.
+    pub major: u16,
+    /// `pg_upgrade` has renamed the control file.
+    pub disabled: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -227,6 +233,7 @@ pub struct Agent {
     /// The time of the next periodic decision. Stored so that the decision is not scheduled twice.
     pub next_tick: u64,
     pub receiver: Option<Receiver>,
+    pub upgrade: UpgradeDriver,
 }
 
 impl Agent {
@@ -265,6 +272,8 @@ pub struct Pod {
     /// In asynchronous mode, when the leader's lease began. The agent reports this time to the supervisor.
     pub lease_from: Option<ha::Instant>,
     pub role: Role,
+    /// The major of the container's programs.
+    pub major: u16,
 }
 
 #[derive(Debug)]
@@ -272,6 +281,7 @@ pub struct Member {
     pub name: MemberName,
     pub promise: Promise,
     pub data: Option<Data>,
+    pub conversion: Option<Conversion>,
     pub pod: Option<Pod>,
     /// The agent is frozen until this time.
     pub agent_frozen: u64,

@@ -48,6 +48,8 @@ pub struct Mutation {
     pub zones: bool,
     /// The mutation is tested in worlds with logical replication.
     pub logical: bool,
+    /// The mutation is tested in worlds with major upgrades.
+    pub upgrades: bool,
     /// With the rule off, the cluster only stalls (L1), because other rules prevent data loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
@@ -63,6 +65,7 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
         pools: false,
         zones: false,
         logical: false,
+        upgrades: false,
         stands_still: false,
         switch,
     }
@@ -87,6 +90,7 @@ impl Mutation {
             pools: self.pools,
             zones: self.zones,
             logical: self.logical,
+            upgrades: self.upgrades,
             focus: self.focus,
         }
     }
@@ -117,6 +121,10 @@ impl Mutation {
 
     const fn with_logical(self) -> Self {
         Self { logical: true, ..self }
+    }
+
+    const fn with_upgrades(self) -> Self {
+        Self { upgrades: true, ..self }
     }
 
     pub const ALL: &'static [Self] = &[
@@ -539,6 +547,18 @@ impl Mutation {
         })
         .focused(&["postgres", "pod"])
         .with_logical(),
+        safety("link-without-proof", "a standby links its files without having the shutdown checkpoint (§11)", |r, _| {
+            r.switch_off(Rule::ProofBeforeLink);
+        })
+        .with_upgrades(),
+        safety("commit-unconverted", "an upgrade is committed before the electorate is converted (§11)", |r, _| {
+            r.switch_off(Rule::AllConverted);
+        })
+        .with_upgrades(),
+        safety("any-system", "copies and positions of a former system count (§11)", |r, _| {
+            r.switch_off(Rule::OneSystem);
+        })
+        .with_upgrades(),
         safety("no-pre-vote", "a member seals on its own suspicion alone (§4 step 2)", |r, _| r.switch_off(Rule::PreVote))
             .focused(&["lonely"])
             .serving(Serves::Progress(Cost::Epochs)),

@@ -243,6 +243,7 @@ impl World {
         let paused = !copy.older && all.settings.paused;
         // The record and the route come from the cache, but the list of pods is always current.
         if let Some(CachedView { record, route, .. }) = copy.saw.clone().filter(|_| !paused) {
+            self.patch_images(&record);
             self.check_route(all, copy.older, &record, route);
             let writable =
                 record.leader.as_ref().is_some_and(|leader| route == Some((record.epoch, leader.boot)));

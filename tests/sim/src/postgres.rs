@@ -164,7 +164,7 @@ impl World {
         let mut dice = Dice::new(self.seed ^ record);
         let late = !self.calm && dice.permille(200);
         let fence_read_at = self.now + if late { dice.millis(5, 400) } else { 0 };
-        self.judge_timeline(timeline, &id);
+        self.judge_timeline(m, timeline, &id);
         let Some(member) = self.members.get_mut(m) else { return };
         let (Some(data), Some(pod)) = (&mut member.data, &mut member.pod) else { return };
         data.wal.append(record, timeline);

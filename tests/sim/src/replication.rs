@@ -62,7 +62,7 @@ impl World {
             || other.standby().is_some_and(|standby| standby.promoting.is_some()),
             |primary| primary.prepared.contains(&incarnation),
         );
-        if other.pg_frozen > self.now || !admits {
+        if other.pg_frozen > self.now || !admits || ours.major != theirs.major {
             return;
         }
         let stray = ours.planted.iter().any(|id| *id > ours.wal.timeline().0 && !theirs.planted.contains(id));

@@ -12,6 +12,7 @@ use crate::event::Event;
 use crate::faults;
 use crate::invariants::asynchronous::max_lag;
 use crate::logical::LogicalCounts;
+use crate::major_upgrade::UpgradeCounts;
 use crate::member::Member;
 use crate::mutation::WorldRules;
 use crate::pools::PoolCounts;
@@ -19,6 +20,8 @@ use crate::world::World;
 use crate::zones;
 
 const FAULT_PHASE: u64 = 60 * SECOND;
+/// The fault phase of a brief run, which ends as soon as the cluster has recovered.
+const BRIEF_FAULT_PHASE: u64 = 25 * SECOND;
 /// How long the cluster may take to recover after the last fault (L1).
 const RECOVERY: u64 = 60 * SECOND;
 /// How long a recovered cluster may take for its last changes, such as adding a member to the electorate.
@@ -60,6 +63,7 @@ pub struct SeedOutcome {
     pub fault_count: u64,
     pub pools: PoolCounts,
     pub logical: LogicalCounts,
+    pub upgrades: UpgradeCounts,
 }
 
 /// The options of a simulated world, apart from its seed.
@@ -76,6 +80,8 @@ pub struct SeedKind {
     pub zones: bool,
     /// Whether a consumer reads a logical slot, and the cluster subscribes to a publisher.
     pub logical: bool,
+    /// Whether a user asks for major upgrades.
+    pub upgrades: bool,
     /// Faults that are made much more frequent. If any are listed, an even seed gets only these faults.
     pub focus: &'static [&'static str],
 }
@@ -89,6 +95,7 @@ impl Default for SeedKind {
             pools: false,
             zones: false,
             logical: false,
+            upgrades: false,
             focus: &[],
         }
     }
@@ -133,7 +140,13 @@ fn proxy_wait(dice: &mut Dice) -> u64 {
 }
 
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
-    let new = if kind.pools { World::with_pools } else { World::new };
+    let new = if kind.pools {
+        World::with_pools
+    } else if kind.upgrades {
+        World::small
+    } else {
+        World::new
+    };
     let mut world = new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
     // A sparse world has longer pauses between faults, so that they rarely overlap.
@@ -160,28 +173,53 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
     if kind.logical {
         world.start_logical_replication();
     }
+    if kind.upgrades {
+        world.start_upgrades();
+    }
     if kind.proxies {
         world.proxy_wait = proxy_wait(&mut world.dice);
     }
     world.start_operator();
-    world.queue.push(FAULT_PHASE, Event::Calm);
+    world.queue.push(if is_brief(&world) { BRIEF_FAULT_PHASE } else { FAULT_PHASE }, Event::Calm);
     world
 }
 
+/// Upgrades come early, so most of their seeds are spent on that part of a run.
+fn is_brief(world: &World) -> bool {
+    world.upgrades.is_some() && !world.seed.is_multiple_of(10)
+}
+
+/// Runs through the faults and the recovery. Returns true if a brief run has ended early.
+fn recovers_early(world: &mut World) -> bool {
+    let end = FAULT_PHASE + RECOVERY;
+    while is_brief(world) && world.violation.is_none() && world.now < end {
+        run_until(world, BRIEF_FAULT_PHASE.max(world.now) + SECOND);
+        if world.upgrade_stall().is_none() && find_stall(world).is_none() {
+            return true;
+        }
+    }
+    run_until(world, end);
+    false
+}
+
 fn run_to_end(world: &mut World) -> SeedOutcome {
-    run_until(world, FAULT_PHASE + RECOVERY);
-    let waits_for_human = leader_has_last_copy(world) || world.lost_leader || world.lost_too_much();
+    let is_early = recovers_early(world);
+    let waits_for_human =
+        !is_early && (leader_has_last_copy(world) || world.lost_leader || world.lost_too_much());
     if world.violation.is_none() && !waits_for_human {
         check_recovered(world);
-        if let Some(wrong) = world.client_violation().or_else(|| world.logical_stall()) {
+        if let Some(wrong) =
+            world.client_violation().or_else(|| world.logical_stall()).or_else(|| world.upgrade_stall())
+        {
             world.report_violation(wrong);
         }
     }
-    let late_writes = if waits_for_human { 0 } else { late_writes(world) };
-    if world.violation.is_none() && !waits_for_human && world.passive_are_dead() {
+    let is_settled = !waits_for_human && !is_early;
+    let late_writes = if is_settled { late_writes(world) } else { 0 };
+    if world.violation.is_none() && is_settled && world.passive_are_dead() {
         check_authority(world);
     }
-    if !waits_for_human {
+    if is_settled {
         zones::lose_each_zone(world);
     }
     SeedOutcome {
@@ -199,6 +237,7 @@ fn run_to_end(world: &mut World) -> SeedOutcome {
         fault_count: world.fault_count,
         late_writes,
         pools: world.pools.as_ref().map(|pools| pools.counts).unwrap_or_default(),
+        upgrades: world.upgrades.as_ref().map(|upgrades| upgrades.counts).unwrap_or_default(),
         logical: world.outside.as_ref().map(|outside| outside.counts).unwrap_or_default(),
     }
 }
@@ -255,33 +294,33 @@ fn leader_has_last_copy(world: &World) -> bool {
 /// other members must follow it. In quorum mode, the record must also have only one electorate, which lists
 /// every standby that has a usable copy.
 pub(crate) fn check_recovered(world: &mut World) {
+    if let Some(stall) = find_stall(world) {
+        world.report_violation(stall);
+    }
+}
+
+fn find_stall(world: &World) -> Option<String> {
     let Some(leader) = world.leader() else {
-        world.report_violation("L1: nobody is recorded as leader".to_owned());
-        return;
+        return Some("L1: nobody is recorded as leader".to_owned());
     };
     let open = world.members.get(leader).is_some_and(Member::has_open_gate);
     if !open {
-        world.report_violation(format!("L1: the recorded leader pg-{leader} does not serve"));
-        return;
+        return Some(format!("L1: the recorded leader pg-{leader} does not serve"));
     }
     if world.now.saturating_sub(world.oracle.acknowledged_at) > 5 * SECOND {
-        world.report_violation("L1: nothing is acknowledged any more".to_owned());
-        return;
+        return Some("L1: nothing is acknowledged any more".to_owned());
     }
     let boot = world.boot(leader);
     if world.api.route.map(|(_, boot)| boot) != boot {
-        world.report_violation(format!("L1: the write route does not point at pg-{leader}"));
-        return;
+        return Some(format!("L1: the write route does not point at pg-{leader}"));
     }
     if let Some((boot, role)) = world.wrong_label(leader) {
-        world.report_violation(format!("L1: the pod of boot {boot} is not labelled as {role:?}"));
-        return;
+        return Some(format!("L1: the pod of boot {boot} is not labelled as {role:?}"));
     }
     for m in 0..world.member_count() {
         let Some(member) = world.members.get(m).filter(|_| world.is_deployed(m)) else { continue };
         if member.settings != world.settings {
-            world.report_violation(format!("L1: pg-{m} goes by older wishes"));
-            return;
+            return Some(format!("L1: pg-{m} goes by older wishes"));
         }
         let streams = if member.role() == Role::Shadow {
             world.shadow_follows(m, leader)
@@ -292,21 +331,18 @@ pub(crate) fn check_recovered(world: &mut World) {
         let given_up = member.promise.rewinding;
         if m != leader && !streams && !given_up {
             let state = member.pod.as_ref().map(|pod| format!("{:?}", pod.state));
-            world.report_violation(format!("L1: pg-{m} does not follow pg-{leader}: {state:?}"));
-            return;
+            return Some(format!("L1: pg-{m} does not follow pg-{leader}: {state:?}"));
         }
     }
     if world.settings.mode == DurabilityMode::Async {
-        return;
+        return None;
     }
     let settled = world.api.record.electorates.len() == 1 && world.api.record.fence_xid.is_some();
     let usable = world.active_members().filter(|(_, it)| !it.zombie && !it.promise.rewinding).count();
     let counts_passive = (0..world.member_count()).any(|m| !world.is_active(m) && world.is_named(m));
     let counted = world.api.record.current_electorate().map_or(0, |newest| newest.members.len());
     if !settled || counted + 1 < usable || counts_passive {
-        world.report_violation(format!(
-            "L1: the electorate is not settled: {:?}",
-            world.api.record.electorates
-        ));
+        return Some(format!("L1: the electorate is not settled: {:?}", world.api.record.electorates));
     }
+    None
 }

@@ -107,6 +107,7 @@ impl ModelServers {
                 terminating: false,
                 lease_from: None,
                 role: ha::Role::Regular,
+                major: 0,
             };
             if let Some(member) = world.members.get_mut(m) {
                 member.data = Some(Data { signal: m > 0, was_standby: m > 0, ..data.clone() });

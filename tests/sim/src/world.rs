@@ -14,6 +14,7 @@ use crate::faults::triggered::{Moment, Trigger};
 use crate::invariants::Oracle;
 use crate::logical::Outside;
 use crate::lost_record::Rebuild;
+use crate::major_upgrade::Upgrades;
 use crate::member::{Agent, Data, Member, Pod, PostgresState, PrimaryState, StandbyState};
 use crate::misreading::Misreading;
 use crate::mutation::WorldRules;
@@ -82,6 +83,8 @@ pub struct World {
     pub pools: Option<Pools>,
     /// The consumer and the publisher. `None` in a world without logical replication.
     pub outside: Option<Outside>,
+    /// `None` in a world without major upgrades.
+    pub upgrades: Option<Upgrades>,
     pub seed: u64,
     pub fault_count: u64,
     /// The sequence numbers of faults to skip. Used to shrink a failing run to the faults that cause it.
@@ -121,6 +124,11 @@ impl World {
     pub fn new(seed: u64, rules: Rules, world_rules: WorldRules, trace: bool) -> Self {
         let members = usize::try_from(Dice::new(!seed).between(2, 5)).unwrap_or(3);
         Self::of(members, seed, rules, world_rules, trace)
+    }
+
+    /// A new cluster of one to four members.
+    pub fn small(seed: u64, rules: Rules, world_rules: WorldRules, trace: bool) -> Self {
+        Self::of(Dice::new(!seed).index(4) + 1, seed, rules, world_rules, trace)
     }
 
     /// A new cluster of two or three default members, which gets a pool of each role once it has data.
@@ -207,6 +215,7 @@ impl World {
             operators: None,
             pools: None,
             outside: None,
+            upgrades: None,
             seed,
             fault_count: 0,
             skip: BTreeSet::new(),
@@ -244,6 +253,7 @@ impl World {
                 name,
                 promise: Promise::new(incarnation, "cluster"),
                 data: None,
+                conversion: None,
                 pod: None,
                 agent_frozen: 0,
                 supervisor_frozen: 0,
@@ -466,6 +476,8 @@ impl World {
             Event::AgentStart { m, pod } => self.start_agent(m, pod),
             Event::PoolTurn => self.run_pool_turn(),
             Event::LogicalTurn => self.run_logical_turn(),
+            Event::UpgradeTurn => self.run_upgrade_turn(),
+            Event::UpgradeFault { m } => self.interrupt_upgrade(m),
             Event::Calm => self.calm_down(),
         }
     }
@@ -492,7 +504,9 @@ impl World {
             terminating: false,
             lease_from: None,
             role,
+            major: 0,
         });
+        self.choose_image(m);
         if role.is_passive() {
             self.note_passive_life(m, Boot(boot));
         }

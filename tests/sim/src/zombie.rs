@@ -46,6 +46,7 @@ impl World {
                 terminating: pod.terminating,
                 lease_from: pod.lease_from,
                 role: pod.role,
+                major: pod.major,
             });
             if let Some(data) = &mut member.data {
                 data.clean = false;
@@ -64,6 +65,7 @@ impl World {
             name: member.name.clone(),
             promise: member.promise.clone(),
             data: member.data.clone(),
+            conversion: member.conversion.clone(),
             pod: Some(pod),
             agent_frozen: member.agent_frozen,
             supervisor_frozen: 0,

@@ -9,7 +9,7 @@ use sim::{SeedKind, run::digest};
 
 const SEEDS: u64 = 2;
 
-fn kinds() -> [(SeedKind, &'static [&'static str]); 4] {
+fn kinds() -> [(SeedKind, &'static [&'static str]); 5] {
     let plain = SeedKind::default();
     [
         (plain, &[]),
@@ -19,6 +19,7 @@ fn kinds() -> [(SeedKind, &'static [&'static str]); 4] {
             &["--asynchronous", "--focus", "renewal"],
         ),
         (SeedKind { pools: true, ..plain }, &["--pools"]),
+        (SeedKind { upgrades: true, ..plain }, &["--upgrades"]),
     ]
 }
 

@@ -19,6 +19,7 @@ impl World {
         if self.dice.permille(self.api.late) {
             delay = self.dice.millis(1000, 6000);
         }
+        let delay = self.delay_upgrade_swap(m, &request).unwrap_or(delay);
         let sent = self.now;
         let answered = self.net.reaches_api(m) && !self.api.down;
         if answered {
@@ -90,7 +91,10 @@ impl World {
                         Purpose::Widen => self.on_electorate_changed(m, true),
                         Purpose::Narrow => self.on_electorate_changed(m, false),
                         Purpose::Renew => late = late.or(self.on_lease_renewed(m)),
-                        Purpose::Bootstrap | Purpose::LeadOn | Purpose::Handover => {}
+                        Purpose::BeginUpgrade | Purpose::CommitUpgrade | Purpose::LeadOn => {
+                            self.on_upgrade_step(m)
+                        }
+                        Purpose::Bootstrap | Purpose::Handover => {}
                     }
                     self.send_watch_events();
                     Response::Swapped { swap, version: self.api.version }

@@ -473,7 +473,7 @@ impl World {
     /// Called right after a write of the record. Returns the delay of the response, if a fault delays it.
     pub(crate) fn on_record_written(&mut self, m: usize, purpose: Purpose) -> Option<u64> {
         let often = match purpose {
-            Purpose::Win | Purpose::Force => 800,
+            Purpose::Win | Purpose::Force | Purpose::CommitUpgrade => 800,
             Purpose::LeadOn | Purpose::Widen | Purpose::Narrow => 200,
             _ => 50,
         };

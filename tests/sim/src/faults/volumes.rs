@@ -78,5 +78,6 @@ impl World {
 fn swap(one: &mut Member, other: &mut Member) {
     std::mem::swap(&mut one.promise, &mut other.promise);
     std::mem::swap(&mut one.data, &mut other.data);
+    std::mem::swap(&mut one.conversion, &mut other.conversion);
     std::mem::swap(&mut one.volume, &mut other.volume);
 }

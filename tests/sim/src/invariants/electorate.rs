@@ -31,7 +31,9 @@ impl World {
     /// lost cannot be checked, and is assumed to have flushed it.
     pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: SimWalRecord) -> usize {
         let has = |member: &Member| {
-            member.data.as_ref().is_some_and(|data| data.wal.flushed >= at && data.wal.at(at) == Some(rec))
+            member.data.as_ref().is_some_and(|data| {
+                data.wal.flushed >= at && data.wal.at(at).is_some_and(|it| it.id == rec.id)
+            })
         };
         let real = || self.members.iter().filter(|member| !member.zombie);
         let living: BTreeSet<Incarnation> = real().map(|member| member.promise.incarnation).collect();

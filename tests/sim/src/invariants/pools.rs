@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha::{Action, Boot, Bootstrap, MemberId, Names, Record, RecordView, ServerAction, Timeline, View};
 
 use crate::dice::SECOND;
+use crate::major_upgrade::major_of;
 use crate::member::Member;
 use crate::pools::shadow::Replay;
 use crate::wal::SimWalRecord;
@@ -18,8 +19,8 @@ pub(crate) struct PoolOracle {
     passive_lives: BTreeSet<Boot>,
     /// The id and the time of every commit. Both only grow.
     commits: Vec<(u64, u64)>,
-    /// For each recorded timeline, the ids of the WAL records that it continues.
-    bases: BTreeMap<Timeline, Vec<u64>>,
+    /// For each recorded timeline of each major, the ids of the WAL records that it continues.
+    bases: BTreeMap<(u16, Timeline), Vec<u64>>,
     held: BTreeMap<usize, HeldCopy>,
 }
 
@@ -63,7 +64,7 @@ impl World {
         let ids = log.iter().flat_map(|data| &data.wal.records).map(|rec| rec.id);
         let base: Vec<u64> = ids.take(usize::try_from(fork.0).unwrap_or(0)).collect();
         if base.len() as u64 == fork.0 {
-            pools.oracle.bases.insert(record.timeline, base);
+            pools.oracle.bases.insert((major_of(record), record.timeline), base);
         }
     }
 
@@ -126,7 +127,11 @@ impl World {
         // Without a readable record, the agent may go by one that only its memory has.
         let known = known_record(view).filter(|_| matches!(view.record, RecordView::Known { .. }));
         let is_past_fork = known.zip(released.last()).is_some_and(|(known, last)| {
-            let base = pools.oracle.bases.get(&known.timeline).filter(|_| last.timeline < known.timeline.0);
+            let base = pools
+                .oracle
+                .bases
+                .get(&(major_of(known), known.timeline))
+                .filter(|_| last.timeline < known.timeline.0);
             base.is_some_and(|base| base.get(end - 1) != Some(&last.id))
         });
         let continues = released.first().map(|rec| rec.prev) == data.wal.records.last().map(|rec| rec.id);

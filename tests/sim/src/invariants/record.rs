@@ -73,14 +73,15 @@ impl World {
                 new.fence_xid.is_some()
             )
         });
-        if new.epoch < old.epoch || new.timeline < old.timeline {
+        let upgrades = swap.purpose == Purpose::CommitUpgrade;
+        if new.epoch < old.epoch || (new.timeline < old.timeline && !upgrades) {
             self.report_violation(format!(
                 "S4: epoch {} to {}, timeline {} to {}",
                 old.epoch, new.epoch, old.timeline, new.timeline
             ));
         }
-        let leads =
-            matches!(swap.purpose, Purpose::Win | Purpose::Force | Purpose::LeadOn | Purpose::Bootstrap);
+        let leads = upgrades
+            || matches!(swap.purpose, Purpose::Win | Purpose::Force | Purpose::LeadOn | Purpose::Bootstrap);
         if leads != (new.epoch > old.epoch) {
             self.report_violation(format!(
                 "I6: {:?} from epoch {} to {}",
@@ -100,6 +101,7 @@ impl World {
         self.judge_requested_switchover(&old, new);
         self.judge_joint_change(m, swap.purpose, &old, new);
         let m = self.holder(m, new);
+        self.judge_system(m, swap.purpose, &old, new);
         if matches!(swap.purpose, Purpose::Win | Purpose::Force) {
             self.note_fork(m, new);
         }
