@@ -184,6 +184,13 @@ impl Memory {
         Self { rules, ..Self::default() }
     }
 
+    /// For model checkers, which rebuild the memory: this agent has begun the upgrade to that system.
+    #[cfg(any(test, feature = "switchable-rules"))]
+    #[must_use]
+    pub fn having_begun(self, began_upgrade: Option<u64>) -> Self {
+        Self { began_upgrade, ..self }
+    }
+
     /// Restores the time at which the leader's lease began, as saved by the previous agent
     /// ([`Self::lease_from`]). Without this time, an agent that starts beside a running primary in
     /// asynchronous mode would consider the lease expired, and would stop PostgreSQL before renewing it.

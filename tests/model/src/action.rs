@@ -6,6 +6,7 @@ use ha::{Action, Purpose, RouteAction, ServerAction};
 
 use crate::record::{ModelRecord, Quorum, small};
 use crate::state::ModelUpstream;
+use crate::upgrade::{Checkpoint, UpgradeAction};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ModelAction {
@@ -33,6 +34,7 @@ pub enum ModelAction {
     SetNames(Quorum),
     /// Admit clients.
     OpenGate,
+    Upgrade(UpgradeAction),
 }
 
 /// The values of [`Purpose`] that the model distinguishes.
@@ -43,6 +45,8 @@ pub enum SwapKind {
     CommitEpoch,
     Widen,
     Narrow,
+    BeginUpgrade,
+    CommitUpgrade,
     Other,
 }
 
@@ -57,6 +61,8 @@ impl ModelAction {
                     Purpose::CommitEpoch => SwapKind::CommitEpoch,
                     Purpose::Widen => SwapKind::Widen,
                     Purpose::Narrow => SwapKind::Narrow,
+                    Purpose::BeginUpgrade => SwapKind::BeginUpgrade,
+                    Purpose::CommitUpgrade => SwapKind::CommitUpgrade,
                     Purpose::Bootstrap | Purpose::Force | Purpose::Handover | Purpose::Renew => {
                         SwapKind::Other
                     }
@@ -86,6 +92,19 @@ impl ModelAction {
             ServerAction::Reclone { from, .. } => Self::Reclone(ModelUpstream::of(from)?),
             ServerAction::SetNames { names } => Self::SetNames(Quorum::of(names)),
             ServerAction::OpenGate => Self::OpenGate,
+            ServerAction::StopForUpgrade { system_identifier } => {
+                Self::Upgrade(UpgradeAction::Stop { system: small(*system_identifier) })
+            }
+            ServerAction::Convert { .. } => Self::Upgrade(UpgradeAction::Convert),
+            ServerAction::Prove { system_identifier, checkpoint } => {
+                Self::Upgrade(UpgradeAction::Prove(Checkpoint::of(*system_identifier, *checkpoint)))
+            }
+            ServerAction::Link { from, .. } => {
+                Self::Upgrade(UpgradeAction::Link { from: ModelUpstream::of(from)?.member })
+            }
+            ServerAction::Revert => Self::Upgrade(UpgradeAction::Revert),
+            ServerAction::DiscardConversion => Self::Upgrade(UpgradeAction::Discard),
+            ServerAction::Adopt { .. } => Self::Upgrade(UpgradeAction::Adopt),
             // Members start with a full copy of the data, and the model has no replication slots or roles.
             ServerAction::Initialise
             | ServerAction::WipeUnrecorded

@@ -4,6 +4,7 @@
 use ha::{Rules, Settings, WhenShort};
 
 use crate::member_index::MemberIndex;
+use crate::record::ModelRecord;
 
 /// Safety rules that are enforced outside `ha::decide`: by the agent's driver, PostgreSQL or the API server.
 /// A test can switch a rule off, to show that the search then finds a violation.
@@ -36,8 +37,10 @@ impl Default for EnvironmentRules {
 pub struct Bound {
     /// The name for `--bound`.
     pub name: &'static str,
-    /// The model supports two or three members.
+    /// The model supports up to three members.
     pub members: usize,
+    /// How many of them are electable. A major upgrade does not wait for the others.
+    pub electable: usize,
     /// The highest epoch that the search may reach. Epochs start at 1.
     pub epochs: u8,
     /// How many standbys must acknowledge a commit.
@@ -50,6 +53,9 @@ pub struct Bound {
     pub writes: u8,
     /// The maximum number of electorate changes. Changes made by an election do not count.
     pub changes: u8,
+    /// The maximum number of attempts at a major upgrade. If there are any, the search begins with one, and
+    /// only a new system reaches the last epoch. The other bounds cover the rest.
+    pub attempts: u8,
     /// Whether the search is fast enough to run by default.
     pub affordable: bool,
     pub rules: Rules,
@@ -61,7 +67,9 @@ impl Bound {
         Self {
             name,
             members,
+            electable: members,
             epochs,
+            attempts: 0,
             acks: 1,
             when_short: WhenShort::Continue,
             crashes: 1,
@@ -73,9 +81,10 @@ impl Bound {
         }
     }
 
-    /// All bounds, ordered by the number of members.
+    /// All bounds, ordered by the number of members, and those with major upgrades last.
     pub fn all() -> Vec<Self> {
         let new = Self::new;
+        let upgrade = |name, members, epochs| Self { attempts: 1, changes: 0, ..new(name, members, epochs) };
         vec![
             Self { crashes: 0, changes: 0, ..new("tiny", 2, 2) },
             new("two", 2, 2),
@@ -87,6 +96,14 @@ impl Bound {
             Self { crashes: 0, changes: 0, ..new("three-three", 3, 3) },
             Self { changes: 0, when_short: WhenShort::Block, ..new("three-block", 3, 2) },
             Self { changes: 0, acks: 2, ..new("three-two-acks", 3, 2) },
+            Self { attempts: 2, crashes: 2, affordable: true, ..upgrade("upgrade-one", 1, 5) },
+            Self { crashes: 0, ..upgrade("upgrade-tiny", 2, 3) },
+            Self { affordable: true, ..upgrade("upgrade-two", 2, 3) },
+            Self { electable: 1, affordable: true, ..upgrade("upgrade-clone", 2, 3) },
+            Self { attempts: 2, electable: 1, crashes: 0, ..upgrade("upgrade-again", 2, 5) },
+            Self { crashes: 0, ..upgrade("upgrade-elect", 2, 4) },
+            Self { crashes: 0, ..upgrade("upgrade-three", 3, 3) },
+            upgrade("upgrade-crash", 3, 3),
         ]
     }
 
@@ -94,8 +111,16 @@ impl Bound {
         Self::all().into_iter().find(|bound| bound.name == name)
     }
 
+    /// Whether the search goes on to this record.
+    pub fn includes(&self, record: &ModelRecord) -> bool {
+        if self.attempts == 0 {
+            return record.epoch <= self.epochs;
+        }
+        record.upgrades.attempts > 0 && record.epoch + u8::from(record.upgrades.major() == 0) <= self.epochs
+    }
+
     pub fn settings(&self) -> Settings {
-        let mut settings = Settings::new(MemberIndex::first(self.members).map(MemberIndex::name));
+        let mut settings = Settings::new(MemberIndex::first(self.electable).map(MemberIndex::name));
         settings.acks = u32::from(self.acks);
         settings.when_short = self.when_short;
         settings

@@ -55,7 +55,8 @@ impl Model for ProtocolModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        properties()
+        let goals = if self.bound.attempts == 0 { failover_goals() } else { upgrade_goals() };
+        invariants().into_iter().chain(goals).collect()
     }
 }
 
@@ -74,8 +75,15 @@ fn describe(rule: Violation) -> &'static str {
 }
 
 pub fn properties() -> Vec<Property<ProtocolModel>> {
-    let mut all = never![I1, I4, I5, I6, I8, I11, S1S8, S4, Capacity];
-    all.extend([
+    [invariants(), failover_goals(), upgrade_goals()].into_iter().flatten().collect()
+}
+
+fn invariants() -> Vec<Property<ProtocolModel>> {
+    never![I1, I4, I5, I6, I8, I11, S1S8, S4, S6, Capacity]
+}
+
+fn failover_goals() -> Vec<Property<ProtocolModel>> {
+    vec![
         Property::sometimes(
             "another member leads a committed epoch with an open gate",
             |_, state: &ModelState| serves_after_failover(state),
@@ -95,8 +103,33 @@ pub fn properties() -> Vec<Property<ProtocolModel>> {
                     .record()
                     .is_some_and(|record| member.stream.is_some_and(|stream| stream.from == record.leader))
         }),
-    ]);
-    all
+    ]
+}
+
+fn upgrade_goals() -> Vec<Property<ProtocolModel>> {
+    vec![
+        Property::sometimes("every attempt is committed, and all follow", |protocol, state| {
+            settled_major(protocol, state) == Some(protocol.bound.attempts)
+        }),
+        Property::sometimes("the old version serves again beside a converted copy", |protocol, state| {
+            settled_major(protocol, state) == Some(0) && state.members.of(MemberIndex::A).upgrade.has_copy()
+        }),
+        Property::sometimes(
+            "a former standby, if any is electable, leads the new system",
+            |protocol, state| {
+                settled_major(protocol, state) > Some(0)
+                    && (protocol.bound.electable == 1 || serves_after_failover(state))
+            },
+        ),
+    ]
+}
+
+/// The recorded major version, if the leader serves and all other members stream.
+fn settled_major(protocol: &ProtocolModel, state: &ModelState) -> Option<u8> {
+    let record = state.record()?;
+    let mut standbys = MemberIndex::first(protocol.bound.members).filter(|who| *who != record.leader);
+    let serves = record.committed && state.members.of(record.leader).primary()?.open;
+    (serves && standbys.all(|who| state.members.of(who).streaming())).then(|| record.upgrades.major())
 }
 
 fn serves_after_failover(state: &ModelState) -> bool {
@@ -166,7 +199,9 @@ fn await_result(
         .map(|(name, path)| (path.clone().into_actions(), *name))
         .min_by_key(|(steps, name): &(Vec<ModelStep>, _)| (steps.len(), *name))
         .map(|(steps, name)| (name, steps.iter().map(|step| format!("{step:?}")).collect()));
-    let unreached = properties()
+    let unreached = checker
+        .model()
+        .properties()
         .into_iter()
         .map(|property| property.name)
         .filter(|name| !invariants.contains(name) && !discoveries.contains_key(name))

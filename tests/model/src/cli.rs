@@ -139,7 +139,7 @@ fn print_failures(result: &SearchResult) {
 fn print_bounds() {
     for bound in Bound::all() {
         println!(
-            "{:14} {} members, {} epochs, w = {}, {:?}, {} crashes, {} commits, {} changes{}",
+            "{:14} {} members, {} epochs, w = {}, {:?}, {} crashes, {} commits, {} changes, {} attempts to upgrade{}",
             bound.name,
             bound.members,
             bound.epochs,
@@ -148,6 +148,7 @@ fn print_bounds() {
             bound.crashes,
             bound.writes,
             bound.changes,
+            bound.attempts,
             if bound.affordable { "" } else { " (only when asked for)" }
         );
     }

@@ -55,6 +55,7 @@ pub struct Decider {
     settings: Settings,
     /// Turns on a deliberate bug: the agent trusts new standby names as soon as `SHOW` returns them.
     believes_show: bool,
+    attempts: u8,
     decisions: MemoTable<Knowledge, Arc<[ModelAction]>>,
     announcements: MemoTable<OwnState, PeerState>,
 }
@@ -79,6 +80,7 @@ impl Decider {
             rules: bound.rules,
             settings: bound.settings(),
             believes_show: !bound.world.names_surely_in_force,
+            attempts: bound.attempts,
             decisions: Mutex::default(),
             announcements: Mutex::default(),
         }
@@ -135,7 +137,10 @@ impl Decider {
         let member = state.members.of(who);
         let known = state.record_at(member.known).cloned();
         let epoch = known.as_ref().map(|record| record.epoch);
-        let last = state.record_at(member.last_record).filter(|last| Some(last.epoch) > epoch).cloned();
+        let last = state
+            .record_at(member.last_record)
+            .filter(|last| Some(last.epoch) > epoch || last.upgrades.attempts > 0)
+            .cloned();
         OwnState {
             who,
             boot: member.boot,
@@ -150,6 +155,8 @@ impl Decider {
             swapping: member.unanswered.is_some(),
             token: member.token,
             to_rewind: member.to_rewind,
+            upgrade: member.upgrade,
+            attempts: self.attempts,
         }
     }
 

@@ -1,9 +1,11 @@
 //! Applies a step to the model's state: the effects of the agents' actions, of PostgreSQL, and of crashes.
 
-use crate::action::ModelAction;
+use std::sync::Arc;
+
+use crate::action::{ModelAction, SwapKind};
 use crate::log::ModelWalRecord;
 use crate::member_index::MemberIndex;
-use crate::record::Quorum;
+use crate::record::{ModelRecord, Quorum};
 use crate::state::{ModelPrimary, ModelServer, ModelState, ModelStream, Token, Violation};
 use crate::step::{ModelStep, ProtocolModel};
 
@@ -12,6 +14,7 @@ impl ModelState {
         let world = protocol.bound.world;
         match *step {
             ModelStep::Does(who, ref act) => self.carry_out(protocol, who, act),
+            ModelStep::Upgrade(who, ref event) => self.apply_upgrade_event(who, event),
             ModelStep::Answer(who) => self.deliver_swap_answer(who),
             ModelStep::Read(who) => self.members.of_mut(who).known = self.newest(),
             ModelStep::Connect(who) => self.connect(who),
@@ -68,16 +71,17 @@ impl ModelState {
         }
     }
 
-    fn clear_agent_memory(&mut self, who: MemberIndex) {
+    pub(crate) fn clear_agent_memory(&mut self, who: MemberIndex) {
         let member = self.members.of_mut(who);
         member.known = None;
         member.unanswered = None;
         member.token = None;
         member.to_rewind = None;
+        member.upgrade.clear_agent_memory();
     }
 
     /// Ends all processes of the member's PostgreSQL server. Its log stays.
-    fn kill(&mut self, who: MemberIndex) {
+    pub(crate) fn kill(&mut self, who: MemberIndex) {
         for standby in MemberIndex::ALL {
             let member = self.members.of_mut(standby);
             if member.stream.is_some_and(|stream| stream.from == who) {
@@ -98,11 +102,24 @@ impl ModelState {
         }
     }
 
-    fn write(&mut self, who: MemberIndex, timeline: u8) {
+    pub(crate) fn write(&mut self, who: MemberIndex, timeline: u8) {
         let entry = ModelWalRecord { id: self.free_id(), timeline };
         if !self.members.of_mut(who).log.push(entry) {
             self.report_violation(Violation::Capacity);
         }
+    }
+
+    pub(crate) fn write_record(&mut self, who: MemberIndex, record: &Arc<ModelRecord>, why: SwapKind) {
+        let Some(old) = self.record().cloned() else { return };
+        if record.epoch == old.epoch && record.newest() != old.newest() {
+            self.spent.changes += 1;
+        }
+        if why == SwapKind::CommitUpgrade {
+            self.timelines = 1 << 1;
+        }
+        self.records.push(record.clone());
+        self.delayed = None;
+        self.check_swap(who, &old, record, why);
     }
 
     fn deliver_swap_answer(&mut self, who: MemberIndex) {
@@ -159,7 +176,8 @@ impl ModelState {
     fn carry_out(&mut self, protocol: &ProtocolModel, who: MemberIndex, act: &ModelAction) {
         let world = protocol.bound.world;
         let member = self.members.of_mut(who);
-        let known = member.known;
+        // Only upgrades rely on an agent that has read nothing yet keeping its stored record.
+        let known = member.known.or(member.last_record.filter(|_| protocol.bound.attempts > 0));
         let leading = member.primary().is_some();
         if leading && matches!(act, ModelAction::Swap(..) | ModelAction::SetNames(_) | ModelAction::OpenGate)
         {
@@ -177,14 +195,9 @@ impl ModelState {
                 }
             }
             ModelAction::Swap(record, why) => {
-                let Some(old) = self.record().cloned() else { return };
-                if record.epoch == old.epoch && record.newest() != old.newest() {
-                    self.spent.changes += 1;
-                }
-                self.records.push(record.clone());
-                let number = self.newest();
-                self.members.of_mut(who).unanswered = number;
-                self.check_swap(who, &old, record, *why);
+                self.note_begin(who, record, *why);
+                self.write_record(who, record, *why);
+                self.members.of_mut(who).unanswered = self.newest();
             }
             ModelAction::Promote { epoch, timeline, names } => {
                 (member.last_epoch, member.last_timeline, member.last_record) = (*epoch, *timeline, known);
@@ -229,6 +242,10 @@ impl ModelState {
             ModelAction::Rewind(from) | ModelAction::Reclone(from) => {
                 let source = *self.members.of(from.member);
                 let member = self.members.of_mut(who);
+                if matches!(act, ModelAction::Reclone(_)) && member.upgrade.system != source.upgrade.system {
+                    member.upgrade.clone_data_of(&source.upgrade);
+                    (member.last_timeline, member.last_record) = (source.log.timeline(), known);
+                }
                 member.log = source.log;
                 member.control = source.log.timeline();
                 member.clean = false;
@@ -240,6 +257,7 @@ impl ModelState {
                 }
                 self.acknowledge(who);
             }
+            ModelAction::Upgrade(action) => self.carry_out_upgrade(who, *action),
             ModelAction::OpenGate => {
                 if let Some(primary) = member.primary_mut() {
                     primary.open = true;

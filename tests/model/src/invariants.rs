@@ -57,10 +57,11 @@ impl ModelState {
         new: &ModelRecord,
         why: SwapKind,
     ) {
-        if new.epoch < old.epoch || new.timeline < old.timeline {
+        if new.epoch < old.epoch || (new.upgrades.system, new.timeline) < (old.upgrades.system, old.timeline)
+        {
             self.report_violation(Violation::S4);
         }
-        let leads = matches!(why, SwapKind::Win | SwapKind::LeadOn);
+        let leads = matches!(why, SwapKind::Win | SwapKind::LeadOn | SwapKind::CommitUpgrade);
         let same_leader = (new.leader, new.boot) == (old.leader, old.boot);
         if leads != (new.epoch > old.epoch) || (!leads && !same_leader) || (leads && new.leader != who) {
             self.report_violation(Violation::I6);

@@ -9,7 +9,8 @@
 //! - the fence token of a won election;
 //! - outdated seal reports that the member remembers from its peers (a peer's seal and the end of its log);
 //! - whether the member's log has diverged from the leader's;
-//! - the log position at which `synchronous_standby_names` took effect.
+//! - the log position at which `synchronous_standby_names` took effect;
+//! - the major upgrade that the agent has begun.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use ha::{
 use crate::member_index::{MemberIndex, PerMember};
 use crate::record::{ModelRecord, Quorum, epoch, lsn, node, pod_uid, small, timeline};
 use crate::state::{ModelSealReport, ModelUpstream, Token};
+use crate::upgrade::{MemberUpgrade, ModelNews};
 
 /// A PostgreSQL server as its agent sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -72,12 +74,16 @@ pub struct OwnState {
     pub seen: ServerView,
     /// The record that the agent last read from the API server.
     pub known: Option<Arc<ModelRecord>>,
-    /// The record in the member's promise. Set only if its epoch is higher than the epoch of `known`.
+    /// The record in the member's promise. Set only if its epoch is higher than the epoch of `known`, or if
+    /// it knows of a major upgrade.
     pub last: Option<Arc<ModelRecord>>,
     /// Whether the agent is waiting for the answer to a compare-and-swap.
     pub swapping: bool,
     pub token: Option<Token>,
     pub to_rewind: Option<u8>,
+    pub upgrade: MemberUpgrade,
+    /// How many attempts at a major upgrade the user asks for.
+    pub attempts: u8,
 }
 
 /// The parts of a peer's announcement that affect decisions.
@@ -94,6 +100,8 @@ pub struct PeerState {
     streams_from: Option<MemberIndex>,
     flushed: Option<u8>,
     rewind_source: bool,
+    system: Option<u8>,
+    upgrade: ModelNews,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -139,7 +147,11 @@ impl Knowledge {
     }
 
     fn memory(&self, rules: Rules, settings: &Settings) -> Memory {
-        let mut memory = Memory::with_rules(rules);
+        let mut memory = Memory::with_rules(rules).having_begun(self.own.upgrade.began.map(u64::from));
+        if self.own.known.as_ref().is_some_and(|known| known.is_in_epoch_of_upgrade()) {
+            // Let the time pass in which a standby suspects nobody.
+            let _ = ha::decide(&mut memory, &self.view(settings, at(1), BTreeMap::new()), at(1));
+        }
         if let Some((view, now)) = self.view_before_rewind(settings) {
             let _ = ha::decide(&mut memory, &view, now);
         }
@@ -169,12 +181,14 @@ impl Knowledge {
         let view = local.view(settings, now, BTreeMap::new());
         let decision = ha::decide(&mut memory, &view, now);
         let announced = Announcement::compose(&view, &decision, "", now);
+        let system = announced.system_identifier.map(small);
         let report = announced.report.as_ref().map(|report| ModelSealReport {
             below: small(report.sealed_below.0),
             timeline: small(report.position.timeline.0),
             end: small(report.position.lsn.0),
             boot: small(announced.boot.0),
             released: announced.released.then(|| small(announced.record_epoch.0)),
+            system,
         });
         PeerState {
             boot: small(announced.boot.0),
@@ -188,6 +202,8 @@ impl Knowledge {
             streams_from: announced.streams_from.and_then(|id| MemberIndex::of(id.incarnation)),
             flushed: announced.flushed.map(|at| small(at.0)),
             rewind_source: announced.rewind_source,
+            system,
+            upgrade: local.own.upgrade.news(),
         }
     }
 
@@ -237,6 +253,7 @@ impl Knowledge {
                         sealed: report.below,
                         report: Some(*report),
                         released: report.released.is_some(),
+                        system: report.system,
                         ..PeerState::default()
                     };
                     announced.to_real(who)
@@ -284,6 +301,7 @@ impl Knowledge {
             spool: None,
             held: false,
             logical: None,
+            upgrade: own.upgrade.to_real(own.known.as_deref(), own.attempts),
         }
     }
 }
@@ -294,7 +312,7 @@ impl OwnState {
         promise.sealed_below = epoch(self.sealed);
         promise.last_epoch = epoch(self.last_epoch);
         promise.last_timeline = timeline(self.last_timeline);
-        promise.system_identifier = Some(1);
+        promise.system_identifier = Some(self.upgrade.system.into());
         promise.bootstrap = Bootstrap::Member;
         promise.last_record = self.last.as_ref().map(|record| record.to_real());
         promise
@@ -389,6 +407,8 @@ impl PeerState {
         announced.streams_from = self.streams_from.map(MemberIndex::id);
         announced.flushed = self.flushed.map(lsn);
         announced.rewind_source = self.rewind_source;
+        announced.system_identifier = self.system.map(u64::from);
+        announced.upgrade = self.upgrade.to_real();
         announced
     }
 }

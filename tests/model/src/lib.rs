@@ -13,7 +13,8 @@
 //! - Outdated announcements are not modeled, except for the part that reports a member's seal and the end of
 //!   its log. After this report has changed, any peer may still remember the previous one.
 //! - A compare-and-swap of the record takes effect at once or never. Its answer arrives at any later time or
-//!   never. An agent's copy of the record may stay outdated for any time.
+//!   never. An agent's copy of the record may stay outdated for any time. The swaps of a major upgrade may
+//!   also take effect late ([`upgrade`]).
 //! - Each action of a decision is a separate step. A member seals and reports the seal in a single step. A
 //!   rewind also takes one step. A promotion, a change of `synchronous_standby_names` and streaming each take
 //!   several steps ([`step`]).
@@ -38,6 +39,7 @@ pub mod phase;
 pub mod record;
 pub mod state;
 pub mod step;
+pub mod upgrade;
 
 pub use bound::Bound;
 pub use check::{SearchResult, check, transitions};

@@ -116,6 +116,24 @@ impl ModelMutation {
             switch: |_, w| w.names_surely_in_force = false,
         },
         Self {
+            name: "link-without-proof",
+            what: "a standby converts its copy without the leader's shutdown checkpoint (§11)",
+            bound: Some("upgrade-tiny"),
+            switch: |r, _| r.switch_off(Rule::ProofBeforeLink),
+        },
+        Self {
+            name: "commit-without-a-member",
+            what: "an upgrade is committed although one member is not converted (§11)",
+            bound: Some("upgrade-tiny"),
+            switch: |r, _| r.switch_off(Rule::AllConverted),
+        },
+        Self {
+            name: "any-system",
+            what: "copies and positions of a former system count (§11)",
+            bound: Some("upgrade-tiny"),
+            switch: |r, _| r.switch_off(Rule::OneSystem),
+        },
+        Self {
             name: "no-pre-vote",
             what: "a member seals on its own suspicion alone (§4 step 2): progress",
             bound: None,

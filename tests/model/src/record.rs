@@ -9,6 +9,7 @@ use std::sync::Arc;
 use ha::{Boot, Epoch, HistoryEntry, LeaderId, Lsn, Names, Phase, Timeline};
 
 use crate::member_index::{MemberIndex, MemberSet};
+use crate::upgrade::RecordedUpgrades;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ModelElectorate {
@@ -85,6 +86,7 @@ pub struct ModelRecord {
     /// Whether enough standbys have flushed the first WAL record of this epoch.
     pub committed: bool,
     pub terms: Vec<Term>,
+    pub upgrades: RecordedUpgrades,
 }
 
 impl ModelRecord {
@@ -102,7 +104,7 @@ impl ModelRecord {
         let mut real = ha::Record::uninitialised("cluster");
         real.phase = Phase::Running;
         real.lease_uid = Some("lease".to_owned());
-        real.system_identifier = Some(1);
+        self.upgrades.write_into(&mut real);
         real.epoch = epoch(self.epoch);
         real.leader = Some(LeaderId {
             name: self.leader.name(),
@@ -110,7 +112,7 @@ impl ModelRecord {
             boot: Boot(u64::from(self.boot)),
             incarnation: self.leader.incarnation(),
             node: node(self.leader),
-            stopped: false,
+            stopped: self.is_in_epoch_of_upgrade(),
         });
         real.timeline = timeline(self.timeline);
         real.fork_lsn = self.fork.map(lsn);
@@ -171,6 +173,7 @@ impl ModelRecord {
             electorates,
             committed: real.fence_xid.is_some(),
             terms,
+            upgrades: RecordedUpgrades::of(real),
         }))
     }
 }

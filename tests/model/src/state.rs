@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use ha::Rule;
 
+use crate::action::SwapKind;
 use crate::bound::Bound;
 use crate::log::{ModelWal, ModelWalRecord};
 use crate::member_index::{MemberIndex, MemberSet, PerMember};
 use crate::record::{ModelElectorate, ModelRecord, Quorum, Term};
+use crate::upgrade::{MemberUpgrade, RecordedUpgrades};
 
 /// The target of a standby's `primary_conninfo`: one life of the leader that the record named.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -84,6 +86,8 @@ pub struct ModelSealReport {
     pub boot: u8,
     /// Set if the member was the leader and had given up the lead. Holds the epoch that it led.
     pub released: Option<u8>,
+    /// The system of the log, as announced.
+    pub system: Option<u8>,
 }
 
 /// A fence token: the proof that an agent's compare-and-swap of the record succeeded.
@@ -126,6 +130,7 @@ pub struct ModelMember {
     pub to_rewind: Option<u8>,
     /// An outdated seal report of this member that a peer may still rely on.
     pub outlived: Option<ModelSealReport>,
+    pub upgrade: MemberUpgrade,
 }
 
 impl ModelMember {
@@ -175,12 +180,13 @@ pub enum Violation {
     I11,
     S1S8,
     S4,
+    S6,
     /// The [`Bound`] allows longer logs or more timelines than the model can store. Not a protocol bug.
     Capacity,
 }
 
 impl Violation {
-    pub const ALL: [(Self, &'static str); 9] = [
+    pub const ALL: [(Self, &'static str); 10] = [
         (
             Self::I1,
             "I1 a commit is acknowledged only after w members of an electorate in the record flushed it",
@@ -195,6 +201,7 @@ impl Violation {
             "S1/S8 what was acknowledged, or readable by a client, is in the log of every later leader",
         ),
         (Self::S4, "S4 epochs and timelines of the record grow"),
+        (Self::S6, "S6 a major upgrade gives up no copy that the record depends on"),
         (Self::Capacity, "the model has room for every state within the bound"),
     ];
 }
@@ -205,6 +212,8 @@ pub struct ModelState {
     pub members: PerMember<ModelMember>,
     /// The versions of the record that are still referenced, oldest first. The last one is the current one.
     pub records: Vec<Arc<ModelRecord>>,
+    /// A swap on the current record that has timed out, but may still take effect.
+    pub delayed: Option<(Arc<ModelRecord>, SwapKind)>,
     /// The WAL records that clients may rely on, because they were acknowledged or readable.
     pub relied: ModelWal,
     /// One bit for each timeline that a promotion has used.
@@ -218,7 +227,7 @@ impl ModelState {
     /// A healthy cluster in epoch 1: `pg-0` leads with an open gate, and the other members stream from it.
     pub fn healthy(bound: &Bound) -> Self {
         let standbys: MemberSet =
-            MemberIndex::first(bound.members).filter(|who| *who != MemberIndex::A).collect();
+            MemberIndex::first(bound.electable).filter(|who| *who != MemberIndex::A).collect();
         let acks = bound.acks.min(u8::try_from(standbys.len()).unwrap_or(0));
         let record = ModelRecord {
             epoch: 1,
@@ -229,6 +238,7 @@ impl ModelState {
             electorates: vec![ModelElectorate { members: standbys, acks, leader: MemberIndex::A }],
             committed: true,
             terms: vec![Term { timeline: 1, fork: None }],
+            upgrades: RecordedUpgrades::default(),
         };
         let mut log = ModelWal::default();
         let _ = log.push(ModelWalRecord { id: 1, timeline: 1 });
@@ -266,6 +276,7 @@ impl ModelState {
         let mut state = Self {
             members: PerMember::from_fn(member),
             records: vec![Arc::new(record)],
+            delayed: None,
             relied: log,
             timelines: 1 << 1,
             spent: Spent::default(),

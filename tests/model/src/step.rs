@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::action::ModelAction;
+use crate::action::{ModelAction, SwapKind};
 use crate::bound::Bound;
 use crate::decider::Decider;
 use crate::member_index::MemberIndex;
 use crate::phase::TransitionObserver;
 use crate::state::{ModelServer, ModelState};
+use crate::upgrade::UpgradeEvent;
 
 /// One atomic step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -39,12 +40,14 @@ pub enum ModelStep {
     AgentDies(MemberIndex),
     /// A pod dies and starts again.
     PodDies(MemberIndex),
+    Upgrade(MemberIndex, UpgradeEvent),
 }
 
 impl ModelStep {
     pub const fn who(&self) -> MemberIndex {
         match self {
             Self::Does(who, _)
+            | Self::Upgrade(who, _)
             | Self::Answer(who)
             | Self::Read(who)
             | Self::Connect(who)
@@ -85,12 +88,23 @@ impl ProtocolModel {
         for who in self.members() {
             for act in self.decider.acts(state, who, self.bound.members) {
                 if self.is_possible(state, who, &act) {
+                    if let ModelAction::Swap(
+                        record,
+                        why @ (SwapKind::BeginUpgrade | SwapKind::CommitUpgrade),
+                    ) = &act
+                    {
+                        steps
+                            .push(ModelStep::Upgrade(who, UpgradeEvent::SwapIsDelayed(record.clone(), *why)));
+                    }
                     steps.push(ModelStep::Does(who, act));
                 }
             }
         }
         for who in self.members() {
             self.world_steps(state, who, steps);
+            if self.bound.attempts > 0 {
+                steps.extend(state.upgrade_events(who).map(|event| ModelStep::Upgrade(who, event)));
+            }
             if state.spent.crashes < self.bound.crashes {
                 Self::crashes(state, who, steps);
             }
@@ -118,7 +132,10 @@ impl ProtocolModel {
             ModelServer::Standby { upstream: Some(upstream) } if !member.streaming() => {
                 let other = state.members.of(upstream.member);
                 let upstream_runs = other.boot == upstream.boot && other.primary().is_some();
-                if upstream_runs && member.log.attaches_to(&other.log) {
+                if upstream_runs
+                    && member.upgrade.system == other.upgrade.system
+                    && member.log.attaches_to(&other.log)
+                {
                     steps.push(ModelStep::Connect(who));
                 }
             }
@@ -170,12 +187,13 @@ impl ProtocolModel {
                     .record()
                     .is_some_and(|old| record.epoch == old.epoch && record.newest() != old.newest());
                 expected
-                    && record.epoch <= self.bound.epochs
+                    && self.bound.includes(record)
                     && (!(widens || replaces) || state.spent.changes < self.bound.changes)
             }
             ModelAction::Promote { epoch, .. } => standby && recorded(*epoch),
-            ModelAction::StartPrimary { epoch, .. } => down && recorded(*epoch),
-            ModelAction::StartStandby => down,
+            ModelAction::StartPrimary { epoch, .. } => down && member.upgrade.can_start() && recorded(*epoch),
+            ModelAction::StartStandby => down && member.upgrade.can_start(),
+            ModelAction::Upgrade(action) => state.can_upgrade(who, *action),
             ModelAction::Follow(upstream) => {
                 standby && member.sealed <= upstream.epoch && member.last_epoch <= upstream.epoch
             }
@@ -203,6 +221,9 @@ impl ProtocolModel {
         // case too. Only the member that takes the step needs the check, because no other report can change.
         let (who, before) = (step.who(), self.decider.announcement(state, step.who()).report);
         next.apply_step(self, step);
+        if self.bound.attempts > 0 {
+            next.check_copies(state);
+        }
         if next.broken.is_none() {
             if let Some(before) = before {
                 let now = self.decider.announcement(&next, who).report;

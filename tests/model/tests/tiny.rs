@@ -23,6 +23,13 @@ fn a_rule_that_is_switched_off_is_found() {
     }
 }
 
+#[test]
+fn a_major_upgrade_of_one_member_survives_a_crash_at_every_step() {
+    let bound = Bound { attempts: 1, crashes: 1, epochs: 3, ..Bound::named("upgrade-one").expect("listed") };
+    let result = check(bound, None, false);
+    assert_eq!((result.broken, result.unreached), (None, Vec::new()));
+}
+
 /// The results of a search, without its duration.
 fn search_counts(bound: Bound) -> impl PartialEq + std::fmt::Debug {
     let result = check(bound, None, false);

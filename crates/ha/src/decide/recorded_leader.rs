@@ -69,19 +69,21 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
-/// The member must not use the token in two cases:
+/// The member must not use the token in three cases:
 /// - It has already led in this epoch. Every successful swap yields a token, even one that only renews the
 ///   lease. Suppose that the leader sends a renewal, and then its PostgreSQL goes down. The leader tells its
 ///   peers to elect a successor. Then the response to the renewal arrives. If the member started PostgreSQL
 ///   with that token, there could be two primaries.
 /// - It sealed itself while it waited for the response to its swap. With that seal it promised to acknowledge
 ///   nothing of this epoch, and the next election may rely on the promise (I2).
+/// - A major upgrade has begun in this epoch. A primary would change the files of the converted copies (§11).
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
     ctx.names_this_life()
         && bound
         && fresh
+        && ctx.record().upgrade.is_none()
         && ctx.memory.won.as_ref().is_some_and(|token| token.epoch() == ctx.epoch())
 }
 
