@@ -3559,7 +3559,7 @@ spec:
               update:
                 default:
                   strategy: automatic
-                description: When members are updated after the operator's default PostgreSQL image has changed.
+                description: When members are updated after the operator's default PostgreSQL image has changed, and major upgrades.
                 properties:
                   acceptCollationChangeOf:
                     description: |-
@@ -3582,6 +3582,43 @@ spec:
                     x-kubernetes-validations:
                     - message: 'update.maintenanceWindows: write for example Sun 02:00-04:00 UTC'
                       rule: self.all(window, window.matches('[0-9]:[0-9][0-9].*[0-9]:[0-9][0-9]'))
+                  major:
+                    description: Confirms a higher `version`. The upgrade waits for a maintenance window, if any is set.
+                    properties:
+                      acceptCollationChange:
+                        default: false
+                        description: |-
+                          Upgrades although the new image has another version of a collation in use. Indexes can then miss rows
+                          and admit duplicates until you rebuild them.
+                        type: boolean
+                      checkOnly:
+                        default: false
+                        description: Only lists the obstacles and estimates the pause. Even this replaces the members once.
+                        type: boolean
+                      maxPause:
+                        default: 20s
+                        description: |-
+                          How long the conversion may keep clients waiting before the cluster goes on with the old version. The
+                          start of the new version takes some more seconds.
+                        maxLength: 32
+                        minLength: 2
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'update.major.maxPause: write a duration from 1s to 24h, such as 20s'
+                          rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('1s') && duration(self) <= duration('24h')
+                      to:
+                        description: The new major version. Nothing happens unless `version` is the same.
+                        format: int32
+                        maximum: 19.0
+                        minimum: 15.0
+                        type: integer
+                      withoutBackup:
+                        default: false
+                        description: Upgrades although the condition `BackupHealthy` is not true. There may then be no way back.
+                        type: boolean
+                    required:
+                    - to
+                    type: object
                   strategy:
                     default: automatic
                     description: |-
@@ -3595,7 +3632,7 @@ spec:
               version:
                 description: |-
                   Major version of PostgreSQL, 15 to 19. When left out, the operator picks its current default version,
-                  and the cluster stays on that version. It cannot be changed once there is data.
+                  and the cluster stays on that version. Once there is data, it can only be raised, with `update.major`.
                 format: int32
                 maximum: 19.0
                 type: integer
@@ -4449,6 +4486,144 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              upgrade:
+                description: The present major upgrade, or the last one that was done.
+                properties:
+                  checkedAt:
+                    description: When the last check ended.
+                    format: date-time
+                    type: string
+                  command:
+                    description: Ends the pause if no operator runs. Use it only when a member says that it waits for the new image.
+                    type: string
+                  digest:
+                    description: Changes with the target, the images, `update.major` and `restarted-at`. Each value gets one attempt.
+                    type: string
+                  estimatedPauseMs:
+                    description: How long the check expects the pause to be, in milliseconds.
+                    format: int64
+                    type: integer
+                  failure:
+                    description: Why the attempt was given up, if that is known.
+                    type: string
+                  from:
+                    description: The old major version.
+                    format: int32
+                    type: integer
+                  indexesToRebuild:
+                    description: Indexes that had to be rebuilt at the end of the upgrade.
+                    items:
+                      type: string
+                    type: array
+                  message:
+                    description: What happens now, or what to do.
+                    type: string
+                  obstacles:
+                    description: What keeps the upgrade from beginning.
+                    items:
+                      description: Something that keeps an upgrade from beginning.
+                      properties:
+                        code:
+                          description: The kind of obstacle, for programs. Newer releases may add values.
+                          maxLength: 64
+                          type: string
+                        message:
+                          description: What is wrong, and what to do.
+                          type: string
+                      required:
+                      - code
+                      - message
+                      type: object
+                    type: array
+                  outdatedExtensions:
+                    description: Extensions that had a newer version at the end of the upgrade.
+                    items:
+                      type: string
+                    type: array
+                  pauseMs:
+                    description: How long the cluster accepted no writes, in milliseconds, if that is known.
+                    format: int64
+                    type: integer
+                  step:
+                    description: |-
+                      `Preparing`, `Checking`, `Blocked`, `Checked`, `Waiting`, `Converting`, `Starting`, `Finishing`, `Done`,
+                      `Failed` or `Cancelling`. Newer operators may add values.
+                    maxLength: 64
+                    type: string
+                  to:
+                    description: The new major version.
+                    format: int32
+                    type: integer
+                  warnings:
+                    description: What the upgrade costs, although it is no obstacle.
+                    items:
+                      type: string
+                    type: array
+                required:
+                - digest
+                - from
+                - message
+                - step
+                - to
+                type: object
+              upgradeReport:
+                description: What the operator needs to know for `upgrade`. Written by the leader's agent.
+                properties:
+                  checkedAt:
+                    description: When the last check ended.
+                    format: date-time
+                    type: string
+                  digest:
+                    description: The `upgrade.digest` that this report is about.
+                    type: string
+                  estimatedPauseMs:
+                    description: How long the check expects the pause to be, in milliseconds.
+                    format: int64
+                    type: integer
+                  failure:
+                    description: Why the attempt was given up, if that is known.
+                    type: string
+                  finished:
+                    description: The new major version, once all statistics are gathered.
+                    format: int32
+                    type: integer
+                  indexesToRebuild:
+                    description: Indexes that had to be rebuilt at the end of the upgrade.
+                    items:
+                      type: string
+                    type: array
+                  obstacles:
+                    description: What keeps the upgrade from beginning.
+                    items:
+                      description: Something that keeps an upgrade from beginning.
+                      properties:
+                        code:
+                          description: The kind of obstacle, for programs. Newer releases may add values.
+                          maxLength: 64
+                          type: string
+                        message:
+                          description: What is wrong, and what to do.
+                          type: string
+                      required:
+                      - code
+                      - message
+                      type: object
+                    type: array
+                  outdatedExtensions:
+                    description: Extensions that had a newer version at the end of the upgrade.
+                    items:
+                      type: string
+                    type: array
+                  pauseMs:
+                    description: How long the cluster accepted no writes, in milliseconds, if that is known.
+                    format: int64
+                    type: integer
+                  request:
+                    description: A random value with which the leader asks for the operator's consent to an attempt.
+                    type: string
+                required:
+                - digest
+                type: object
               walSwitch:
                 description: |-
                   The last switch to a new WAL segment that a restore from this cluster has asked for. Written by the
@@ -4489,8 +4664,8 @@ spec:
           rule: '!has(self.spec.pools) || self.spec.pools.all(pool, pool.role != ''reporting'' || ((!has(self.spec.services.write.name) || self.spec.services.write.name != self.metadata.name + ''--'' + pool.name) && (!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + ''--'' + pool.name)))'
         - message: 'spec.pools.role: cannot be changed; add a pool with another name, or remove this pool first and then add it again'
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.pools) || !has(oldSelf.spec.pools) || self.spec.pools.all(pool, oldSelf.spec.pools.all(old, old.name != pool.name || old.role == pool.role)))'
-        - message: 'spec.version: the major version of an existing cluster cannot be changed; create a new cluster of the other version'
-          rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version) || (has(self.status.correctable) && ''version'' in self.status.correctable)'
+        - message: 'spec.version: to upgrade, repeat the higher version in spec.update.major.to; the only way to a lower version is a restore or a dump'
+          rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version || (has(self.status.pinned) && (self.spec.version == self.status.pinned.version || (self.spec.version > self.status.pinned.version && has(self.spec.update) && has(self.spec.update.major) && self.spec.update.major.to == self.spec.version)))) || (has(self.status.correctable) && ''version'' in self.status.correctable)'
         - message: 'spec.bootstrap.init: was used when the cluster was made and cannot be changed any more, except for sql; use SQL instead'
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (self.spec.bootstrap.init.database == oldSelf.spec.bootstrap.init.database && self.spec.bootstrap.init.owner == oldSelf.spec.bootstrap.init.owner && self.spec.bootstrap.init.encoding == oldSelf.spec.bootstrap.init.encoding && self.spec.bootstrap.init.locale == oldSelf.spec.bootstrap.init.locale && self.spec.bootstrap.init.dataChecksums == oldSelf.spec.bootstrap.init.dataChecksums && self.spec.bootstrap.init.walSegmentSize == oldSelf.spec.bootstrap.init.walSegmentSize && (has(self.spec.bootstrap.init.localeProvider) ? has(oldSelf.spec.bootstrap.init.localeProvider) && self.spec.bootstrap.init.localeProvider == oldSelf.spec.bootstrap.init.localeProvider : !has(oldSelf.spec.bootstrap.init.localeProvider)) && (has(self.spec.bootstrap.init.icuLocale) ? has(oldSelf.spec.bootstrap.init.icuLocale) && self.spec.bootstrap.init.icuLocale == oldSelf.spec.bootstrap.init.icuLocale : !has(oldSelf.spec.bootstrap.init.icuLocale)) && (has(self.spec.bootstrap.init.builtinLocale) ? has(oldSelf.spec.bootstrap.init.builtinLocale) && self.spec.bootstrap.init.builtinLocale == oldSelf.spec.bootstrap.init.builtinLocale : !has(oldSelf.spec.bootstrap.init.builtinLocale))) || (has(self.status.correctable) && ''bootstrap'' in self.status.correctable)'
     served: true

@@ -172,6 +172,10 @@ spec:
                 - storedSize
                 - type
                 type: object
+              clusterUid:
+                description: The directory in the repository that holds a requested backup. A major upgrade begins another one.
+                maxLength: 63
+                type: string
               conditions:
                 description: The phase as the conditions `Ready` and `Stalled`, for Helm and Flux. An expired backup has neither.
                 items:
