@@ -55,7 +55,8 @@ pub(super) fn moves_to_it(ctx: &mut DecisionContext<'_>) -> bool {
         && view.promise.system_identifier.is_some_and(|system| record.is_former_system(system));
     let has_former_programs = view.upgrade.major.is_some_and(|major| major < upgraded.major);
     let has_arrived = converted.is_none() && !has_former_data && !has_former_programs;
-    if has_arrived || (!ctx.holds(Rule::OneSystem) && has_former_programs && !record.names(ctx.me())) {
+    let has_committed = record.is_in_epoch_of_upgrade() && record.names(ctx.me());
+    if has_arrived || (!ctx.holds(Rule::OneSystem) && has_former_programs && !has_committed) {
         return false;
     }
     // The commit's own token must start nothing.
