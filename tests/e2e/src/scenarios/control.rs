@@ -116,7 +116,7 @@ pub(crate) async fn operator_upgraded(world: &E2eWorld) -> Result<()> {
         wait::when(answer.work_mem == "5MB", || format!("{answer:?}"))
     })
     .await;
-    let outcome = async {
+    let outcome = Box::pin(async {
         reconciled?;
         let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
         for member in &before.members {
@@ -126,7 +126,7 @@ pub(crate) async fn operator_upgraded(world: &E2eWorld) -> Result<()> {
         let now = start_times(world, &cluster, &client).await?;
         ensure!(now == started, "PostgreSQL was restarted: {started:?} became {now:?}");
         Ok(())
-    }
+    })
     .await;
     upgrade(world, &operator, &image(&old)).await?;
     cluster.set_parameter(world, "work_mem", Value::Null).await?;

@@ -134,7 +134,7 @@ pub(crate) async fn use_pools(world: &E2eWorld, mode: ProxyMode) -> Result<()> {
 pub(crate) async fn survive_faults(world: &E2eWorld) -> Result<()> {
     let cluster = create(world, ProxyMode::Session).await?;
     for fault in [Fault::Postmaster, Fault::NodePower, Fault::NodeNetwork] {
-        let (before, survivor) = lead_beside_a_proxy(world, &cluster).await?;
+        let (before, survivor) = Box::pin(lead_beside_a_proxy(world, &cluster)).await?;
         let bench = Workbench::start(world, &cluster, survivor.node.as_deref()).await?;
         let uri = bench.uri(PROXIED).await?;
         let address = survivor.ip.context("the proxy has no address")?;
