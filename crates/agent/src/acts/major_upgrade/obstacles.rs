@@ -133,7 +133,7 @@ mod tests {
             view.peers.extend([
                 peer(1, |said| (said.streams_from, said.upgrade.next_major) = (Some(id(0)), Some(18))),
                 peer(2, |said| {
-                    (said.streams_from, said.upgrade.next_major) = (streams.then(|| id(0)), next_major)
+                    (said.streams_from, said.upgrade.next_major) = (streams.then(|| id(0)), next_major);
                 }),
             ]);
             of_members(&view, &record(0, 1), seconds(now)).iter().map(|it| it.code).collect::<Vec<_>>()
