@@ -46,7 +46,10 @@ pub(super) fn decide(observed: &ObservedCluster, cluster: &ValidatedCluster, mem
     if cluster.choices.pending_upgrade().is_none() {
         // The leader keeps its report until the status has taken it over.
         let is_reported = observed.reported_step(target) == Some(UpgradeStep::Done);
-        let (default, digest) = (MajorUpgrade::new(target.to), attempted(observed).unwrap_or_default());
+        // Another digest would restart the leader's work, so an unreadable record must not change it.
+        let shown = || Some(observed.cluster.status.as_ref()?.upgrade.as_ref()?.digest.as_str());
+        let digest = attempted(observed).or_else(shown).unwrap_or_default();
+        let default = MajorUpgrade::new(target.to);
         members.settings.upgrade =
             (!is_reported).then(|| settings(target, request.unwrap_or(&default), digest));
         return;
