@@ -94,10 +94,10 @@ impl Steps {
         member: &str,
         is_step: impl Fn(&str) -> bool + Send + 'static,
     ) -> mpsc::Receiver<HeldAgent> {
-        let (reached, held) = mpsc::channel();
+        let (reached, agent) = mpsc::channel();
         let hold = StepHold { member: member.to_owned(), is_step: Box::new(is_step), reached };
         self.0.lock().unwrap().holds.push(hold);
-        held
+        agent
     }
 
     pub fn taken(&self) -> Vec<AgentStep> {

@@ -49,7 +49,7 @@ fn split_words(text: &str) -> anyhow::Result<Vec<String>> {
             (Some(open), _) if character == open => quote = None,
             (None, '\\') => word.extend(characters.next()),
             (Some('"'), '\\') => {
-                word.push(characters.next_if(|next| "\"\\$`".contains(*next)).unwrap_or('\\'))
+                word.push(characters.next_if(|next| "\"\\$`".contains(*next)).unwrap_or('\\'));
             }
             _ => word.push(character),
         }
