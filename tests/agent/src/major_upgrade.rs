@@ -11,7 +11,7 @@ use libtest_mimic::Trial;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use crate::suite::{trial, unless_hanging};
+use crate::suite::trial;
 use fixture::UpgradingCluster;
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -36,7 +36,7 @@ fn on_cluster(
             upgrading.start().await?;
             test(&upgrading).await
         };
-        unless_hanging(Box::pin(whole)).await.inspect_err(|_| upgrading.print_logs())
+        Box::pin(whole).await.inspect_err(|_| upgrading.print_logs())
     });
     trial.with_kind("long upgrades")
 }

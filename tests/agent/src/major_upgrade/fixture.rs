@@ -224,10 +224,11 @@ impl UpgradingCluster {
 
     /// Switches over to this member, and checks its files.
     pub(super) async fn verify_as_leader(&self, member: &LocalMember) -> Result<()> {
-        let others: Vec<_> =
-            self.cluster.members.iter().map(|it| &it.name).filter(|it| **it != member.name).collect();
-        self.cluster.change_settings(&json!({"handoverAway": others}));
         let leads = || self.leader().is_ok_and(|it| it.name == member.name);
+        if !leads() {
+            let switchover = json!({"epoch": self.record().epoch, "to": member.name});
+            self.cluster.change_settings(&json!({"switchover": switchover}));
+        }
         self.until(&format!("{} leads", member.name), leads).await?;
         self.verify_members(self.image.major).await?;
         self.execute("INSERT INTO public.unlogged DEFAULT VALUES").await?;
