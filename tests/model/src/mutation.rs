@@ -122,7 +122,7 @@ impl ModelMutation {
             switch: |r, _| r.switch_off(Rule::ProofBeforeLink),
         },
         Self {
-            name: "commit-without-a-member",
+            name: "commit-unconverted",
             what: "an upgrade is committed although one member is not converted (§11)",
             bound: Some("upgrade-tiny"),
             switch: |r, _| r.switch_off(Rule::AllConverted),

@@ -13,6 +13,7 @@ mod shadow;
 mod switchover;
 mod unfinished_rewind;
 mod unresponsive_server;
+mod upgrade;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
