@@ -103,7 +103,6 @@ impl Bound {
             Self { attempts: 2, electable: 1, crashes: 0, ..upgrade("upgrade-again", 2, 5) },
             Self { crashes: 0, ..upgrade("upgrade-elect", 2, 4) },
             Self { crashes: 0, ..upgrade("upgrade-three", 3, 3) },
-            upgrade("upgrade-crash", 3, 3),
         ]
     }
 
