@@ -11,7 +11,6 @@ pub(crate) mod act_progress;
 pub(crate) mod act_slot;
 mod backup_files;
 pub(crate) mod bootstrap;
-pub(crate) mod checkpoint_before_stop;
 pub(crate) mod collations;
 pub(crate) mod context;
 pub(crate) mod major_upgrade;
@@ -21,14 +20,14 @@ pub(crate) mod repair;
 pub(crate) mod replication;
 pub(crate) mod shadow;
 mod start;
-mod stop;
+pub(crate) mod stop;
 pub(crate) mod upkeep;
 
 use ha::ServerAction;
 
 use bootstrap::{initialise, provision};
 use context::Context;
-use major_upgrade::{attempt, outcome};
+use major_upgrade::{attempt, outcome, pause_clock};
 use repair::{clone, rewind};
 use replication::{follow, gate, logical_slots, prepare_members, promote, seal, standby_names};
 
@@ -72,7 +71,9 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::HaltDecoding { halt } => logical_slots::halt_decoding(context, halt).await,
         ServerAction::Prepare { members } => prepare_members::prepare_members(context, &members).await,
         ServerAction::Provision => provision::provision(context).await,
-        ServerAction::OpenGate => gate::open_to_clients(context).await,
+        ServerAction::OpenGate => {
+            gate::open_to_clients(context).await.inspect(|()| pause_clock::note_end(context))
+        }
         ServerAction::Receive { from } => {
             shadow::receive(context, &from).await;
             Ok(())

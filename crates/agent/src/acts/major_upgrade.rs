@@ -13,7 +13,7 @@ pub(super) mod continuity;
 pub(crate) mod jobs;
 mod obstacles;
 pub(super) mod outcome;
-mod pause_clock;
+pub(super) mod pause_clock;
 mod state;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -15,6 +15,8 @@
 //! A passive member never takes over, and gets the last WAL from the next primary. So its walsender is
 //! terminated as soon as the stop begins. The same goes for the consumers of logical slots.
 
+pub(crate) mod checkpoints;
+
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -160,7 +162,7 @@ async fn end_late_walsenders(context: &Context, awaited: &AwaitedProcesses) -> I
 
 /// Writes checkpoints and pauses archiving.
 async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
-    super::checkpoint_before_stop::write_until_short(context).await?;
+    checkpoints::write_until_short(context).await?;
     let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
     Box::pin(logical_slots::prepare_stop(context, &session)).await;
     let facts = context.server.facts.get();

@@ -11,8 +11,8 @@ use postgres::server::checkpoint::CheckpointError;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::acts::checkpoint_before_stop::{ForgetProgress, write_paced, write_until_short};
 use crate::acts::context::Context;
+use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::peers::peer_presence::may_succeed;
 
 /// This part of a pod's grace period is kept for the stop. A quarter of the rest may be spent on pacing.

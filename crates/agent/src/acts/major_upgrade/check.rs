@@ -13,8 +13,8 @@ use postgres::upgrade::{Converter, Trial};
 use tokio::time::{Instant, timeout};
 
 use super::{UpgradeState, millis, obstacles, timed};
-use crate::acts::checkpoint_before_stop::{ForgetProgress, write_paced, write_until_short};
 use crate::acts::context::Context;
+use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::backups;
 
 /// How often the obstacles that need no trial are looked for. The operator's consent lasts as long.

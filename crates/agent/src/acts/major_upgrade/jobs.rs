@@ -11,7 +11,7 @@ use ha::{Decision, Gate, Instant, Reason, Record, Role, UpgradeStep, View};
 use tokio::task::JoinHandle;
 
 use super::state::is_committed;
-use super::{UpgradeState, check, obstacles, outcome, pause_clock, timed};
+use super::{UpgradeState, check, obstacles, outcome, timed};
 use crate::acts::context::Context;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ impl UpgradeJobs {
         let serves = facts.gate == Gate::Open && facts.primary_started.is_some();
         let due = due_job(wanted, view, record, serves.then_some(facts.run));
         context.upgrade.update(|state| {
-            pause_clock::observe_end(state, view, record, now);
+            state.paused_at = state.paused_at.filter(|_| record.names(&view.member));
             for reason in &decision.because {
                 if let Reason::UpgradeGivenUp { cause } = reason {
                     state.note_failure(record, cause.to_string());

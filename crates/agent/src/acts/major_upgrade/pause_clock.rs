@@ -4,9 +4,10 @@
 
 use std::path::PathBuf;
 
-use ha::{Gate, Instant, Postgres, Record, View};
+use ha::Instant;
 
-use super::{UpgradeState, millis};
+use super::millis;
+use crate::acts::context::Context;
 use crate::clock;
 use crate::configuration::agent_config::Directories;
 
@@ -24,13 +25,12 @@ pub(super) fn load_start(places: &Directories, system_identifier: u64) -> Option
     std::fs::read_to_string(path(places, system_identifier)).ok()?.parse().ok().map(Instant)
 }
 
-pub(super) fn observe_end(state: &mut UpgradeState, view: &View, record: &Record, now: Instant) {
-    if !record.names(&view.member) {
-        state.paused_at = None;
-    } else if matches!(&view.postgres, Postgres::Primary(primary) if primary.gate == Gate::Open)
-        && let Some(began) = state.paused_at.take()
-    {
-        tracing::info!(millis = millis(now.since(began)), "the pause of the major upgrade is over");
-        state.pause = Some(now.since(began));
-    }
+/// Call this when the leader has opened its gate.
+pub(crate) fn note_end(context: &Context) {
+    context.upgrade.update(|state| {
+        if let Some(pause) = state.paused_at.take().map(|began| clock::now().since(began)) {
+            tracing::info!(millis = millis(pause), "the pause of the major upgrade is over");
+            state.pause = Some(pause);
+        }
+    });
 }
