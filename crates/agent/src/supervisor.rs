@@ -234,7 +234,8 @@ impl Supervisor {
                 // Handle the messages that the agent sent before it ended.
                 self.handle_agent_messages();
                 self.agent.ended();
-                self.kill_private_server();
+                // If the stop is slow, the missing heartbeats get the server killed.
+                self.stop_private_server();
                 self.sweeping = true;
                 let fields = json!({ "pid": pid, "exit": exit.to_string() });
                 self.output.log(Level::Warn, "the agent ended", fields);

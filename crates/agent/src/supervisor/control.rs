@@ -109,7 +109,7 @@ pub enum ToSupervisor {
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// Start PostgreSQL for `pg_upgrade` alone. The answers are `Private`. This server is killed when the agent
+    /// Start PostgreSQL for `pg_upgrade` alone. The answers are `Private`. This server is stopped when the agent
     /// ends, so that the next agent does not take it for the member's primary.
     StartPrivate(PostmasterCommand),
     /// Request a fast shutdown, if the server is a private one.

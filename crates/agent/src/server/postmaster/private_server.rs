@@ -10,8 +10,10 @@ use super::{Postmaster, PostmasterCommand, PostmasterError};
 use crate::supervisor::control::{PrivateState, ToSupervisor};
 
 const READY_INTERVAL: Duration = Duration::from_millis(10);
+/// How long an unwanted server may take to stop. A kill would look like a crash of the leader, and start an election.
+const STOP_GRACE: Duration = Duration::from_secs(3);
 
-/// Dropping this kills the server. No wait has a timeout, because the caller bounds the whole conversion.
+/// Dropping this asks the server to stop. `start` and `stop` have no timeout, because `maxPause` bounds them.
 #[derive(Debug)]
 pub struct PrivateServer {
     postmaster: Postmaster,
@@ -47,22 +49,25 @@ impl PrivateServer {
     }
 
     /// Returns when no process of a private server is left.
-    pub async fn kill_any(postmaster: &Postmaster) -> Result<(), PostmasterError> {
-        request_kill(postmaster)?;
+    pub async fn end_any(postmaster: &Postmaster) -> Result<(), PostmasterError> {
+        request_stop(postmaster)?;
+        if tokio::time::timeout(STOP_GRACE, wait_until_gone(postmaster)).await.is_err() {
+            postmaster.send(&ToSupervisor::KillPrivate)?;
+        }
         wait_until_gone(postmaster).await.map(drop)
     }
 }
 
 impl Drop for PrivateServer {
     fn drop(&mut self) {
-        // Whoever needs the data directory next calls `kill_any`, which repeats this.
-        let _ = request_kill(&self.postmaster);
+        // Whoever needs the data directory next calls `end_any`, which repeats this.
+        let _ = request_stop(&self.postmaster);
     }
 }
 
-fn request_kill(postmaster: &Postmaster) -> Result<(), PostmasterError> {
+fn request_stop(postmaster: &Postmaster) -> Result<(), PostmasterError> {
     let is_gone = postmaster.inner.private.borrow().is_gone();
-    if is_gone { Ok(()) } else { postmaster.send(&ToSupervisor::KillPrivate) }
+    if is_gone { Ok(()) } else { postmaster.send(&ToSupervisor::StopPrivate) }
 }
 
 async fn wait_until_gone(postmaster: &Postmaster) -> Result<PrivateState, PostmasterError> {

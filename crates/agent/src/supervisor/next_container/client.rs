@@ -77,7 +77,7 @@ impl NextContainer {
         let ended = async {
             let ended = self.take_lock().await.map_err(NextError::Lock)?;
             // Only now can no forwarder ask for another start.
-            PrivateServer::kill_any(postmaster).await.map_err(NextError::OldServer)?;
+            PrivateServer::end_any(postmaster).await.map_err(NextError::OldServer)?;
             Ok(ended)
         };
         timeout(PROCESS_TIMEOUT, ended).await.unwrap_or(Err(NextError::StillRunning))

@@ -24,7 +24,7 @@ pub(super) struct OldImage {
     pub(super) log_directory: PathBuf,
 }
 
-/// Dropping this kills the server that it has started.
+/// Dropping this stops the server that it has started.
 pub(super) struct OldPrograms {
     image: OldImage,
     socket: PathBuf,
