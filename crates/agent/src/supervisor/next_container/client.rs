@@ -151,7 +151,10 @@ async fn run_program(
                 keeper.send(&invocation).await.map_err(NextError::Unreachable)?;
                 steps::report(StepKind::Program, || format!("the new {program} has begun"));
             }
-            FromKeeper::Ended { succeeded } => return Ok(succeeded),
+            FromKeeper::Ended { succeeded } => {
+                steps::report(StepKind::Program, || format!("the new {program} has ended"));
+                return Ok(succeeded);
+            }
             FromKeeper::Failed { why } => return Err(NextError::Program { program, why }),
         }
         let received = tokio::select! {
