@@ -64,10 +64,12 @@ pub(crate) async fn under_load(world: &E2eWorld, from: i32, targets: &[i32]) -> 
 
 /// Makes a cluster whose proxies outlast any pause.
 async fn create(world: &E2eWorld, spec: &Value) -> Result<Cluster> {
-    let mut change = json!({"spec": {"storage": {"size": "4Gi"}, "proxy": {"holdTimeout": "10m"}}});
+    let mut change = json!({"spec": {"storage": {"size": "4Gi"}}});
     merge(&mut change["spec"], spec);
     let cluster = Cluster::minimal(world, &world.namespace("major").await?, &change).await?;
     cluster.wait_until_whole(world, cluster.electable(world).await?, FORM_TIMEOUT).await?;
+    // Proxies that start before the members wait until DNS forgets that their name was unknown.
+    cluster.patch(world, &json!({"spec": {"proxy": {"holdTimeout": "10m"}}})).await?;
     wait_for_proxies(world, &cluster).await?;
     Ok(cluster)
 }
