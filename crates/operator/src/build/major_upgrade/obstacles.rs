@@ -13,7 +13,9 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// What keeps pods from getting the container `next`, so that the leader cannot even check.
+/// What keeps pods from getting the container `next` or the rest of the spec, so that the leader cannot even check.
+///
+/// The commit forgets the last good templates. A change that they keep away would then return without a rollback.
 pub(super) fn of_roll_out(
     cluster: &ValidatedCluster,
     members: &DesiredMembers,
@@ -34,13 +36,17 @@ pub(super) fn of_roll_out(
             Code::PodSettings,
             "pods with the container next are refused; the condition SpecValid says why",
         ),
+        (
+            !lacks_next && cluster.pod_template_refusal.is_some(),
+            Code::PodSettings,
+            "podTemplate is refused; correct what the condition SpecValid names",
+        ),
     ]);
-    found.extend(members.halted.as_ref().filter(|_| lacks_next).map(|why| {
+    found.extend(members.halted.as_ref().map(|why| {
         let message = format!(
-            "a pod with the container next did not come up: {why}; write an image of PostgreSQL {} that works in spec.image",
-            target.to
+            "a change of the pods was taken back: {why}; correct or undo it, as the condition RollOutHalted says"
         );
-        UpgradeObstacle::new(Code::WrongImage, message)
+        UpgradeObstacle::new(Code::PodSettings, message)
     }));
     found
 }

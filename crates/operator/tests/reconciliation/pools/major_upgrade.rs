@@ -258,3 +258,21 @@ fn k24_only_the_stored_target_is_followed_even_if_only_the_claims_know_it() {
         assert_eq!(it.decide().cluster.image, image);
     }
 }
+
+#[test]
+fn a_change_that_was_taken_back_blocks_the_upgrade() {
+    let mut it = Model::prepared(&json!([]));
+    it.edit(&json!({"podTemplate": {"spec": {"containers": [{"name": "bad", "image": "a"}]}}}));
+    it.step();
+    it.step();
+    let replaced = ["pg-1", "pg-2"].into_iter().find(|pod| it.images(pod).contains(&"a")).unwrap();
+    it.break_pod(replaced, crashing());
+    it.step();
+    it.broken.clear();
+    assert_eq!(it.report(json!({"request": "r"})).unwrap().consent, None);
+    it.assert_condition("UpgradeBlocked", "True", "taken back");
+    it.edit(&json!({"podTemplate": {"spec": {"hostPID": true}}}));
+    assert_eq!(it.report(json!({"request": "r"})).unwrap().consent, None);
+    it.edit(&json!({"podTemplate": null}));
+    assert!(it.report(json!({"request": "r"})).unwrap().consent.is_some());
+}
