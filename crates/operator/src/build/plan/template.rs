@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 
 use crate::dereference::{
     facts::{ClusterFacts, MemberFacts, template_hash},
+    major_upgrade::hash_without_next,
     obstacle::PodObstacle,
     pool_facts::PoolFacts,
     template_memory::{GivenUpTemplate, TemplateMemory},
@@ -54,7 +55,7 @@ pub fn decide_template(
     };
     let given_up = memory.given_up.as_ref().filter(is_still_given_up).map(|given_up| given_up.why.clone());
     if let Some((good, of_good)) = good
-        && let Some(why) = given_up.or_else(|| find_failure(facts, &hash))
+        && let Some(why) = given_up.or_else(|| find_failure(facts, &hash, of_good))
     {
         let references = Some(facts.references.clone());
         let given_up = Some(GivenUpTemplate { hash, why: why.clone(), references });
@@ -90,14 +91,20 @@ pub fn keep(template: PodTemplateSpec, memory: TemplateMemory) -> ActiveTemplate
 }
 
 /// If a member with the template `hash` has failed to become ready, returns the reason. Waiting for a node, a
-/// volume or an image is not a failure.
-fn find_failure(facts: &ClusterFacts, hash: &str) -> Option<String> {
+/// volume or an image is not a failure, except that a member must not stay down for lack of room for `next`.
+fn find_failure(facts: &ClusterFacts, hash: &str, good_hash: &str) -> Option<String> {
+    let adds_next = hash_without_next(hash) != hash && hash_without_next(good_hash) == good_hash;
     facts.all_members().find_map(|(pod, member)| {
         if member.hash.as_deref() != Some(hash) || member.is_pod_ready() || member.terminating {
             return None;
         }
         match &member.obstacle {
             Some(PodObstacle::Template(why)) => Some(format!("{pod}: {why}")),
+            Some(PodObstacle::Waiting(why))
+                if adds_next && member.unscheduled && member.age > ROLL_OUT_TIMEOUT =>
+            {
+                Some(format!("{pod}: {why}; its node needs room for the requests of the container next too"))
+            }
             Some(PodObstacle::Elsewhere(_) | PodObstacle::Waiting(_)) => None,
             None => (member.unready_for > ROLL_OUT_TIMEOUT && !member.recovering).then(|| {
                 let what = member.unready_side_cars.as_deref().unwrap_or("not ready");
@@ -187,6 +194,21 @@ mod tests {
         assert!(facts.members["pg-2"].age > ROLL_OUT_TIMEOUT);
         let decided = decide_template(&facts, template("new"), &good("old"));
         assert_eq!((decided.hash.as_str(), decided.halted), ("new", None));
+    }
+
+    #[test]
+    fn the_container_next_is_rolled_back_if_it_finds_no_node_in_time() {
+        for (last_good, unscheduled, seconds, active) in [
+            ("old", true, 301, "old"),
+            ("old", true, 299, "new+next"),
+            ("old", false, 301, "new+next"),
+            ("old+next", true, 301, "new+next"),
+        ] {
+            let mut facts = with_unready_member("new+next", Some(PodObstacle::Waiting("waits".into())));
+            let member = facts.members.get_mut("pg-2").unwrap();
+            (member.unscheduled, member.age) = (unscheduled, Duration::from_secs(seconds));
+            assert_eq!(decide_template(&facts, template("new+next"), &good(last_good)).hash, active);
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use operator::{
 };
 use serde_json::{Value, json};
 
-use super::{Model, NOW, crashing, dead, one_of_each};
+use super::{Model, NOW, crashing, dead, one_of_each, without_node};
 use crate::common::{defaults, parse};
 
 const OLD: &str = "registry.test/postgres:17";
@@ -275,4 +275,16 @@ fn a_change_that_was_taken_back_blocks_the_upgrade() {
     assert_eq!(it.report(json!({"request": "r"})).unwrap().consent, None);
     it.edit(&json!({"podTemplate": null}));
     assert!(it.report(json!({"request": "r"})).unwrap().consent.is_some());
+}
+
+#[test]
+fn a_full_node_is_an_obstacle_and_gets_its_member_back() {
+    let mut it = Model::with_pools(&json!([]));
+    it.edit(&request());
+    it.step();
+    it.step();
+    it.break_pod("pg-2", without_node());
+    it.settle();
+    it.assert_condition("UpgradeBlocked", "True", "needs room");
+    assert_eq!(it.images("pg-2"), [OLD]);
 }
