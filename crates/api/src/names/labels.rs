@@ -76,6 +76,8 @@ pub const ASKED_FOR: &str = "matriarch.dev/asked-for";
 pub const CERTIFICATES: &str = "matriarch.dev/certificates";
 /// Annotation on a PostgresCluster: when the value changes, all members restart in order.
 pub const RESTARTED_AT: &str = "matriarch.dev/restarted-at";
+/// Annotation on a PostgresCluster: a new value gives a major upgrade a new check and another attempt.
+pub const UPGRADE_ATTEMPT: &str = "matriarch.dev/upgrade-attempt";
 /// Annotation on a PostgresCluster: when the value changes, the operator replaces the CA (K10).
 pub const ROTATE_CA: &str = "matriarch.dev/rotate-ca";
 /// Annotation on a PostgresCluster: a list of members, such as `pg-1,pg-2`. A rotation of the certificate

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use api::major_upgrade::{MajorUpgrade, UpgradeObstacle, UpgradeSettings, UpgradeStep};
+use api::{
+    major_upgrade::{MajorUpgrade, UpgradeObstacle, UpgradeSettings, UpgradeStep},
+    names::labels,
+};
+use kube::ResourceExt as _;
 use serde_json::json;
 
 use super::{DesiredMembers, plan::actions::Progress};
@@ -98,7 +102,8 @@ fn make_plan(
     // These inputs must never change, or a new operator would repeat a failed attempt.
     let options =
         json!([major.max_pause, major.check_only, major.without_backup, major.accept_collation_change]);
-    let digest = short_digest(&json!([target.hash_suffix(), options, cluster.restarted_at]).to_string());
+    let attempt = observed.cluster.annotations().get(labels::UPGRADE_ATTEMPT);
+    let digest = short_digest(&json!([target.hash_suffix(), options, attempt]).to_string());
     let mut obstacles = obstacles::of_roll_out(cluster, members, target);
     let preparation = if !obstacles.is_empty() {
         Preparation::Impossible

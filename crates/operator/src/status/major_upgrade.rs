@@ -6,7 +6,7 @@ use api::{
     major_upgrade::{
         ObstacleCode, UpgradeObstacle, UpgradeReport, UpgradeStatus, UpgradeStep as Step, image_command,
     },
-    names::labels::RESTARTED_AT,
+    names::labels::UPGRADE_ATTEMPT,
 };
 use kube::ResourceExt as _;
 use kubernetes::conditions::WantedCondition;
@@ -138,7 +138,7 @@ fn list_obstacles(
     let failed = plan.is_attempted.then(|| {
         let why = failure.unwrap_or("it was cancelled, or its leader was restarted or lost");
         let message = format!(
-            "an attempt was given up, and the cluster keeps its version: {why}; to try again, change update.major or the annotation {RESTARTED_AT}"
+            "an attempt was given up, and the cluster keeps its version: {why}; to try again, repeat `kubectl matriarch upgrade`, or change the annotation {UPGRADE_ATTEMPT}"
         );
         UpgradeObstacle::new(ObstacleCode::AttemptFailed, message)
     });

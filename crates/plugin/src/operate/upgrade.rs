@@ -76,11 +76,11 @@ async fn confirm_unless_interrupted(warning: String, word: String) -> Result<boo
 }
 
 async fn request(cluster: &Cluster, arguments: &cli::Upgrade, goal: Goal, to: i32) -> Result<Outcome> {
-    let patched = cluster.patch(spec_patch(arguments, goal, to)).await?;
-    let mut watch = UpgradeWatch::new(goal, to);
-    if patched.metadata.generation == cluster.object.metadata.generation {
-        watch.distrust_last_check(&patched);
-    }
+    let mut patch = spec_patch(arguments, goal, to);
+    let attempt = jiff::Timestamp::now().to_string();
+    patch["metadata"] = json!({"annotations": {names::labels::UPGRADE_ATTEMPT: attempt}});
+    cluster.patch(patch).await?;
+    let watch = UpgradeWatch::new(goal, to).ignoring_result_in(&cluster.object);
     follow_to_end(cluster, watch, arguments.operation.waiting).await
 }
 

@@ -74,3 +74,14 @@ fn a_cancellation_brings_the_former_image_back() {
         assert_eq!(written(&mock, "/image"), [image]);
     }
 }
+
+#[test]
+fn each_command_asks_for_another_attempt() {
+    let mock = answering(&[]);
+    let [first, second] = [0, 1].map(|index: usize| {
+        mock.expect(0, "upgrade --to 18 --yes --no-wait", "requested");
+        mock.patches.lock().unwrap()[index]["metadata"]["annotations"]["matriarch.dev/upgrade-attempt"]
+            .clone()
+    });
+    assert_ne!(first, second);
+}

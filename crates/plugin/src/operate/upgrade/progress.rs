@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use api::PostgresCluster;
 use api::major_upgrade::{ObstacleCode, UpgradeStatus, UpgradeStep};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
@@ -34,18 +33,18 @@ impl Goal {
 pub(super) struct UpgradeWatch {
     pub(super) goal: Goal,
     to: i32,
-    outdated_check: Option<Time>,
+    earlier_digest: Option<String>,
     blocked_since: Option<Instant>,
 }
 
 impl UpgradeWatch {
     pub(super) fn new(goal: Goal, to: i32) -> Self {
-        Self { goal, to, outdated_check: None, blocked_since: None }
+        Self { goal, to, earlier_digest: None, blocked_since: None }
     }
 
-    /// A user who repeats the command has probably removed an obstacle that the status still lists.
-    pub(super) fn distrust_last_check(&mut self, cluster: &PostgresCluster) {
-        self.outdated_check = status(cluster).and_then(|it| it.checked_at.clone());
+    /// An annotation does not change the generation, so only a new digest shows that the operator has seen it.
+    pub(super) fn ignoring_result_in(self, earlier: &PostgresCluster) -> Self {
+        Self { earlier_digest: status(earlier).map(|it| it.digest.clone()), ..self }
     }
 
     pub(super) fn progress(&mut self, cluster: &PostgresCluster) -> Progress {
@@ -57,7 +56,11 @@ impl UpgradeWatch {
         if upgrade.step != UpgradeStep::Blocked {
             self.blocked_since = None;
         }
+        let is_earlier = self.earlier_digest.as_ref() == Some(&upgrade.digest);
         match (upgrade.step, self.goal) {
+            (UpgradeStep::Blocked | UpgradeStep::Checked | UpgradeStep::Failed, _) if is_earlier => {
+                Progress::Unseen
+            }
             (UpgradeStep::Blocked, _) if self.awaits_next_check(upgrade) => {
                 Progress::Running(format!("waiting for the next check: {}", first_obstacle(upgrade)))
             }
@@ -80,8 +83,7 @@ impl UpgradeWatch {
     }
 
     fn awaits_next_check(&mut self, upgrade: &UpgradeStatus) -> bool {
-        let is_outdated = self.outdated_check.is_some() && self.outdated_check == upgrade.checked_at;
-        let may_pass = is_outdated || upgrade.obstacles.iter().all(|it| TRANSIENT.contains(&it.code));
+        let may_pass = upgrade.obstacles.iter().all(|it| TRANSIENT.contains(&it.code));
         may_pass && self.blocked_since.get_or_insert_with(Instant::now).elapsed() < RECHECK_TIMEOUT
     }
 }
@@ -123,21 +125,29 @@ mod tests {
     use super::*;
     use crate::members;
 
-    fn blocked(code: ObstacleCode, minute: u8) -> PostgresCluster {
-        let upgrade = json!({"from": 17, "to": 18, "step": "Blocked", "message": "", "digest": "",
-            "checkedAt": format!("2026-12-24T15:{minute}:00Z"), "obstacles": [{"code": code, "message": ""}]});
+    fn at_step(step: &str, code: ObstacleCode, digest: &str) -> PostgresCluster {
+        let upgrade = json!({"from": 17, "to": 18, "step": step, "message": "", "digest": digest,
+            "obstacles": [{"code": code, "message": ""}]});
         members::example(json!({"version": 18}), &json!({"observedGeneration": 1, "upgrade": upgrade}))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_an_outdated_or_transient_obstacle_is_waited_for() {
+    async fn only_a_transient_obstacle_is_waited_for() {
         let mut watch = UpgradeWatch::new(Goal::Check, 18);
-        watch.distrust_last_check(&blocked(ObstacleCode::TrialFailed, 30));
-        let mut waits = |code, minute| matches!(watch.progress(&blocked(code, minute)), Progress::Running(_));
-        assert!(waits(ObstacleCode::TrialFailed, 30) && !waits(ObstacleCode::TrialFailed, 31));
-        assert!(waits(ObstacleCode::Member, 31));
+        let mut waits = |code| matches!(watch.progress(&at_step("Blocked", code, "")), Progress::Running(_));
+        assert!(!waits(ObstacleCode::TrialFailed) && waits(ObstacleCode::Member));
         tokio::time::advance(RECHECK_TIMEOUT).await;
-        assert!(!waits(ObstacleCode::Member, 31));
+        assert!(!waits(ObstacleCode::Member));
+    }
+
+    #[test]
+    fn the_result_of_an_earlier_command_does_not_count() {
+        for step in ["Blocked", "Checked", "Failed"] {
+            let [old, new] = ["old", "new"].map(|digest| at_step(step, ObstacleCode::TrialFailed, digest));
+            let mut watch = UpgradeWatch::new(Goal::Check, 18).ignoring_result_in(&old);
+            assert_eq!(watch.progress(&old), Progress::Unseen);
+            assert_ne!(watch.progress(&new), Progress::Unseen);
+        }
     }
 
     #[test]
