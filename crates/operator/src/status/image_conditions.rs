@@ -9,12 +9,14 @@ use crate::{build::plan::actions::Progress, validate::release::PostgresRelease};
 /// `UpdateWaiting` exists only while the roll-out of a new default image is postponed.
 pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let postponed = inputs.image.postponed.as_ref()?;
+    let remedy = if postponed.postponement.reason == reasons::UPGRADING {
+        "cancel or finish the upgrade first".to_owned()
+    } else {
+        format!("to begin now, change the annotation {}", api::names::labels::RESTARTED_AT)
+    };
     let message = format!(
-        "{} replaces {} later: it waits {}; to begin now, change the annotation {}",
-        postponed.image,
-        postponed.current,
-        postponed.postponement.until,
-        api::names::labels::RESTARTED_AT
+        "{} replaces {} later: it waits {}; {remedy}",
+        postponed.image, postponed.current, postponed.postponement.until
     );
     Some(WantedCondition::new(types::UPDATE_WAITING, true, postponed.postponement.reason, message))
 }

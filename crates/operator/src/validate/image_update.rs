@@ -72,11 +72,19 @@ impl ImageReport {
         let newest = default.as_deref().and_then(|image| PostgresRelease::of_image(image, choices.version));
         let postponed = || {
             let (image, current) = (default.clone()?, choices.image.clone()?);
-            let ImageUpdate::Postponed(postponement) = update else { return None };
+            let postponement = match update {
+                _ if choices.upgrade.is_some() => Postponement {
+                    reason: reasons::UPGRADING,
+                    until: "for the end of the major upgrade or its check".to_owned(),
+                    begins: None,
+                },
+                ImageUpdate::Postponed(postponement) => postponement.clone(),
+                ImageUpdate::All | ImageUpdate::DefaultImage => return None,
+            };
             let is_waiting = cluster.spec.image.is_none()
                 && image != current
                 && !is_same_official_release(&current, &image);
-            is_waiting.then(|| PostponedImage { image, current, postponement: postponement.clone() })
+            is_waiting.then_some(PostponedImage { image, current, postponement })
         };
         Self { newest, postponed: postponed(), default }
     }

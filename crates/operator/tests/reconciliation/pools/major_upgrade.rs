@@ -12,7 +12,7 @@ use operator::{
 };
 use serde_json::{Value, json};
 
-use super::{Model, NOW, crashing, dead, one_of_each, without_node};
+use super::{Model, NOW, StatusInputs, compute_status, crashing, dead, one_of_each, without_node};
 use crate::common::{defaults, parse};
 
 const OLD: &str = "registry.test/postgres:17";
@@ -291,4 +291,14 @@ fn a_full_node_is_an_obstacle_and_gets_its_member_back() {
     it.settle();
     it.assert_condition("UpgradeBlocked", "True", "needs room");
     assert_eq!(it.images("pg-2"), [OLD]);
+}
+
+#[test]
+fn a_minor_update_says_that_it_waits_for_the_upgrade() {
+    let mut it = Model::prepared(&json!([]));
+    let (observed, mut newer) = (it.observe(), defaults());
+    newer.images.insert(17, "newer:17".to_owned());
+    let image = validate(&observed, &newer).image;
+    it.cluster.status = Some(compute_status(&StatusInputs { image, ..StatusInputs::of_observed(&observed) }));
+    it.assert_condition("UpdateWaiting", "True", "cancel or finish the upgrade first");
 }

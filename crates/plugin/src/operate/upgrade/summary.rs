@@ -49,6 +49,7 @@ fn after_check(cluster: &PostgresCluster, upgrade: &UpgradeStatus) -> Vec<String
         .chain(estimate)
         .chain(upgrade.warnings.iter().cloned())
         .chain(warn_of_short_hold(cluster))
+        .chain(["for minor and agent updates, cancel or finish the upgrade first".to_owned()])
         .collect()
 }
 
