@@ -248,8 +248,18 @@ tests:
     input_series:
       - {series: matriarch_operator_leading, values: 1x60}
       - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="UpgradeBlocked",status="True",reason="Backup"}', values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Reconciling",status="True",reason="Backup"}', values: 1x60}
       - {series: 'matriarch_operator_cluster_condition{namespace="b",postgres_cluster="pg",type="Ready",status="False",reason="Upgrading"}', values: 1x60}
     promql_expr_test:
       - expr: *firing
         eval_time: 10m
         exp_samples: [{labels: '{alertname="MatriarchNoLeader"}', value: 1}, {labels: '{alertname="MatriarchSpecNotApplied"}', value: 1}]
+  - name: a mere check for a major upgrade that finds obstacles
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="UpgradeBlocked",status="True",reason="Backup"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []

@@ -37,7 +37,9 @@ groups:
       - alert: MatriarchSpecNotApplied
         expr: >-
           max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="SpecValid", status="False"})
-          or max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type=~"RollOutHalted|UpgradeBlocked", status="True"})
+          or max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="RollOutHalted", status="True"})
+          or (max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="UpgradeBlocked", status="True"})
+          and on (namespace, postgres_cluster) matriarch_operator_cluster_condition{type=~"Reconciling|Stalled", status="True"})
         for: 10m
         labels: {severity: warning}
         annotations:

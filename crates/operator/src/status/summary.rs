@@ -24,6 +24,7 @@ pub(super) fn summarise(
 /// Flux may roll back or uninstall a stalled release, so whatever can pass by itself is only `Reconciling`.
 fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'static str> {
     let is_tampered = matches!(inputs.observed.objects.record, RecordRead::Tampered { .. });
+    let is_check = inputs.observed.cluster.spec.update.major.as_ref().is_some_and(|it| it.check_only);
     let status = condition.status.or((condition.type_ == types::READY).then_some(false))?;
     match (condition.type_.as_str(), status, condition.reason.as_str()) {
         (_, _, reasons::STOPPED | reasons::PAUSED | reasons::DRAINING | reasons::REPLAY_REFUSED) => None,
@@ -33,6 +34,8 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
             Some(types::RECONCILING)
         }
         (types::READY, false, reasons::RECORD_LOST) if is_tampered => Some(types::STALLED),
+        // A check that lists obstacles has done what the spec asks.
+        (types::UPGRADE_BLOCKED, true, _) if is_check => None,
         (types::UPGRADE_BLOCKED, true, reason) if reason == ObstacleCode::AttemptFailed.as_str() => {
             Some(types::STALLED)
         }

@@ -302,3 +302,14 @@ fn a_minor_update_says_that_it_waits_for_the_upgrade() {
     it.cluster.status = Some(compute_status(&StatusInputs { image, ..StatusInputs::of_observed(&observed) }));
     it.assert_condition("UpdateWaiting", "True", "cancel or finish the upgrade first");
 }
+
+#[test]
+fn gitops_does_not_wait_for_the_obstacles_of_a_check() {
+    let mut it = Model::prepared(&json!([]));
+    for check_only in [true, false] {
+        it.edit(&json!({"update": {"major": {"to": 18, "checkOnly": check_only}}}));
+        it.report(json!({}));
+        it.assert_condition("UpgradeBlocked", "True", "Backup");
+        assert_eq!(it.status().conditions.iter().all(|it| it.type_ != "Reconciling"), check_only);
+    }
+}
