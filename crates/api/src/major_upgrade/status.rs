@@ -35,7 +35,7 @@ pub struct UpgradeStatus {
     /// What keeps the upgrade from beginning.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<UpgradeObstacle>,
-    /// Why the attempt was given up, if that is known.
+    /// Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// How long the cluster accepted no writes, in milliseconds, if that is known.
@@ -101,7 +101,7 @@ pub struct UpgradeReport {
     /// What keeps the upgrade from beginning.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<UpgradeObstacle>,
-    /// Why the attempt was given up, if that is known.
+    /// Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// How long the cluster accepted no writes, in milliseconds, if that is known.

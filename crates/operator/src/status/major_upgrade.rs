@@ -45,7 +45,7 @@ pub(super) fn describe(
     let plan = members.and_then(|it| it.upgrade.as_ref()).filter(|_| stage == Stage::Pending);
     let digest =
         plan.map(|it| it.digest.as_str()).or(attempted(observed).filter(|_| stage != Stage::Pending));
-    let mut status = gather_results(observed, target, digest);
+    let mut status = gather_results(observed, target, stage, digest);
     status.warnings =
         observed.facts.pools.iter().filter_map(|it| shadow_warning(observed, it, stage)).collect();
 
@@ -84,10 +84,7 @@ pub(super) fn describe(
                 format!("the data is converted, and writes wait for PostgreSQL {to} to start{but}"),
             )
         }
-        (Stage::Analysing, _) => (
-            Step::Finishing,
-            format!("the cluster has PostgreSQL {to}; queries may be slow until its statistics are gathered"),
-        ),
+        (Stage::Analysing, _) => (Step::Finishing, describe_analysis(&status)),
         (Stage::BackingUp | Stage::RemovingNext, _) => {
             (Step::Done, format!("the cluster was upgraded from PostgreSQL {from} to {to}"))
         }
@@ -98,22 +95,43 @@ pub(super) fn describe(
     Some(UpgradeStatus { command: is_pause_near.then_some(command), ..status })
 }
 
+fn describe_analysis(status: &UpgradeStatus) -> String {
+    let mut parts = vec![format!(
+        "the cluster has PostgreSQL {}; queries may be slow until its statistics are gathered",
+        status.to
+    )];
+    if !status.indexes_to_rebuild.is_empty() {
+        parts.push("rebuild the indexes in status.upgrade.indexesToRebuild now".to_owned());
+    }
+    parts
+        .extend(status.failure.as_ref().map(|why| format!("the analysis is repeated after an error: {why}")));
+    parts.join("; ")
+}
+
 fn report_about<'a>(observed: &'a ObservedCluster, digest: &str) -> Option<&'a UpgradeReport> {
     observed.cluster.status.as_ref()?.upgrade_report.as_ref().filter(|it| it.digest == digest)
 }
 
 /// Keeps what earlier reports have said, because the leader's agent restarts during an upgrade.
-fn gather_results(observed: &ObservedCluster, target: &UpgradeTarget, digest: Option<&str>) -> UpgradeStatus {
+fn gather_results(
+    observed: &ObservedCluster,
+    target: &UpgradeTarget,
+    stage: Stage,
+    digest: Option<&str>,
+) -> UpgradeStatus {
     let before = observed.cluster.status.as_ref().and_then(|it| it.upgrade.clone());
     let before = before
         .filter(|it| it.to == target.to && digest.is_none_or(|digest| digest == it.digest))
         .unwrap_or_default();
     let digest = digest.map_or(before.digest, str::to_owned);
     let report = report_about(observed, &digest).cloned().unwrap_or_default().within_limits();
-    let (outdated_extensions, indexes_to_rebuild) = if report.finished == Some(target.to) {
-        (report.outdated_extensions, report.indexes_to_rebuild)
+    let is_finished = report.finished == Some(target.to);
+    let newest =
+        |reported: Vec<String>, known| if is_finished || !reported.is_empty() { reported } else { known };
+    let failure = if stage.is_committed() {
+        report.failure.filter(|_| stage == Stage::Analysing)
     } else {
-        (before.outdated_extensions, before.indexes_to_rebuild)
+        report.failure.or(before.failure)
     };
     UpgradeStatus {
         from: target.from,
@@ -122,9 +140,9 @@ fn gather_results(observed: &ObservedCluster, target: &UpgradeTarget, digest: Op
         checked_at: report.checked_at.or(before.checked_at),
         estimated_pause_ms: report.estimated_pause_ms.or(before.estimated_pause_ms),
         pause_ms: report.pause_ms.or(before.pause_ms),
-        failure: report.failure.or(before.failure),
-        outdated_extensions,
-        indexes_to_rebuild,
+        failure,
+        outdated_extensions: newest(report.outdated_extensions, before.outdated_extensions),
+        indexes_to_rebuild: newest(report.indexes_to_rebuild, before.indexes_to_rebuild),
         ..UpgradeStatus::default()
     }
 }

@@ -4504,7 +4504,7 @@ spec:
                     format: int64
                     type: integer
                   failure:
-                    description: Why the attempt was given up, if that is known.
+                    description: Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
                     type: string
                   from:
                     description: The old major version.
@@ -4581,7 +4581,7 @@ spec:
                     format: int64
                     type: integer
                   failure:
-                    description: Why the attempt was given up, if that is known.
+                    description: Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
                     type: string
                   finished:
                     description: The new major version, once all statistics are gathered.

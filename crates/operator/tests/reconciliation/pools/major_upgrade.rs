@@ -313,3 +313,17 @@ fn gitops_does_not_wait_for_the_obstacles_of_a_check() {
         assert_eq!(it.status().conditions.iter().all(|it| it.type_ != "Reconciling"), check_only);
     }
 }
+
+#[test]
+fn finishing_shows_the_indexes_and_only_the_present_failure() {
+    let mut it = Model::prepared(&json!([]));
+    it.report(json!({"failure": "old"}));
+    it.commit();
+    it.report(json!({"indexesToRebuild": ["i"]}));
+    assert_eq!((it.upgrade().step, it.upgrade().failure.as_deref()), (Step::Finishing, None));
+    it.report(json!({"failure": "division by zero"}));
+    assert!(it.upgrade().message.ends_with("division by zero"));
+    assert_eq!(it.upgrade().indexes_to_rebuild, ["i"]);
+    it.report(json!({"finished": 18}));
+    assert_eq!((it.upgrade().step, it.upgrade().failure.as_deref()), (Step::Done, None));
+}
