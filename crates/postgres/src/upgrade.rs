@@ -20,6 +20,7 @@ mod obstacles;
 mod programs;
 mod relations;
 mod standby;
+mod suspect_indexes;
 mod trial;
 
 use std::io;
@@ -47,6 +48,7 @@ pub use finishing::{Finished, finish};
 pub use obstacles::{DataObstacle, replication_obstacles};
 pub use programs::{Invocation, NewPrograms};
 pub use standby::{Proof, link, prepare_download, prove};
+pub use suspect_indexes::indexes_to_rebuild;
 pub use trial::{PreparedDirectory, Trial};
 
 /// What the leader needs to try or to convert its data.

@@ -8,9 +8,9 @@ use ha::{Lsn, Position};
 
 use super::archive::{self, ArchiveOrigin};
 use super::directories::{control_file, exclusively, flush_volume, refuse_if_converted, store_marker};
-use super::finishing::FormerVersion;
 use super::programs::private_socket;
 use super::relations::FileStamps;
+use super::suspect_indexes::FormerVersion;
 use super::{
     ArchiveDigest, Converter, Invocation, NewPrograms, PreparedDirectory, UpgradeError, UpgradeMarker,
 };

@@ -1,17 +1,11 @@
 //! Analyses the upgraded databases, and lists what is left for the user to do.
 
-use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio_postgres::error::SqlState;
 
 use super::UpgradeError;
 use super::obstacles::{list_databases, texts};
-use super::trial::survey;
-use crate::catalog::collations::CollationVersions;
-use crate::files::durable_file::DurableFile;
 use crate::{Layout, Session};
 
 /// `ANALYZE` reads a sample of bounded size, but one from each partition.
@@ -37,33 +31,11 @@ const ALL_TABLES: &str = "
 const OUTDATED_EXTENSIONS: &str = "
     SELECT format('%I.%I (%s, now %s)', current_database(), name, installed_version, default_version)
     FROM pg_available_extensions WHERE installed_version <> default_version ORDER BY name";
-/// From PostgreSQL 18 on, text search and `pg_trgm` fold case by the database's provider, and not by the C library.
-const TEXT_SEARCH_INDEXES: &str = "
-    SELECT format('%I.%s', current_database(), indexrelid::regclass)
-    FROM pg_index JOIN pg_opclass c ON c.oid = ANY (indclass)
-    WHERE opcname IN ('tsvector_ops', 'gin_trgm_ops', 'gist_trgm_ops')
-        AND $1::int < 18 AND current_setting('server_version_num')::int >= 180000
-        AND (SELECT datlocprovider <> 'c' FROM pg_database WHERE datname = current_database())";
-
-/// What the data directory remembers of the time before its last upgrade. The catalog does not tell, because
-/// `initdb` has recorded the new image's versions for all predefined collations.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct FormerVersion {
-    pub(super) major: u16,
-    pub(super) collations: CollationVersions,
-}
-
-impl FormerVersion {
-    pub(super) fn file(data: &Path) -> DurableFile<Self> {
-        DurableFile::new(data.join("former-version.json"))
-    }
-}
 
 /// Each name begins with its database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Finished {
     pub outdated_extensions: Vec<String>,
-    pub indexes_to_rebuild: Vec<String>,
     /// Tables that were locked, or that `ANALYZE` has refused.
     pub unanalysed: Vec<String>,
 }
@@ -72,9 +44,7 @@ pub struct Finished {
 pub async fn finish(layout: &Layout) -> Result<Finished, UpgradeError> {
     let databases = list_databases(layout).await?;
     analyse_in_stages(layout, &databases).await?;
-    let former = FormerVersion::file(&layout.data()).load()?;
-    let former_major = former.as_ref().map(|former| i32::from(former.major));
-    let (mut finished, mut indexes) = (Finished::default(), BTreeSet::new());
+    let mut finished = Finished::default();
     for database in &databases {
         let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
         let tables = texts(&session, "list the tables", ALL_TABLES, &[]).await?;
@@ -84,13 +54,7 @@ pub async fn finish(layout: &Layout) -> Result<Finished, UpgradeError> {
         finished
             .outdated_extensions
             .extend(texts(&session, "list outdated extensions", OUTDATED_EXTENSIONS, &[]).await?);
-        indexes.extend(
-            texts(&session, "list text search indexes", TEXT_SEARCH_INDEXES, &[&former_major]).await?,
-        );
     }
-    let collations = former.map(|former| former.collations).unwrap_or_default();
-    indexes.extend(survey(layout).await?.change_from(&collations).unwrap_or_default().indexes);
-    finished.indexes_to_rebuild.extend(indexes);
     Ok(finished)
 }
 

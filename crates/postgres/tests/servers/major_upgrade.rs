@@ -102,7 +102,8 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     assert_eq!(session.get::<String>(CONTENT).await, "1000 1 large new");
     let finished = upgrade::finish(&two.layout).await.unwrap();
     assert!(matches!(&finished.outdated_extensions[..], [it] if it.contains("citext (1.4")), "{finished:?}");
-    assert!(finished.unanalysed.is_empty() && finished.indexes_to_rebuild.is_empty(), "{finished:?}");
+    assert!(finished.unanalysed.is_empty(), "{finished:?}");
+    assert!(upgrade::indexes_to_rebuild(&two.layout).await.unwrap().is_empty());
     assert!(session.get::<bool>("SELECT EXISTS (SELECT FROM pg_stats WHERE tablename = 'touched')").await);
     Amcheck::open(&two.layout, DATABASE).await.unwrap().run(&[]).await.unwrap();
 

@@ -149,17 +149,17 @@ async fn run_job(context: &Context, job: &UpgradeJob) -> anyhow::Result<()> {
 }
 
 async fn finish(context: &Context, digest: &str, major: i32) -> anyhow::Result<()> {
-    let found = timed("analyse", postgres::upgrade::finish(&context.server.layout)).await?;
+    let layout = &context.server.layout;
+    // Clients already use these indexes, and the analysis can take hours.
+    let indexes_to_rebuild = timed("indexes", postgres::upgrade::indexes_to_rebuild(layout)).await?;
+    let early = UpgradeReport { digest: digest.to_owned(), indexes_to_rebuild, ..UpgradeReport::default() };
+    context.upgrade.update(|state| state.report.clone_from(&early));
+    let found = timed("analyse", postgres::upgrade::finish(layout)).await?;
     if !found.unanalysed.is_empty() {
         tracing::warn!(unanalysed = ?found.unanalysed, "some statistics are missing: run ANALYZE there");
     }
-    let report = UpgradeReport {
-        digest: digest.to_owned(),
-        finished: Some(major),
-        outdated_extensions: found.outdated_extensions,
-        indexes_to_rebuild: found.indexes_to_rebuild,
-        ..UpgradeReport::default()
-    };
+    let report =
+        UpgradeReport { finished: Some(major), outdated_extensions: found.outdated_extensions, ..early };
     context.upgrade.update(|state| state.report = report.within_limits());
     Ok(())
 }
