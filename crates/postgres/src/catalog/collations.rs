@@ -124,9 +124,16 @@ impl CollationSurvey {
         Ok(survey)
     }
 
-    /// This image's versions of all used collations.
-    pub fn actual_versions(&self) -> CollationVersions {
-        self.used.iter().map(|it| (it.name.clone(), it.actual.clone())).collect()
+    /// The versions that have ordered the data. Where the catalog and this image differ, each may have ordered a
+    /// part of an index. The entry then names both, so that no image matches it.
+    pub fn versions_of_data(&self) -> CollationVersions {
+        let mut versions: CollationVersions =
+            self.used.iter().map(|it| (it.name.clone(), it.actual.clone())).collect();
+        for used in self.differing() {
+            let [recorded, actual] = [&used.recorded, &used.actual].map(|it| it.as_deref().unwrap_or("none"));
+            versions.insert(used.name.clone(), Some(format!("a mix of {recorded} and {actual}")));
+        }
+        versions
     }
 
     /// This image's versions, where they differ from the catalog's.
@@ -226,5 +233,23 @@ mod tests {
         let many: BTreeSet<String> = (1000..2000).map(|number| format!("app.{number}")).collect();
         let text = CollationChange { collations: many.clone(), indexes: many }.to_string();
         assert!(text.len() < 750 && text.ends_with("app.1027 and 972 more in the member's log"), "{text}");
+    }
+
+    #[test]
+    fn a_new_catalog_does_not_hide_an_earlier_mismatch() {
+        let survey = |recorded: &str, actual: &str| {
+            let used = UsedCollation {
+                database: "app".into(),
+                name: "icu de".into(),
+                recorded: Some(recorded.into()),
+                actual: Some(actual.into()),
+                indexes: BTreeMap::new(),
+            };
+            CollationSurvey { used: vec![used], unread: None }
+        };
+        assert_eq!(survey("2", "2").change_from(&survey("2", "2").versions_of_data()), None);
+        for new in ["1", "2"] {
+            assert!(survey(new, new).change_from(&survey("1", "2").versions_of_data()).is_some());
+        }
     }
 }

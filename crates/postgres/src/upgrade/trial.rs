@@ -3,6 +3,7 @@
 //! `pg_upgrade --check` restores nothing, so it misses a view on a removed column of the catalog, for example.
 //! The trial therefore also dumps and restores all definitions, with the options that `pg_upgrade` uses.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,7 +12,7 @@ use super::directories::{exclusively, start_afresh};
 use super::new_directory::TIMEOUT;
 use super::obstacles::{self, list_databases};
 use super::programs::{private_options, private_socket};
-use super::{Converter, DataObstacle, NewPrograms, UpgradeError, excerpts};
+use super::{Converter, DataObstacle, NewPrograms, UpgradeError, excerpts, suspect_indexes};
 use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
 use crate::command::controldata::ControlData;
 use crate::command::deadline::Deadline;
@@ -29,6 +30,8 @@ pub struct Trial {
     /// About as long as the conversion will take. `None` unless all definitions were restored.
     pub duration: Option<Duration>,
     pub collation_change: Option<CollationChange>,
+    /// The indexes for which the new version folds case in another way.
+    pub text_search_indexes: BTreeSet<String>,
     /// `None` if there are obstacles.
     pub prepared: Option<PreparedDirectory>,
 }
@@ -37,7 +40,7 @@ pub struct Trial {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedDirectory {
     pub system_identifier: u64,
-    /// The versions in the old image.
+    /// The versions that have ordered the old data.
     pub(super) collations: CollationVersions,
 }
 
@@ -63,7 +66,7 @@ impl<P: NewPrograms> Converter<'_, P> {
     pub async fn trial(&self) -> Result<Trial, UpgradeError> {
         self.clear().await?;
         let old = self.read_old_control().await?;
-        let collations = survey(self.layout).await?.actual_versions();
+        let collations = survey(self.layout).await?.versions_of_data();
         let mut trial = Trial { obstacles: obstacles::in_catalog(self.layout).await?, ..Trial::default() };
         trial.obstacles.extend(exclusively(self.layout, obstacles::on_volume).await?);
         let rehearsed = self.rehearse_within_room(&old, &collations, &mut trial).await;
@@ -133,6 +136,8 @@ impl<P: NewPrograms> Converter<'_, P> {
             if self.restore_all(trial).await? {
                 trial.duration = Some(began.elapsed());
                 trial.collation_change = survey(&private).await?.change_from(collations);
+                trial.text_search_indexes =
+                    suspect_indexes::of_text_search(&private, self.old.major().0).await?;
             }
             Ok::<_, UpgradeError>(())
         };

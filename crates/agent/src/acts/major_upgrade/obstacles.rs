@@ -29,8 +29,17 @@ pub(super) fn of_trial(trial: &Trial, wanted: &UpgradeSettings) -> Vec<UpgradeOb
     }
     if let Some(change) = trial.collation_change.as_ref().filter(|_| !wanted.accept_collation_change) {
         let message = format!(
-            "{change}; use an image of the present distribution, or set spec.update.major.acceptCollationChange \
-             and then follow docs/reference/collations.md"
+            "{change}; use an image of the present distribution and repair any mix of versions, or set \
+             spec.update.major.acceptCollationChange and reindex afterwards; see docs/reference/collations.md"
+        );
+        found.push(UpgradeObstacle::new(ObstacleCode::Collation, message));
+    }
+    if let Some(first) = trial.text_search_indexes.first().filter(|_| !wanted.accept_collation_change) {
+        let message = format!(
+            "the new version folds case by the database's locale provider, so text search and pg_trgm indexes can \
+             miss rows ({} in all, such as {first}): set spec.update.major.acceptCollationChange, and rebuild what \
+             status.upgrade.indexesToRebuild lists afterwards",
+            trial.text_search_indexes.len()
         );
         found.push(UpgradeObstacle::new(ObstacleCode::Collation, message));
     }
@@ -142,5 +151,15 @@ mod tests {
         assert_eq!(codes(true, None, 1), [ObstacleCode::Member]);
         assert_eq!(codes(false, Some(19), 1), [ObstacleCode::Member, ObstacleCode::WrongImage]);
         assert_eq!(codes(true, Some(18), 60), [ObstacleCode::Member; 2]);
+    }
+
+    #[test]
+    fn suspect_text_search_indexes_must_be_accepted() {
+        let trial = Trial { text_search_indexes: ["app.public.i".to_owned()].into(), ..Trial::default() };
+        let found = |accept_collation_change| {
+            of_trial(&trial, &UpgradeSettings { accept_collation_change, ..UpgradeSettings::default() })
+        };
+        assert_eq!(found(false)[0].code, ObstacleCode::Collation);
+        assert!(found(true).is_empty());
     }
 }
