@@ -25,11 +25,12 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The rest of a backup volume is left for the file system, and for the WAL that is written during the backup.
 const USABLE_PERCENT: u64 = 90;
 
-/// The operator adds the obstacle of backups that are not healthy.
-pub(crate) async fn obstacles(context: &BackupContext) -> Vec<UpgradeObstacle> {
+/// The operator adds the obstacle of backups that are not healthy. A running backup matters only if an attempt
+/// `may_begin`, which the operator decides without the leader's obstacles.
+pub(crate) async fn obstacles(context: &BackupContext, may_begin: bool) -> Vec<UpgradeObstacle> {
     let (destinations, mut found) = (context.archiving.destinations.borrow().clone(), Vec::new());
     for destination in destinations {
-        if let Err(why) = Box::pin(check_repository(context, &destination)).await {
+        if let Err(why) = Box::pin(check_repository(context, &destination, may_begin)).await {
             let message = format!("repository {}: {why:#}", destination.name());
             found.push(UpgradeObstacle::new(ObstacleCode::Backup, message));
         }
@@ -37,10 +38,22 @@ pub(crate) async fn obstacles(context: &BackupContext) -> Vec<UpgradeObstacle> {
     found
 }
 
-async fn check_repository(context: &BackupContext, destination: &Destination) -> anyhow::Result<()> {
+pub(crate) fn is_backing_up(context: &BackupContext) -> bool {
+    let destinations = context.archiving.destinations.borrow().clone();
+    destinations.iter().any(|destination| destination.state().status.running.is_some())
+}
+
+async fn check_repository(
+    context: &BackupContext,
+    destination: &Destination,
+    may_begin: bool,
+) -> anyhow::Result<()> {
     const UNMEASURED: &str = "the room on its volume is unknown; see the condition BackupHealthy";
     let status = destination.state().status.clone();
-    ensure!(status.running.is_none(), "a backup runs, which the upgrade would abort; wait until it ends");
+    ensure!(
+        !may_begin || status.running.is_none(),
+        "a backup runs, which the upgrade would abort; wait until it ends"
+    );
     let size = destination.repository.volume.as_ref().and_then(|volume| volume.size);
     let last_full = status.backups.iter().flatten().rfind(|backup| backup.kind == BackupType::Full);
     let needed = last_full.map(|full| full.stored_size).or(status.last_backup.map(|last| last.size));

@@ -144,7 +144,7 @@ async fn report_obstacles(
     let mut found = trial.map(|trial| trial.obstacles.clone()).unwrap_or_default();
     let is_up_to_date = is_new || found.is_empty();
     found.extend(obstacles::of_replication(context).await);
-    found.extend(backups::major_upgrade::obstacles(&context.backups).await);
+    found.extend(backups::major_upgrade::obstacles(&context.backups, wanted.may_begin).await);
     if trial.is_some() {
         wait_for_members(context).await;
     }

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use super::state::is_committed;
 use super::{UpgradeState, check, obstacles, outcome, timed};
 use crate::acts::context::Context;
+use crate::backups::major_upgrade::is_backing_up;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -67,6 +68,10 @@ impl UpgradeJobs {
                 state.checkpointed_for = checkpointed_for(view);
             }
         });
+        // A backup can begin while the offer waits for consent.
+        if matches!(due, Some(UpgradeJob::Check { .. })) && is_backing_up(&context.backups) {
+            context.upgrade.update(UpgradeState::withdraw_offer);
+        }
         // The swap may be the one that begins the attempt, which needs the directory of the check.
         if !view.swapping && self.current.as_ref().map(|(job, _)| job) != due.as_ref() {
             if let Some((_, task)) = &self.current {
