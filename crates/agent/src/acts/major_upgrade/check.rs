@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 const TRIAL_INTERVAL: Duration = Duration::from_secs(3600);
 /// An attempt does not rely on an older trial.
 const FRESH_TRIAL: Duration = Duration::from_secs(300);
-/// A trial that found obstacles is repeated after this time, because a user may be removing them.
+/// A trial that found obstacles is first repeated after this time, because a user may be removing them.
 const FAILED_TRIAL_INTERVAL: Duration = Duration::from_secs(35);
 /// Such repetitions pause at least this many times as long as they work.
 const REST_FACTOR: u32 = 4;
@@ -31,7 +31,8 @@ const MEMBER_GRACE: Duration = Duration::from_secs(10);
 
 struct LastTrial {
     settings: Arc<MemberSettings>,
-    took: Duration,
+    /// The time until the next trial, if there are obstacles.
+    rest: Duration,
     ended: Instant,
     estimate: Option<Duration>,
     obstacles: Vec<UpgradeObstacle>,
@@ -40,12 +41,24 @@ struct LastTrial {
 impl LastTrial {
     fn is_current(&self, settings: &MemberSettings, may_begin: bool) -> bool {
         let lasts = match (self.obstacles.is_empty(), may_begin) {
-            (false, _) => (self.took * REST_FACTOR).clamp(FAILED_TRIAL_INTERVAL, TRIAL_INTERVAL),
+            (false, _) => self.rest,
             (true, true) => FRESH_TRIAL,
             (true, false) => TRIAL_INTERVAL,
         };
         self.settings.postgres == settings.postgres && self.ended.elapsed() < lasts
     }
+}
+
+/// Doubles the `previous` rest while the kinds of obstacles stay the same.
+fn rest_after(
+    took: Duration,
+    found: &[UpgradeObstacle],
+    previous: Option<(&[UpgradeObstacle], Duration)>,
+) -> Duration {
+    let doubled = previous
+        .filter(|(before, _)| before.iter().map(|it| it.code).eq(found.iter().map(|it| it.code)))
+        .map_or(Duration::ZERO, |(_, rest)| rest * 2);
+    (took * REST_FACTOR).max(doubled).clamp(FAILED_TRIAL_INTERVAL, TRIAL_INTERVAL)
 }
 
 /// Runs until it is cancelled, or the settings no longer have this digest.
@@ -62,7 +75,7 @@ pub(super) async fn check_repeatedly(context: &Context, digest: &str) -> anyhow:
             .as_ref()
             .filter(|it| it.digest == digest)
             .context("the settings have changed")?;
-        trial.take_if(|last| {
+        let previous = trial.take_if(|last| {
             let is_blocked = !shared.get().report.obstacles.is_empty();
             !last.is_current(&settings, wanted.may_begin && !is_blocked)
         });
@@ -70,7 +83,8 @@ pub(super) async fn check_repeatedly(context: &Context, digest: &str) -> anyhow:
         if is_new {
             wait_for_members(context).await;
             if obstacles::of_own_images(context, wanted).is_empty() {
-                trial = Some(timed("trial", judge_trial(context, &settings, wanted)).await);
+                trial =
+                    Some(timed("trial", judge_trial(context, &settings, wanted, previous.as_ref())).await);
             }
         }
         if Box::pin(report_obstacles(context, wanted, trial.as_ref(), is_new)).await && wanted.may_begin {
@@ -101,6 +115,7 @@ async fn judge_trial(
     context: &Context,
     settings: &Arc<MemberSettings>,
     wanted: &UpgradeSettings,
+    previous: Option<&LastTrial>,
 ) -> LastTrial {
     let began = Instant::now();
     let (estimate, obstacles) = match Box::pin(run_trial(context)).await {
@@ -109,7 +124,7 @@ async fn judge_trial(
     };
     LastTrial {
         settings: Arc::clone(settings),
-        took: began.elapsed(),
+        rest: rest_after(began.elapsed(), &obstacles, previous.map(|it| (it.obstacles.as_slice(), it.rest))),
         ended: Instant::now(),
         estimate,
         obstacles,
@@ -219,4 +234,24 @@ pub(super) async fn write_checkpoints(context: &Context, system: u64) {
         );
     }
     context.upgrade.announce(system, UpgradeStep::Checkpointed);
+}
+
+#[cfg(test)]
+mod tests {
+    use api::major_upgrade::ObstacleCode;
+
+    use super::*;
+
+    #[test]
+    fn the_same_obstacles_double_the_rest_up_to_an_hour() {
+        let found = [UpgradeObstacle::new(ObstacleCode::PauseTooLong, "31s")];
+        let rest = |code, seconds| {
+            let before = [UpgradeObstacle::new(code, "30s")];
+            rest_after(Duration::ZERO, &found, Some((before.as_slice(), Duration::from_secs(seconds))))
+                .as_secs()
+        };
+        assert_eq!(rest(ObstacleCode::PauseTooLong, 35), 70);
+        assert_eq!(rest(ObstacleCode::PauseTooLong, 2240), 3600);
+        assert_eq!(rest(ObstacleCode::Tablespace, 2240), 35);
+    }
 }
