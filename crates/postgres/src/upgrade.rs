@@ -45,7 +45,7 @@ pub use directories::{
     switch_directories,
 };
 pub use finishing::{Finished, finish};
-pub use obstacles::{DataObstacle, replication_obstacles};
+pub use obstacles::{DataObstacle, VolumeFitness, replication_obstacles};
 pub use programs::{Invocation, NewPrograms};
 pub use standby::{Proof, link, prepare_download, prove};
 pub use suspect_indexes::indexes_to_rebuild;

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use ha::{ConvertedCopy, Record, UpgradeProgress, UpgradeStep};
 use postgres::Layout;
-use postgres::upgrade::{self, PreparedDirectory, Proof};
+use postgres::upgrade::{self, PreparedDirectory, Proof, VolumeFitness};
 use tokio::sync::watch;
 
 use super::context::Context;
@@ -31,6 +31,7 @@ use crate::supervisor::next_container::NextContainer;
 pub(crate) use state::UpgradeState;
 
 const NEXT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const VOLUME_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the acts and jobs of an upgrade share.
 pub(crate) struct SharedUpgrade {
@@ -107,6 +108,7 @@ pub(crate) fn start(context: &Arc<Context>) -> anyhow::Result<()> {
     if !shared.read_marker(&server.layout)? {
         tokio::spawn(outcome::remove_former_directory(server.layout.clone()));
     }
+    tokio::spawn(watch_volume(Arc::clone(context)));
     tokio::spawn(watch_next_container(Arc::clone(context)));
     Ok(())
 }
@@ -121,6 +123,22 @@ async fn watch_next_container(context: Arc<Context>) {
             tokio::time::sleep(NEXT_POLL_INTERVAL).await;
         } else {
             context.upgrade.update(|state| state.next_major = None);
+            if config.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+async fn watch_volume(context: Arc<Context>) {
+    let mut config = context.cluster_config.subscribe();
+    loop {
+        if context.settings().is_ok_and(|settings| settings.upgrade.is_some()) {
+            let found = VolumeFitness::probe(&context.server.layout).await;
+            context.upgrade.update(|state| state.volume = Some(found));
+            tokio::time::sleep(VOLUME_PROBE_INTERVAL).await;
+        } else {
+            context.upgrade.update(|state| state.volume = None);
             if config.changed().await.is_err() {
                 return;
             }

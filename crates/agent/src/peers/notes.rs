@@ -35,6 +35,9 @@ pub struct MemberNotes {
     /// The bytes on the member's volume, while the operator asks for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<i64>,
+    /// Whether the member's volume suits a major upgrade, while one is wanted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade_volume: Option<postgres::upgrade::VolumeFitness>,
     /// A shadow only: whether it is held, and at which moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<api::ReplayStatus>,

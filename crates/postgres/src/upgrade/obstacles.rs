@@ -5,12 +5,15 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio_postgres::types::ToSql;
 
 use super::UpgradeError;
+use super::directories::exclusively;
 use super::new_directory::TIMEOUT;
 use crate::command::deadline::Deadline;
 use crate::files::durable::DurableError;
+use crate::files::volume::VolumeSpace;
 use crate::replication::subscriptions::list_subscriptions;
 use crate::server::session::{SqlError, column};
 use crate::{Layout, Major, Session};
@@ -80,14 +83,48 @@ pub(super) async fn in_catalog(layout: &Layout) -> Result<Vec<DataObstacle>, Upg
         .collect())
 }
 
-/// Needs an empty work directory.
+/// What a standby tells the leader about its volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum VolumeFitness {
+    Fit { free: u64 },
+    Unfit { why: String },
+}
+
+impl VolumeFitness {
+    pub async fn probe(layout: &Layout) -> Self {
+        let probed = exclusively(layout, |layout| {
+            Ok(match on_volume(layout)?.first() {
+                Some(obstacle) => Self::Unfit { why: obstacle.to_string() },
+                None => Self::Fit { free: VolumeSpace::of(layout.volume())?.free },
+            })
+        });
+        probed.await.unwrap_or_else(|error| Self::Unfit {
+            why: format!("{error}: see whether the volume is full or read-only"),
+        })
+    }
+
+    /// A standby needs room for the archive and for the directory that it unpacks.
+    pub fn obstacle(&self, catalog_bytes: u64) -> Option<String> {
+        match self {
+            Self::Fit { free } => {
+                (free / 2 < catalog_bytes).then(|| DataObstacle::Room { free: *free }.to_string())
+            }
+            Self::Unfit { why } => Some(why.clone()),
+        }
+    }
+}
+
 pub(super) fn on_volume(layout: &Layout) -> Result<Vec<DataObstacle>, UpgradeError> {
-    let probe = layout.upgrade_work().join("probe");
+    let probe = layout.state_directory().join("upgrade-probe");
+    let link = probe.with_extension("link");
+    // A crash may have left it.
+    fs::remove_file(&link).ok();
     File::create(&probe).map_err(DurableError::at("create", &probe))?;
-    let tried = [
-        ("hard links", fs::hard_link(&probe, probe.with_extension("link"))),
-        ("file locks", lock_twice(&probe)),
-    ];
+    let tried = [("hard links", fs::hard_link(&probe, &link)), ("file locks", lock_twice(&probe))];
+    for file in [link, probe] {
+        fs::remove_file(file).ok();
+    }
     let lacking = tried.into_iter().filter_map(|(feature, result)| {
         Some(DataObstacle::Volume { feature, why: result.err()?.to_string() })
     });

@@ -16,7 +16,7 @@ use super::{Converter, DataObstacle, NewPrograms, UpgradeError, excerpts, suspec
 use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
 use crate::command::controldata::ControlData;
 use crate::command::deadline::Deadline;
-use crate::files::volume::VolumeSpace;
+use crate::files::volume::{VolumeSpace, bytes_below};
 use crate::server::session::ConnectError;
 use crate::{Layout, Major, Session};
 
@@ -29,6 +29,8 @@ pub struct Trial {
     pub obstacles: Vec<DataObstacle>,
     /// About as long as the conversion will take. `None` unless all definitions were restored.
     pub duration: Option<Duration>,
+    /// About the size of the converted directory without the linked files. Known whenever `duration` is.
+    pub catalog_bytes: Option<u64>,
     pub collation_change: Option<CollationChange>,
     /// The indexes for which the new version folds case in another way.
     pub text_search_indexes: BTreeSet<String>,
@@ -135,6 +137,10 @@ impl<P: NewPrograms> Converter<'_, P> {
             wait_for_start(&private).await?;
             if self.restore_all(trial).await? {
                 trial.duration = Some(began.elapsed());
+                let databases =
+                    exclusively(self.layout, |layout| Ok(bytes_below(&layout.upgrade_data().join("base"))?))
+                        .await?;
+                trial.catalog_bytes = Some(databases + 2 * old.segment.bytes());
                 trial.collation_change = survey(&private).await?.change_from(collations);
                 trial.text_search_indexes =
                     suspect_indexes::of_text_search(&private, self.old.major().0).await?;

@@ -68,6 +68,8 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
 
     let trial = converter(&one).trial().await.unwrap();
     assert_eq!((trial.obstacles, trial.collation_change), (Vec::new(), None));
+    let volume = upgrade::VolumeFitness::probe(&two.layout).await;
+    assert_eq!(volume.obstacle(trial.catalog_bytes.unwrap()), None);
     let prepared = trial.prepared.unwrap();
 
     one.stop(ShutdownMode::Fast).await;

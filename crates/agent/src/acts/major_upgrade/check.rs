@@ -35,6 +35,7 @@ struct LastTrial {
     rest: Duration,
     ended: Instant,
     estimate: Option<Duration>,
+    catalog_bytes: Option<u64>,
     obstacles: Vec<UpgradeObstacle>,
 }
 
@@ -118,15 +119,18 @@ async fn judge_trial(
     previous: Option<&LastTrial>,
 ) -> LastTrial {
     let began = Instant::now();
-    let (estimate, obstacles) = match Box::pin(run_trial(context)).await {
-        Ok(trial) => (obstacles::estimate_pause(&trial), obstacles::of_trial(&trial, wanted)),
-        Err(error) => (None, vec![obstacles::of_error(&error)]),
+    let (estimate, catalog_bytes, obstacles) = match Box::pin(run_trial(context)).await {
+        Ok(trial) => {
+            (obstacles::estimate_pause(&trial), trial.catalog_bytes, obstacles::of_trial(&trial, wanted))
+        }
+        Err(error) => (None, None, vec![obstacles::of_error(&error)]),
     };
     LastTrial {
         settings: Arc::clone(settings),
         rest: rest_after(began.elapsed(), &obstacles, previous.map(|it| (it.obstacles.as_slice(), it.rest))),
         ended: Instant::now(),
         estimate,
+        catalog_bytes,
         obstacles,
     }
 }
@@ -160,8 +164,10 @@ async fn report_obstacles(
     let is_up_to_date = is_new || found.is_empty();
     found.extend(obstacles::of_replication(context).await);
     found.extend(backups::major_upgrade::obstacles(&context.backups, wanted.may_begin).await);
-    if trial.is_some() {
+    if let Some(trial) = trial {
         wait_for_members(context).await;
+        // A trial that has not measured the catalog has an obstacle of its own.
+        found.extend(obstacles::of_volumes(context, trial.catalog_bytes.unwrap_or(0)));
     }
     found.extend(obstacles::of_own_images(context, wanted));
     found.extend(context.upgrade.get().member_obstacles);

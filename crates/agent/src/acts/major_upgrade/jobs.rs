@@ -64,6 +64,13 @@ impl UpgradeJobs {
                 }
             }
             if matches!(due, Some(UpgradeJob::Check { .. })) {
+                state.standbys = view
+                    .settings
+                    .electable
+                    .iter()
+                    .filter(|name| **name != view.member.name)
+                    .cloned()
+                    .collect();
                 state.member_obstacles = obstacles::of_members(view, record, now);
                 state.checkpointed_for = checkpointed_for(view);
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::major_upgrade::{ObstacleCode, UpgradeObstacle, UpgradeSettings};
 use ha::{Instant, MemberName, Record, View};
-use postgres::upgrade::{self, DataObstacle, Trial};
+use postgres::upgrade::{self, DataObstacle, Trial, VolumeFitness};
 
 use crate::acts::context::Context;
 use crate::peers::peer_presence::is_present;
@@ -129,6 +129,30 @@ pub(super) fn of_members(view: &View, record: &Record, now: Instant) -> Vec<Upgr
     found
 }
 
+/// The obstacles in the volumes of the other electable members. The trial tests the leader's.
+pub(super) fn of_volumes(context: &Context, catalog_bytes: u64) -> Vec<UpgradeObstacle> {
+    let (standbys, notes) = (context.upgrade.get().standbys, context.channel.notes());
+    standbys
+        .iter()
+        .filter_map(|name| {
+            of_volume(name, notes.get(name).and_then(|it| it.upgrade_volume.as_ref()), catalog_bytes)
+        })
+        .collect()
+}
+
+fn of_volume(
+    name: &MemberName,
+    volume: Option<&VolumeFitness>,
+    catalog_bytes: u64,
+) -> Option<UpgradeObstacle> {
+    let Some(volume) = volume else {
+        let message = format!("{name} has not tested its volume yet: if this lasts, see status.members");
+        return Some(UpgradeObstacle::new(ObstacleCode::Member, message));
+    };
+    let why = volume.obstacle(catalog_bytes)?;
+    Some(UpgradeObstacle::new(ObstacleCode::Volume, format!("{name}: {why}")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -161,5 +185,15 @@ mod tests {
         };
         assert_eq!(found(false)[0].code, ObstacleCode::Collation);
         assert!(found(true).is_empty());
+    }
+
+    #[test]
+    fn the_volume_of_a_standby_must_be_known_to_be_fit() {
+        let code =
+            |volume: Option<VolumeFitness>| of_volume(&id(1).name, volume.as_ref(), 50).map(|it| it.code);
+        assert_eq!(code(Some(VolumeFitness::Fit { free: 100 })), None);
+        assert_eq!(code(Some(VolumeFitness::Fit { free: 99 })), Some(ObstacleCode::Volume));
+        assert_eq!(code(Some(VolumeFitness::Unfit { why: "no links".into() })), Some(ObstacleCode::Volume));
+        assert_eq!(code(None), Some(ObstacleCode::Member));
     }
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use api::major_upgrade::{UpgradeObstacle, UpgradeReport, UpgradeSettings};
-use ha::{ConvertedCopy, Instant, Record, UpgradeOffer, UpgradeProgress, UpgradeView};
+use ha::{ConvertedCopy, Instant, MemberName, Record, UpgradeOffer, UpgradeProgress, UpgradeView};
+use postgres::upgrade::VolumeFitness;
 
 use super::millis;
 
@@ -11,7 +12,10 @@ use super::millis;
 pub(crate) struct UpgradeState {
     /// The version in the container `next`, or why it is unknown. `None` while no upgrade is wanted.
     pub(super) next_major: Option<Result<u16, String>>,
-    /// The main loop keeps this and the next field current during the check.
+    /// `None` while no upgrade is wanted.
+    pub(crate) volume: Option<VolumeFitness>,
+    /// The other electable members. The main loop keeps this and the next two fields current during the check.
+    pub(super) standbys: Vec<MemberName>,
     pub(super) member_obstacles: Vec<UpgradeObstacle>,
     /// The new system for which all electable members have written their checkpoints.
     pub(super) checkpointed_for: Option<u64>,
