@@ -27,6 +27,11 @@ pub enum DataObstacle {
     Tablespace(String),
     #[error("pg_upgrade refuses the line break in the name of the database {0:?}: rename it")]
     DatabaseName(String),
+    #[error(
+        "pg_upgrade cannot start PostgreSQL 17.0 to 17.5 with a max_slot_wal_keep_size: set spec.version back, and \
+         first change to an image of 17.6 or later"
+    )]
+    EarlyMinor,
     #[error("the volume has no {feature} ({why}): move the cluster to another storage class")]
     Volume { feature: &'static str, why: String },
     #[error("the volume has {} MiB free, too little for two copies of the new catalog: enlarge it", .free >> 20)]
@@ -73,13 +78,20 @@ pub(super) async fn list_databases(layout: &Layout) -> Result<Vec<String>, Upgra
 pub(super) async fn in_catalog(layout: &Layout) -> Result<Vec<DataObstacle>, UpgradeError> {
     const QUERY: &str =
         "SELECT spcname::text FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global') ORDER BY 1";
-    let tablespaces =
-        texts(&Session::open(layout, TIMEOUT).await?, "list the tablespaces", QUERY, &[]).await?;
+    // With `-b`, these releases reject the file's value even if the command line overrides it. The trial does not
+    // start the old server, so it would not notice.
+    const EARLY_MINOR: &str = "
+        SELECT current_setting('server_version_num')::int BETWEEN 170000 AND 170005
+            AND current_setting('max_slot_wal_keep_size') <> '-1'";
+    let session = Session::open(layout, TIMEOUT).await?;
+    let tablespaces = texts(&session, "list the tablespaces", QUERY, &[]).await?;
+    let is_early: bool = session.value("read the minor version", EARLY_MINOR, &[]).await?;
     let names = list_databases(layout).await?.into_iter().filter(|name| name.contains(['\n', '\r']));
     Ok(tablespaces
         .into_iter()
         .map(DataObstacle::Tablespace)
         .chain(names.map(DataObstacle::DatabaseName))
+        .chain(is_early.then_some(DataObstacle::EarlyMinor))
         .collect())
 }
 

@@ -51,6 +51,7 @@ fn of_data(obstacle: &DataObstacle) -> UpgradeObstacle {
         DataObstacle::Tablespace(_) => ObstacleCode::Tablespace,
         DataObstacle::Volume { .. } | DataObstacle::Room { .. } => ObstacleCode::Volume,
         DataObstacle::LogicalReplication(_) => ObstacleCode::LogicalReplication,
+        DataObstacle::EarlyMinor => ObstacleCode::WrongImage,
         DataObstacle::SlotBehind(_) => ObstacleCode::SlotBehind,
         DataObstacle::DatabaseName(_)
         | DataObstacle::Initdb(_)
