@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio_postgres::error::SqlState;
 
 use super::UpgradeError;
-use super::obstacles::{list_databases, texts};
+use super::obstacles::{list_databases, texts, unless_dropped};
 use crate::{Layout, Session};
 
 /// `ANALYZE` reads a sample of bounded size, but one from each partition.
@@ -46,33 +46,48 @@ pub async fn finish(layout: &Layout) -> Result<Finished, UpgradeError> {
     analyse_in_stages(layout, &databases).await?;
     let mut finished = Finished::default();
     for database in &databases {
-        let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
-        let tables = texts(&session, "list the tables", ALL_TABLES, &[]).await?;
-        for table in analyse(&session, LAST_STAGE, &tables).await? {
-            finished.unanalysed.push(format!("{database}.{table}"));
-        }
-        finished
-            .outdated_extensions
-            .extend(texts(&session, "list outdated extensions", OUTDATED_EXTENSIONS, &[]).await?);
+        let result = finish_database(layout, database).await;
+        let found = unless_dropped(layout, database, result).await?.unwrap_or_default();
+        finished.unanalysed.extend(found.unanalysed);
+        finished.outdated_extensions.extend(found.outdated_extensions);
     }
     Ok(finished)
+}
+
+async fn finish_database(layout: &Layout, database: &str) -> Result<Finished, UpgradeError> {
+    let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
+    let tables = texts(&session, "list the tables", ALL_TABLES, &[]).await?;
+    let failed = analyse(&session, LAST_STAGE, &tables).await?;
+    Ok(Finished {
+        outdated_extensions: texts(&session, "list outdated extensions", OUTDATED_EXTENSIONS, &[]).await?,
+        unanalysed: failed.iter().map(|table| format!("{database}.{table}")).collect(),
+    })
 }
 
 async fn analyse_in_stages(layout: &Layout, databases: &[String]) -> Result<(), UpgradeError> {
     let mut missing = Vec::new();
     for database in databases {
-        let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
-        let tables = texts(&session, "list the tables without statistics", WITHOUT_STATISTICS, &[]).await?;
+        let listed = list_without_statistics(layout, database).await;
+        let tables = unless_dropped(layout, database, listed).await?.unwrap_or_default();
         if !tables.is_empty() {
             missing.push((database, tables));
         }
     }
     for stage in STAGES {
         for (database, tables) in &missing {
-            analyse(&Session::open_database(layout, database, TABLE_TIMEOUT).await?, stage, tables).await?;
+            let analysed = match Session::open_database(layout, database, TABLE_TIMEOUT).await {
+                Ok(session) => analyse(&session, stage, tables).await,
+                Err(error) => Err(error.into()),
+            };
+            unless_dropped(layout, database, analysed).await?;
         }
     }
     Ok(())
+}
+
+async fn list_without_statistics(layout: &Layout, database: &str) -> Result<Vec<String>, UpgradeError> {
+    let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
+    Ok(texts(&session, "list the tables without statistics", WITHOUT_STATISTICS, &[]).await?)
 }
 
 /// Returns the tables that failed. One team's broken index expression must not hold up the others.

@@ -20,6 +20,8 @@ use crate::{Layout, Major, Session};
 
 /// How long a consumer may take to confirm. The leader's stop waits as long for it.
 const CONFIRMATION: Duration = Duration::from_secs(5);
+/// How long a database can stay listed after a forced drop has ended its sessions.
+const FORCED_DROP: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DataObstacle {
@@ -73,6 +75,26 @@ pub(super) async fn list_databases(layout: &Layout) -> Result<Vec<String>, Upgra
     const QUERY: &str =
         "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid";
     Ok(texts(&Session::open(layout, TIMEOUT).await?, "list the databases", QUERY, &[]).await?)
+}
+
+/// Turns the failure of work in a database into `None` if that database has been dropped.
+pub(super) async fn unless_dropped<T>(
+    layout: &Layout,
+    database: &str,
+    result: Result<T, UpgradeError>,
+) -> Result<Option<T>, UpgradeError> {
+    let error = match result {
+        Ok(done) => return Ok(Some(done)),
+        Err(error) => error,
+    };
+    let deadline = Deadline::after(FORCED_DROP);
+    while list_databases(layout).await?.iter().any(|name| name == database) {
+        if deadline.passed() {
+            return Err(error);
+        }
+        deadline.sleep(Duration::from_millis(500)).await;
+    }
+    Ok(None)
 }
 
 pub(super) async fn in_catalog(layout: &Layout) -> Result<Vec<DataObstacle>, UpgradeError> {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::UpgradeError;
 use super::new_directory::TIMEOUT;
-use super::obstacles::{list_databases, texts};
+use super::obstacles::{list_databases, texts, unless_dropped};
 use super::trial::survey;
 use crate::catalog::collations::CollationVersions;
 use crate::files::durable_file::DurableFile;
@@ -58,10 +58,14 @@ pub(super) async fn of_text_search(
 ) -> Result<BTreeSet<String>, UpgradeError> {
     let (former_major, mut indexes) = (i32::from(former_major), BTreeSet::new());
     for database in list_databases(server).await? {
-        let session = Session::open_database(server, &database, TIMEOUT).await?;
-        indexes.extend(
-            texts(&session, "list text search indexes", TEXT_SEARCH_INDEXES, &[&former_major]).await?,
-        );
+        let list = async {
+            let session = Session::open_database(server, &database, TIMEOUT).await?;
+            Ok::<_, UpgradeError>(
+                texts(&session, "list text search indexes", TEXT_SEARCH_INDEXES, &[&former_major]).await?,
+            )
+        };
+        let listed = Box::pin(list).await;
+        indexes.extend(unless_dropped(server, &database, listed).await?.unwrap_or_default());
     }
     Ok(indexes)
 }

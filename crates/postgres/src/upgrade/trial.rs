@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::directories::{exclusively, start_afresh};
 use super::new_directory::TIMEOUT;
-use super::obstacles::{self, list_databases};
+use super::obstacles::{self, list_databases, unless_dropped};
 use super::programs::{private_options, private_socket};
 use super::{Converter, DataObstacle, NewPrograms, UpgradeError, excerpts, suspect_indexes};
 use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
@@ -222,10 +222,11 @@ impl<P: NewPrograms> Converter<'_, P> {
 
 /// Fails unless every database could be read.
 pub(super) async fn survey(server: &Layout) -> Result<CollationSurvey, UpgradeError> {
-    let mut survey = Box::pin(CollationSurvey::read(server)).await?;
-    match survey.unread.take() {
-        Some((_, error)) => Err(error.into()),
-        None => Ok(survey),
+    loop {
+        let mut survey = Box::pin(CollationSurvey::read(server)).await?;
+        let Some((database, error)) = survey.unread.take() else { return Ok(survey) };
+        // A survey names only the last database that it could not read, so it is repeated.
+        Box::pin(unless_dropped::<()>(server, &database, Err(error.into()))).await?;
     }
 }
 

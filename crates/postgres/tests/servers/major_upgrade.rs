@@ -115,6 +115,28 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     assert_eq!(one.session_in(DATABASE).await.get::<String>(CONTENT).await, "1000 1 large lost");
 });
 
+each_major!(the_finish_skips_a_database_that_is_dropped, async |lab| {
+    const WAITS: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')";
+    const SLOW_TABLE: &str = "
+        CREATE FUNCTION public.slow(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 FROM pg_sleep(600)';
+        CREATE TABLE public.t AS SELECT 1 AS x;
+        CREATE STATISTICS public.s ON (public.slow(x)) FROM public.t";
+    let mut one = PgMember::new(&lab, 1);
+    one.initialize().await;
+    one.sql("CREATE DATABASE doomed").await;
+    one.session_in("doomed").await.sql(SLOW_TABLE).await;
+    let remove = async {
+        let session = one.session_in("postgres").await;
+        while !session.get::<bool>(WAITS).await {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        session.sql("DROP DATABASE doomed (FORCE)").await;
+        Ok::<_, UpgradeError>(())
+    };
+    let (finished, ()) = tokio::try_join!(Box::pin(upgrade::finish(&one.layout)), Box::pin(remove)).unwrap();
+    assert!(finished.unanalysed.is_empty(), "{finished:?}");
+});
+
 each_major!(a_trial_lists_all_obstacles, async |lab| {
     let mut one = PgMember::new(&lab, 1);
     one.settings.protocol.wal_level = WalLevel::Logical;

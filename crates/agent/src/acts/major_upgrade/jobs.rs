@@ -144,6 +144,9 @@ async fn run_until_done(context: Arc<Context>, job: UpgradeJob) {
             error = format!("{error:#}"),
             "a job of the major upgrade has failed, and is repeated"
         );
+        if let UpgradeJob::Finish { digest, .. } = &job {
+            context.upgrade.update(|state| state.unfinished = Some((digest.clone(), format!("{error:#}"))));
+        }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct UpgradeState {
     pub(crate) control_file_changed_at: Instant,
     /// The digest of the last attempt that failed, and the first cause that became known.
     failure: Option<(String, String)>,
+    /// The digest of a committed upgrade, and the last error of its finish.
+    pub(super) unfinished: Option<(String, String)>,
     pub(super) paused_at: Option<Instant>,
     pub(super) pause: Option<Duration>,
 }
@@ -57,8 +59,9 @@ impl UpgradeState {
     /// Leaves out whatever was found for other settings, or for an earlier upgrade.
     pub(crate) fn into_report(self, wanted: &UpgradeSettings, record: &Record) -> UpgradeReport {
         let is_committed = is_committed(wanted, record);
-        let failure = self.failure.filter(|(digest, _)| *digest == wanted.digest && !is_committed);
         let found = if self.report.digest == wanted.digest { self.report } else { UpgradeReport::default() };
+        let failure = if is_committed { self.unfinished } else { self.failure };
+        let failure = failure.filter(|(digest, _)| *digest == wanted.digest && found.finished.is_none());
         let report = UpgradeReport {
             digest: wanted.digest.clone(),
             failure: failure.map(|(_, why)| why),
@@ -135,5 +138,17 @@ mod tests {
         wanted.digest = "second".into();
         let empty = UpgradeReport { digest: "second".into(), ..UpgradeReport::default() };
         assert_eq!(state.into_report(&wanted, &record), empty);
+    }
+
+    #[test]
+    fn an_error_of_the_finish_is_reported_until_it_succeeds() {
+        let (mut state, wanted) = asking();
+        let upgraded = ha::Upgraded { major: 18, epoch: ha::Epoch(2), run: None, former: vec![1] };
+        let record = Record { upgraded: Some(Box::new(upgraded)), ..record(0, 3) };
+        state.unfinished = Some((wanted.digest.clone(), "no session".into()));
+        assert_eq!(state.clone().into_report(&wanted, &record).failure.as_deref(), Some("no session"));
+
+        state.report.finished = Some(18);
+        assert_eq!(state.into_report(&wanted, &record).failure, None);
     }
 }
