@@ -80,7 +80,7 @@ pub struct UpgradeSettings {
     pub to: i32,
     /// The image of the container `next`.
     pub image: String,
-    /// A digest of the target, the images, `update.major` and `upgrade-attempt`. Each gets only one attempt.
+    /// A digest of the target, the images, `update.major`, `restarted-at` and `upgrade-attempt`. Each gets one attempt.
     pub digest: String,
     /// `update.major.maxPause`, in milliseconds.
     pub max_pause_ms: u64,

@@ -18,7 +18,8 @@ pub struct UpgradeStatus {
     pub step: UpgradeStep,
     /// What happens now, or what to do.
     pub message: String,
-    /// Changes with the target, the images, `update.major` and `upgrade-attempt`. Each value gets one attempt.
+    /// Changes with the target, the images, `update.major`, `restarted-at` and `upgrade-attempt`. Each
+    /// value gets one attempt.
     pub digest: String,
     /// What the upgrade costs, although it is no obstacle.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

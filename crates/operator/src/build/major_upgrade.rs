@@ -103,7 +103,8 @@ fn make_plan(
     let options =
         json!([major.max_pause, major.check_only, major.without_backup, major.accept_collation_change]);
     let attempt = observed.cluster.annotations().get(labels::UPGRADE_ATTEMPT);
-    let digest = short_digest(&json!([target.hash_suffix(), options, attempt]).to_string());
+    let digest =
+        short_digest(&json!([target.hash_suffix(), options, cluster.restarted_at, attempt]).to_string());
     let mut obstacles = obstacles::of_roll_out(cluster, members, target);
     let preparation = if !obstacles.is_empty() {
         Preparation::Impossible

@@ -154,14 +154,17 @@ fn consent_needs_a_window_no_obstacle_and_a_digest_without_an_attempt() {
 
     it.recorded = json!({"attemptedUpgrade": it.upgrade().digest});
     assert_eq!(ask(&mut it, request()), (false, Step::Failed));
-    it.annotate("restarted-at", "now");
-    let newer = Defaults { agent_image: "newer".to_owned(), ..defaults() };
-    assert_eq!(validate(&it.observe(), &newer).cluster.unwrap().choices.agent_image, defaults().agent_image);
-    assert_eq!(ask(&mut it, request()), (false, Step::Failed));
     it.deleted.clear();
     it.annotate("upgrade-attempt", "2");
     assert_eq!(ask(&mut it, request()), (true, Step::Checking));
     assert!(it.deleted.is_empty());
+
+    it.recorded = json!({"attemptedUpgrade": it.upgrade().digest});
+    assert_eq!(ask(&mut it, request()), (false, Step::Failed));
+    it.annotate("restarted-at", "now");
+    let newer = Defaults { agent_image: "newer".to_owned(), ..defaults() };
+    assert_eq!(validate(&it.observe(), &newer).cluster.unwrap().choices.agent_image, defaults().agent_image);
+    assert_eq!(ask(&mut it, request()), (true, Step::Checking));
 
     it.annotate("replay-shadow", "hold");
     let edit =
