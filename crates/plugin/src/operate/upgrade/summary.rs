@@ -68,7 +68,7 @@ fn after_upgrade(cluster: &PostgresCluster, upgrade: &UpgradeStatus) -> Vec<Stri
     let backup = members::condition(cluster, types::BACKUP_HEALTHY).filter(|it| it.status != "True");
     pause
         .into_iter()
-        .chain(upgrade.indexes_to_rebuild.iter().map(|it| format!("needs REINDEX: {it}")))
+        .chain(upgrade.indexes_to_rebuild.iter().map(|it| format!("rebuild at once: {it}")))
         .chain(upgrade.outdated_extensions.iter().map(|it| format!("needs ALTER EXTENSION ... UPDATE: {it}")))
         .chain(backup.map(|it| format!("new writes may have no backup yet: {}", it.message)))
         .chain(["the members restart once more, one at a time".to_owned()])
