@@ -11,7 +11,6 @@ use ha::{
 use crate::api_server::AgentRequest;
 use crate::dice::MS;
 use crate::event::Event;
-use crate::major_upgrade::major_of;
 use crate::member::{Agent, LongAct, Member, Pending, PostgresState, ShortAct};
 use crate::world::World;
 
@@ -137,13 +136,10 @@ impl World {
             }
             ServerAction::Reclone { .. } => {
                 self.end_receiver(m);
-                if self.data(m).is_some_and(|data| data.major < major_of(self.newest())) {
-                    self.count_upgrade(|counts| &mut counts.former_copies_replaced);
-                }
                 if self.replay_of(m).is_some() {
                     self.count(|counts| &mut counts.shadows_recloned);
                 }
-                if !self.stays_until_replaced(m) {
+                if !self.stays_until_replaced(m) && !self.remove_former_copy(m) {
                     self.wipe_data(m);
                     if let Some(member) = self.members.get_mut(m) {
                         member.promise.rewinding = false;

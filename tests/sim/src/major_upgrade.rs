@@ -33,6 +33,8 @@ pub struct Upgrades {
     max_pause_millis: u64,
     /// A failover comes first, so that the old system has higher timelines than the new one.
     fails_over_first: bool,
+    /// One member is not electable and away, so that it misses the upgrade.
+    leaves_one_out: bool,
     pub(crate) step_faults_per_mille: u64,
     pub counts: UpgradeCounts,
 }
@@ -66,7 +68,8 @@ impl World {
             edits: 0,
             image: 0,
             max_pause_millis: dice.between(3_000, 12_000),
-            fails_over_first: !self.calm && dice.permille(400),
+            fails_over_first: dice.permille(400),
+            leaves_one_out: dice.permille(200),
             step_faults_per_mille: step_faults.copied().unwrap_or_default(),
             counts: UpgradeCounts::default(),
             dice,
@@ -91,7 +94,8 @@ impl World {
     }
 
     fn edit_spec(&mut self) {
-        let is_whole = self.members.iter().all(|member| member.pod.is_none() || member.data.is_some());
+        let voters = self.api.record.electorates.first().map_or(0, |oldest| oldest.members.len() + 1);
+        let is_whole = voters >= self.settings.electable.len() || self.api.record.has_lease();
         let (Some(leader), Some(upgrades)) = (self.leader(), &mut self.upgrades) else { return };
         let record = &self.api.record;
         let major = major_of(record);
@@ -102,15 +106,30 @@ impl World {
                 upgrades.wanted = None;
                 self.say(|| "FAULT the user cancels the upgrade".to_owned());
             }
-        } else if upgrades.fails_over_first && !self.calm {
-            if is_whole && upgrades.dice.permille(300) {
-                upgrades.fails_over_first = false;
-                self.kill_postgres(leader);
-            }
-        } else if upgrades.image == major && record.fence_xid.is_some() {
+            return;
+        }
+        // Mostly the user waits for a full electorate, without which few faults would lead to an election.
+        if record.fence_xid.is_none() || !upgrades.dice.permille(if is_whole { 600 } else { 30 }) {
+            return;
+        }
+        if std::mem::take(&mut upgrades.fails_over_first) && !self.calm {
+            self.kill_postgres(leader);
+        } else if std::mem::take(&mut upgrades.leaves_one_out) && !self.calm {
+            let absence = upgrades.dice.millis(4_000, 20_000);
+            self.leave_out((leader + 1) % self.member_count(), absence);
+        } else if upgrades.image == major {
             upgrades.wanted = (major < upgrades.goal).then_some(major + 1);
             upgrades.edits += u64::from(record.attempted_upgrade == Some(upgrades.edits.to_string()));
         }
+    }
+
+    fn leave_out(&mut self, m: usize, absence: u64) {
+        let Some(member) = self.members.get(m).filter(|_| self.settings.electable.len() > 1) else { return };
+        self.settings.electable.remove(&member.name);
+        self.say(|| format!("FAULT pg-{m}: it is not electable, and its pod is killed"));
+        self.publish_settings();
+        self.kill_pod(m, false);
+        self.later(absence, Event::PodStart { m });
     }
 
     /// The operator's part. `record` comes from its cache.

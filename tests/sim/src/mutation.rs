@@ -558,6 +558,7 @@ impl Mutation {
         safety("any-system", "copies and positions of a former system count (§11)", |r, _| {
             r.switch_off(Rule::OneSystem);
         })
+        .focused(&["controller", "pause"])
         .with_upgrades(),
         safety("no-pre-vote", "a member seals on its own suspicion alone (§4 step 2)", |r, _| r.switch_off(Rule::PreVote))
             .focused(&["lonely"])

@@ -3,6 +3,7 @@
 use ha::{Postgres, Stopped, Timeline, Upgrade, UpgradeOffer, UpgradeProgress, UpgradeView};
 
 use super::acts::{Act, Step};
+use super::major_of;
 use crate::member::{Member, PostgresState};
 use crate::world::World;
 
@@ -42,7 +43,11 @@ impl Member {
         }
         let unreadable = Stopped { timeline: Timeline(0), was_standby: false, clean: false, end: None };
         let data = self.data.as_ref()?;
-        (data.disabled || data.major != pod.major).then_some(Postgres::Stopped(unreadable))
+        let stored = self.promise.last_record.as_ref().map(major_of);
+        if data.disabled || (data.major < pod.major && stored == Some(pod.major)) {
+            return Some(Postgres::Stopped(unreadable));
+        }
+        (data.major != pod.major).then(|| Postgres::Unknown { why: "unsuitable image".to_owned() })
     }
 }
 
@@ -64,9 +69,35 @@ impl World {
     /// Does what the driver does between two decisions.
     pub(crate) fn drive_upgrade(&mut self, m: usize) {
         if self.upgrades.is_some() {
+            self.store_record_again(m);
             self.check_for_upgrade(m);
             self.advance_upgrade_act(m);
         }
+    }
+
+    /// The steps of an upgrade wait for the stored record, so the driver's retry after a full disk matters.
+    fn store_record_again(&mut self, m: usize) -> Option<()> {
+        let member = self.members.get_mut(m).filter(|member| member.full_until <= self.now)?;
+        let agent = member.agent().filter(|agent| !agent.keeping && agent.hidden.is_none())?;
+        let known = &agent.known.as_ref()?.record;
+        if member.promise.last_record.as_ref().is_none_or(|stored| stored.is_older_than(known)) {
+            member.keep_record(&known.clone());
+        }
+        Some(())
+    }
+
+    /// Makes room for a clone, if member `m` has a copy of a former system. The promise keeps its identifier.
+    pub(crate) fn remove_former_copy(&mut self, m: usize) -> bool {
+        let system = self.members.get(m).and_then(|member| member.promise.system_identifier);
+        if !system.is_some_and(|system| self.newest().is_former_system(system)) {
+            return false;
+        }
+        self.judge_wiped(m);
+        if let Some(member) = self.members.get_mut(m).filter(|member| member.data.is_some()) {
+            (member.data, member.promise.rewinding) = (None, true);
+            self.count_upgrade(|counts| &mut counts.former_copies_replaced);
+        }
+        true
     }
 
     /// Reads the settings, and lets a serving leader offer an attempt with a new system identifier.
