@@ -135,16 +135,7 @@ impl World {
                 self.begin_long(m, life, LongAct::Rewind, slow, action);
             }
             ServerAction::Reclone { .. } => {
-                self.end_receiver(m);
-                if self.replay_of(m).is_some() {
-                    self.count(|counts| &mut counts.shadows_recloned);
-                }
-                if !self.stays_until_replaced(m) && !self.remove_former_copy(m) {
-                    self.wipe_data(m);
-                    if let Some(member) = self.members.get_mut(m) {
-                        member.promise.rewinding = false;
-                    }
-                }
+                self.prepare_reclone(m);
                 self.begin_long(m, life, LongAct::Clone, slow, action);
             }
             ServerAction::WipeUnrecorded => {
@@ -164,6 +155,19 @@ impl World {
                     }
                     self.start_postgres(m, Some(names));
                 }
+            }
+        }
+    }
+
+    fn prepare_reclone(&mut self, m: usize) {
+        self.end_receiver(m);
+        if self.replay_of(m).is_some() {
+            self.count(|counts| &mut counts.shadows_recloned);
+        }
+        if !self.stays_until_replaced(m) && !self.remove_former_copy(m) {
+            self.wipe_data(m);
+            if let Some(member) = self.members.get_mut(m) {
+                member.promise.rewinding = false;
             }
         }
     }

@@ -55,6 +55,8 @@ pub struct Data {
     pub slot: Option<Slot>,
     /// The number of major upgrades behind this directory.
     pub major: u16,
+    /// The position of the last restartpoint that an upgrade has asked for. Replay never falls behind it.
+    pub restartpoint: usize,
     /// `pg_upgrade` has renamed the control file.
     pub disabled: bool,
 }

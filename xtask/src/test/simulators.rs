@@ -9,7 +9,7 @@ use super::fixtures::Need;
 use crate::checkout;
 
 /// Each test with its arguments of `cargo xtask sim`.
-const FIXED: [(&str, Tier, &str); 23] = [
+const FIXED: [(&str, Tier, &str); 28] = [
     ("protocol::seeds", Tier::Ci, "--seeds 600"),
     ("protocol::more-seeds", Tier::Long, "--seeds 1200 --from 601"),
     ("protocol::asynchronous", Tier::Ci, "--asynchronous --seeds 300"),
@@ -22,6 +22,11 @@ const FIXED: [(&str, Tier, &str); 23] = [
     ("protocol::more-zones", Tier::Long, "--zones --seeds 400 --from 41"),
     ("protocol::logical", Tier::Check, "--logical --seeds 60"),
     ("protocol::more-logical", Tier::Long, "--logical --seeds 600 --from 61"),
+    ("protocol::major-upgrades", Tier::Check, "--upgrades --seeds 200"),
+    ("protocol::major-upgrades-pools", Tier::Check, "--upgrades --pools --seeds 40"),
+    ("protocol::major-upgrades-asynchronous", Tier::Check, "--upgrades --asynchronous --proxies --seeds 60"),
+    ("protocol::more-major-upgrades", Tier::Long, "--upgrades --seeds 3000 --from 201"),
+    ("protocol::more-major-upgrades-pools", Tier::Long, "--upgrades --pools --seeds 600 --from 41"),
     ("protocol::mutations", Tier::Check, "--mutations --check"),
     ("model::states", Tier::Ci, "--exhaustive"),
     ("model::two-members", Tier::Long, "--exhaustive --bound two"),

@@ -92,7 +92,7 @@ impl World {
                         Purpose::Narrow => self.on_electorate_changed(m, false),
                         Purpose::Renew => late = late.or(self.on_lease_renewed(m)),
                         Purpose::BeginUpgrade | Purpose::CommitUpgrade | Purpose::LeadOn => {
-                            self.on_upgrade_step(m)
+                            self.on_upgrade_step(m);
                         }
                         Purpose::Bootstrap | Purpose::Handover => {}
                     }

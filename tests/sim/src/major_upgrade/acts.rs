@@ -207,9 +207,9 @@ impl World {
         let standby = member.standby_mut()?;
         // A shutdown checkpoint ends the wait for open transactions (P29).
         (standby.stall, standby.silent_until) = (None, 0);
-        let wal = &mut member.data.as_mut()?.wal;
-        wal.flushed = wal.end();
-        Some(UpgradeStep::Proven { checkpoint: start_of_last_record(wal) })
+        let data = member.data.as_mut()?;
+        (data.wal.flushed, data.restartpoint) = (data.wal.end(), data.wal.end());
+        Some(UpgradeStep::Proven { checkpoint: start_of_last_record(&data.wal) })
     }
 
     fn link(&mut self, m: usize, from: Boot, system: u64) -> Option<()> {

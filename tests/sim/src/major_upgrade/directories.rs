@@ -32,7 +32,7 @@ impl Conversion {
 
     /// The leader's catalogs over a standby's own files.
     pub(super) fn linked_to(&self, old: &Data, replayed: usize) -> Self {
-        Self { linked_at: old.wal.at(replayed), ..self.clone() }
+        Self { linked_at: old.wal.at(replayed.max(old.restartpoint)), ..self.clone() }
     }
 
     /// Whether the shared files fit the new catalogs. Whatever the old directory lacked at the link, or has
