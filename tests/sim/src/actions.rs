@@ -164,7 +164,12 @@ impl World {
         if self.replay_of(m).is_some() {
             self.count(|counts| &mut counts.shadows_recloned);
         }
-        if !self.stays_until_replaced(m) && !self.remove_former_copy(m) {
+        if self.stays_until_replaced(m) {
+            return;
+        }
+        if self.upgrades.is_some() {
+            self.remove_copy(m);
+        } else {
             self.wipe_data(m);
             if let Some(member) = self.members.get_mut(m) {
                 member.promise.rewinding = false;

@@ -86,18 +86,16 @@ impl World {
         Some(())
     }
 
-    /// Makes room for a clone, if member `m` has a copy of a former system. The promise keeps its identifier.
-    pub(crate) fn remove_former_copy(&mut self, m: usize) -> bool {
-        let system = self.members.get(m).and_then(|member| member.promise.system_identifier);
-        if !system.is_some_and(|system| self.newest().is_former_system(system)) {
-            return false;
-        }
+    /// Makes room for a clone exactly as the driver does: the promise stays that of a member of the copy's
+    /// system. Worlds without upgrades just empty the volume.
+    pub(crate) fn remove_copy(&mut self, m: usize) {
         self.judge_wiped(m);
-        if let Some(member) = self.members.get_mut(m).filter(|member| member.data.is_some()) {
-            (member.data, member.promise.rewinding) = (None, true);
+        if self.data(m).is_some_and(|data| data.major < major_of(self.newest())) {
             self.count_upgrade(|counts| &mut counts.former_copies_replaced);
         }
-        true
+        if let Some(member) = self.members.get_mut(m) {
+            (member.data, member.promise.rewinding) = (None, true);
+        }
     }
 
     /// Reads the settings, and lets a serving leader offer an attempt with a new system identifier.
