@@ -8,7 +8,9 @@ mod acts;
 pub mod directories;
 pub mod driver;
 
-use ha::Record;
+use std::collections::BTreeSet;
+
+use ha::{Boot, Record};
 
 use crate::dice::{Dice, MS, SECOND};
 use crate::event::Event;
@@ -30,6 +32,8 @@ pub struct Upgrades {
     edits: u64,
     /// The major in the pods' templates.
     image: u16,
+    /// The containers that have got SIGTERM for another image.
+    signalled: BTreeSet<Boot>,
     max_pause_millis: u64,
     /// A failover comes first, so that the old system has higher timelines than the new one.
     fails_over_first: bool,
@@ -67,6 +71,7 @@ impl World {
             wanted: None,
             edits: 0,
             image: 0,
+            signalled: BTreeSet::new(),
             max_pause_millis: dice.between(3_000, 12_000),
             fails_over_first: dice.permille(400),
             leaves_one_out: dice.permille(200),
@@ -156,15 +161,15 @@ impl World {
     fn restart_patched_container(&mut self, m: usize) -> Option<()> {
         let image = self.image_of(m)?;
         let sees_patch = self.net.reaches_api(m) && !self.api.down;
-        let pod = self.members.get_mut(m)?.pod.as_mut().filter(|pod| pod.major != image)?;
-        let dice = &mut self.upgrades.as_mut()?.dice;
-        if pod.terminating && matches!(pod.state, PostgresState::Down) {
+        let pod = self.members.get_mut(m)?.pod.as_mut()?;
+        let Upgrades { dice, signalled, .. } = self.upgrades.as_mut()?;
+        if signalled.contains(&pod.boot) && matches!(pod.state, PostgresState::Down) {
             let is_slow = !self.calm && dice.permille(100);
             let delay = dice.millis(100, if is_slow { 20_000 } else { 2_000 });
             self.say(|| format!("pg-{m}: the kubelet restarts its container with major {image}"));
             self.kill_pod(m, false);
             self.later(delay, Event::PodStart { m });
-        } else if !pod.terminating && sees_patch && dice.permille(500) {
+        } else if pod.major != image && sees_patch && dice.permille(500) && signalled.insert(pod.boot) {
             pod.terminating = true;
             self.wake_agent(m);
             self.on_upgrade_step(m);

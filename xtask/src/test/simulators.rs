@@ -9,7 +9,7 @@ use super::fixtures::Need;
 use crate::checkout;
 
 /// Each test with its arguments of `cargo xtask sim`.
-const FIXED: [(&str, Tier, &str); 28] = [
+const FIXED: [(&str, Tier, &str); 30] = [
     ("protocol::seeds", Tier::Ci, "--seeds 600"),
     ("protocol::more-seeds", Tier::Long, "--seeds 1200 --from 601"),
     ("protocol::asynchronous", Tier::Ci, "--asynchronous --seeds 300"),
@@ -30,6 +30,8 @@ const FIXED: [(&str, Tier, &str); 28] = [
     ("protocol::mutations", Tier::Check, "--mutations --check"),
     ("model::states", Tier::Ci, "--exhaustive"),
     ("model::two-members", Tier::Long, "--exhaustive --bound two"),
+    ("model::major-upgrade", Tier::Long, "--exhaustive --bound upgrade-two"),
+    ("model::second-major-upgrade", Tier::Long, "--exhaustive --bound upgrade-again"),
     ("model::mutations", Tier::Check, "--exhaustive --mutations"),
     ("elector::seeds", Tier::Check, "--elector --seeds 2000"),
     ("elector::mutations", Tier::Check, "--elector --mutations"),

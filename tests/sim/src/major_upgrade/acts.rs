@@ -148,10 +148,7 @@ impl World {
                 let data = member.data.as_ref().filter(|data| data.clean)?;
                 Some(Then::Report(UpgradeStep::Stopped { checkpoint: start_of_last_record(&data.wal) }))
             }
-            Step::DisableOld => {
-                member.data.as_mut().filter(|data| data.clean && !data.was_standby)?.disabled = true;
-                Some(Then::Step(Step::Pack))
-            }
+            Step::DisableOld => self.disable_old(m).map(|()| Then::Step(Step::Pack)),
             Step::Pack => self.pack(m, system?).map(Then::Report),
             Step::Prove => self.prove(m).map(Then::Report),
             Step::Link(from) => self.link(m, from, system?).map(|()| Then::End),
@@ -191,13 +188,25 @@ impl World {
         }
     }
 
+    /// `pg_upgrade` runs the old server first, which writes WAL that no standby gets.
+    fn disable_old(&mut self, m: usize) -> Option<()> {
+        let record = self.id();
+        let old = self.data_mut(m).filter(|data| data.clean && !data.was_standby)?;
+        old.wal.append(record, old.wal.timeline().0);
+        (old.wal.flushed, old.disabled) = (old.wal.end(), true);
+        Some(())
+    }
+
     fn pack(&mut self, m: usize, system_identifier: u64) -> Option<UpgradeStep> {
         let record = self.id();
         let member = self.members.get_mut(m)?;
+        let UpgradeStep::Stopped { checkpoint } = member.upgrade_driver()?.progress?.step else {
+            return None;
+        };
         let old = member.data.as_ref()?;
         let copy = ConvertedCopy { major: old.major + 1, system_identifier };
-        let end = member.conversion.insert(Conversion::of(old, copy, record)).wal.position().lsn;
-        Some(UpgradeStep::Packed { checkpoint: start_of_last_record(&old.wal), end })
+        let end = member.conversion.insert(Conversion::of(old, checkpoint, copy, record)).wal.position().lsn;
+        Some(UpgradeStep::Packed { checkpoint, end })
     }
 
     /// Unblocks replay and makes a restartpoint. A standby that lacks the end of the log finds an older one.
