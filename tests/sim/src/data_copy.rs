@@ -25,7 +25,7 @@ impl World {
             let needed = self.api.record.electorates.iter().any(|electorate| {
                 electorate.members.is_empty() || id.as_ref().is_some_and(|id| electorate.members.contains(id))
             });
-            if let Some(member) = self.members.get_mut(m).filter(|_| needed) {
+            if let Some(member) = self.members.get_mut(m).filter(|member| needed && member.data.is_some()) {
                 member.promise.rewinding = false;
                 if let Some(data) = &mut member.data {
                     data.torn = false;

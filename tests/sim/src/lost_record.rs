@@ -246,6 +246,12 @@ impl World {
             other => other.is_none(),
         };
         if lost && silent && self.operators.is_some() {
+            // A hanging supervisor can outlast the fault phase. The deadline then counts from its end.
+            let due = self.members.iter().map(|member| member.supervisor_frozen + REBUILD_DEADLINE).max();
+            if let Some(due) = due.filter(|due| *due > self.now) {
+                self.queue.push(due, Event::Heal(Heal::RecordIsBack));
+                return;
+            }
             self.report_violation(format!("L1: the record is lost and nobody puts it back: {why:?}"));
         }
         self.mend_record();

@@ -91,7 +91,8 @@ impl World {
                         Purpose::Widen => self.on_electorate_changed(m, true),
                         Purpose::Narrow => self.on_electorate_changed(m, false),
                         Purpose::Renew => late = late.or(self.on_lease_renewed(m)),
-                        Purpose::BeginUpgrade | Purpose::CommitUpgrade | Purpose::LeadOn => {
+                        Purpose::CommitUpgrade => self.on_upgrade_committed(m),
+                        Purpose::BeginUpgrade | Purpose::LeadOn => {
                             self.on_upgrade_step(m);
                         }
                         Purpose::Bootstrap | Purpose::Handover => {}

@@ -18,6 +18,15 @@ impl World {
         }
     }
 
+    /// Sometimes keeps the leader away for longer than its standbys wait for the new system's first start.
+    pub(crate) fn on_upgrade_committed(&mut self, m: usize) {
+        if !self.calm && self.upgrades.as_mut().is_some_and(|it| it.dice.permille(150)) {
+            self.inject_numbered(|world| world.lose_node(m));
+        } else {
+            self.on_upgrade_step(m);
+        }
+    }
+
     /// Hits member `m`, which has taken the step, or sometimes another one.
     pub(crate) fn interrupt_upgrade(&mut self, m: usize) {
         if self.calm {
