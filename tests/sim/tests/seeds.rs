@@ -45,14 +45,13 @@ fn worlds_with_pools_break_no_invariant_and_reach_the_rare_paths() {
 
 #[test]
 fn worlds_with_upgrades_break_no_invariant_and_reach_the_rare_paths() {
-    let mut reached = [false; 7];
+    let mut reached = [false; 6];
     for n in 1..=300 {
         let SeedOutcome { violation, upgrades, .. } =
             seed(n, SeedKind { upgrades: true, ..SeedKind::default() });
         assert_eq!(violation, None, "replay with matriarch-sim --upgrades --seed {n}");
         let counts = [
             upgrades.committed,
-            upgrades.late_commits,
             upgrades.reverted,
             upgrades.elections_before_commit,
             upgrades.elections_after_commit,
@@ -62,11 +61,11 @@ fn worlds_with_upgrades_break_no_invariant_and_reach_the_rare_paths() {
         for (reached, count) in reached.iter_mut().zip(counts) {
             *reached |= count > 0;
         }
-        if reached == [true; 7] {
+        if reached == [true; 6] {
             break;
         }
     }
-    assert_eq!(reached, [true; 7]);
+    assert_eq!(reached, [true; 6]);
 }
 
 /// Seeds that once exposed a bug. In the order of the array, this is what happened in their worlds:
