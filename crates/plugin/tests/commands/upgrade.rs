@@ -25,7 +25,7 @@ fn an_upgrade_follows_its_check() {
     mock.cluster["spec"]["proxy"] = json!({});
     let text = mock.expect(0, "upgrade --to 18 --max-pause 1m --yes", "pg runs PostgreSQL 18");
     for words in
-        ["about 8.2 s", "holdTimeout to 70s", "cancel or finish", "paused for 9.1 s", "REINDEX: app: names"]
+        ["about 8.2 s", "holdTimeout to 70s", "cancel or finish", "paused for 9.1 s", "at once: app: names"]
     {
         assert!(text.contains(words), "{text}");
     }

@@ -23,10 +23,10 @@ const TARGET_SURCHARGE: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1200);
 const ROWS_PER_MEGABYTE: u32 = 512;
 
-/// Runs in the old image.
+/// Runs in the old image. Without `llvmjit.so`, the server does without JIT and its libraries.
 const COPY_PROGRAMS: &str =
     "mkdir copied && cp -RL --parents /usr/lib/postgresql /usr/share/postgresql/$PG_MAJOR . &&
-    ldd $(which postgres) | awk '/=>/ {print $3}' | xargs cp -t copied";
+    rm -f usr/lib/postgresql/*/lib/llvmjit.so && ldd $(which postgres) | awk '/=>/ {print $3}' | xargs cp -t copied";
 /// The old programs bring along only the libraries that the new image lacks.
 const PRUNE_LIBRARIES: &str = "(cd copied && ls /usr/lib/*-linux-gnu | xargs rm -f) && mv copied libraries";
 
