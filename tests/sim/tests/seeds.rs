@@ -87,6 +87,13 @@ fn seeds_that_failed_once_break_no_invariant() {
     }
 }
 
+/// A force-deleted leader announces a switchover, a human declares it stopped, and its replacement has less WAL.
+#[test]
+fn a2_holds_during_a_switchover() {
+    let kind = SeedKind { asynchronous: true, pools: true, upgrades: true, ..SeedKind::default() };
+    assert_eq!(seed(311, kind).violation, None);
+}
+
 #[test]
 fn l3_without_faults_the_leader_does_not_change() {
     for n in 1..=15 {

@@ -103,14 +103,16 @@ fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
 /// During a switchover, until [`full_copy_needed_until`], the candidate must have all of that WAL. The
 /// leader's vote then counts only if no older life of the leader can still lead (`recorded_life`). Without
 /// this check, a replacement pod could vote while PostgreSQL still runs on the old node. That server could
-/// write WAL that the vote does not include.
+/// write WAL that the vote does not include. `maxLag` applies all the same, because a human may declare the
+/// old life stopped after it has written such WAL.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
     leader: Option<&Vote>,
 ) -> bool {
-    if full_copy_needed_until(ctx).is_some() && ctx.holds(Rule::PlannedHoldsAll) {
-        return leader.is_some_and(|vote| vote.recorded_life && vote.position <= position);
+    let has_all = leader.is_some_and(|vote| vote.recorded_life && vote.position <= position);
+    if !has_all && full_copy_needed_until(ctx).is_some() && ctx.holds(Rule::PlannedHoldsAll) {
+        return false;
     }
     let heard = ctx.memory.leader_flushed.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     let lag_is_known = ctx.holds(Rule::LagIsKnown);
