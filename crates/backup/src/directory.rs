@@ -172,6 +172,16 @@ pub fn backup_time(label: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples;
+
+    #[test]
+    fn released_names_are_read_and_written_unchanged() {
+        for sample in samples::samples("directory-names") {
+            let name = DirectoryName::parse(samples::text(&sample).as_bytes()).unwrap();
+            let today = serde_json::to_value(NameFile { format: FORMAT, name }).unwrap();
+            assert_eq!(today, samples::read::<serde_json::Value>(&sample), "{}", sample.display());
+        }
+    }
 
     #[test]
     fn only_plain_names_are_taken_from_the_store() {

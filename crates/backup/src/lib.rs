@@ -34,3 +34,7 @@ pub use private_files::Secret;
 pub use remote::{Remote, RemoteIdentity};
 pub use repository::{BackupKind, PgBackRest};
 pub use retention::RetentionPolicy;
+
+#[cfg(test)]
+#[path = "../../../tests/released/samples.rs"]
+mod samples;

@@ -90,3 +90,17 @@ pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> a
         DirectoryName { namespace: cluster.namespace, cluster: cluster.name, restored_from, former_owners };
     Ok(repository.write_name(&name).await?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::SourceNote;
+    use crate::samples;
+
+    #[test]
+    fn released_notes_are_read_and_written_unchanged() {
+        for sample in samples::samples("restored-from") {
+            let today = serde_json::to_value(samples::read::<SourceNote>(&sample)).unwrap();
+            assert_eq!(today, samples::read::<serde_json::Value>(&sample), "{}", sample.display());
+        }
+    }
+}
