@@ -1,5 +1,6 @@
 //! Upgrades clusters to the next major version while a client writes.
 
+mod commits;
 mod faults;
 mod fixture;
 
@@ -21,6 +22,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_cluster("max-pause", 2, max_pause),
         on_cluster("check-only", 1, check_only),
         on_cluster("single-member", 1, single_member),
+        commits::in_flight(),
     ]);
     trials
 }

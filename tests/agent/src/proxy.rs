@@ -2,10 +2,10 @@
 
 mod agent_port;
 pub(crate) mod bench;
-mod clients;
-mod commits;
+pub(crate) mod clients;
+pub(crate) mod commits;
 mod failover;
-mod fixture;
+pub(crate) mod fixture;
 mod logins;
 mod lost_blocks;
 mod lost_data;

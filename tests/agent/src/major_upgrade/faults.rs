@@ -44,7 +44,7 @@ const fn point(name: &'static str, stage: Stage, step: &'static str) -> FaultPoi
 }
 
 const TRIAL: FaultPoint = point("trial", Stage::Check, "the new pg_restore has begun");
-const BEGIN: FaultPoint = point("begin", Stage::Pause, "api: update leases");
+pub(super) const BEGIN: FaultPoint = point("begin", Stage::Pause, "api: update leases");
 const STOP: FaultPoint = point("stop", Stage::Pause, "supervisor: fast stop");
 pub(super) const OLD_SERVER: FaultPoint = point("old-server", Stage::Pause, "supervisor: private start");
 const CONVERTED: FaultPoint = point("converted", Stage::Pause, "the new pg_upgrade has ended");

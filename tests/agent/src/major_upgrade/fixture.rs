@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use agent_tests::next_image::{NextImage, RunningNext};
@@ -26,11 +27,11 @@ const TABLES: &str = "
     CREATE TABLE public.kept AS SELECT generate_series(1, 1000) AS i;
     CREATE UNLOGGED TABLE public.unlogged (i serial PRIMARY KEY, t text)";
 /// Debian's 15.20 and 17.12 give every table a column option that its 18.6 and 19rc1 reject.
-const REMOVE_NEWER_OPTIONS: &str = "UPDATE pg_attribute SET attoptions = NULL WHERE attrelid >= 16384 AND attoptions::text LIKE '{pg_attver=%'";
+pub(super) const REMOVE_NEWER_OPTIONS: &str = "UPDATE pg_attribute SET attoptions = NULL WHERE attrelid >= 16384 AND attoptions::text LIKE '{pg_attver=%'";
 
 pub(super) struct UpgradingCluster {
     next: RefCell<BTreeMap<String, RunningNext>>,
-    pub(super) cluster: TestCluster,
+    pub(super) cluster: Arc<TestCluster>,
     old_major: u16,
     image: NextImage,
     /// Counts the user's edits, and serves as their digest.
@@ -44,7 +45,7 @@ impl UpgradingCluster {
         cluster.change_settings(&json!({"oldestAgent": 3, "failover": {"detectionMs": 10_000}}));
         Self {
             next: RefCell::default(),
-            cluster,
+            cluster: cluster.into(),
             old_major: binaries.major().0,
             image: NextImage::from_environment(),
             edits: Cell::new(0),
@@ -258,6 +259,6 @@ impl UpgradingCluster {
     }
 }
 
-async fn session(member: &LocalMember) -> Result<Session> {
+pub(super) async fn session(member: &LocalMember) -> Result<Session> {
     Ok(Session::open_database(&member.layout, "app", LONG_TIMEOUT).await?)
 }

@@ -14,7 +14,7 @@ use tokio_postgres::{Client, Config, Error, NoTls, SimpleQueryMessage};
 
 use super::fixture::PASSWORD;
 
-pub(super) struct SqlClient {
+pub(crate) struct SqlClient {
     client: Client,
     connection: JoinHandle<Result<(), Error>>,
 }
@@ -29,7 +29,7 @@ impl Deref for SqlClient {
 
 impl SqlClient {
     /// Logs in to the database `app`.
-    pub(super) async fn connect(to: SocketAddr, user: &str) -> Result<Self> {
+    pub(crate) async fn connect(to: SocketAddr, user: &str) -> Result<Self> {
         Self::connect_from(Ipv4Addr::LOCALHOST, to, Config::new().user(user).password(PASSWORD).dbname("app"))
             .await
     }
@@ -43,7 +43,7 @@ impl SqlClient {
     }
 
     /// The first column of the first row of a simple query.
-    pub(super) async fn text(&self, sql: &str) -> Result<String> {
+    pub(crate) async fn text(&self, sql: &str) -> Result<String> {
         let first = |message: &SimpleQueryMessage| match message {
             SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
             _ => None,
@@ -62,7 +62,7 @@ impl SqlClient {
 }
 
 /// The SQLSTATE of a failure, or `00000`.
-pub(super) fn sqlstate<T>(outcome: Result<T>) -> Result<String> {
+pub(crate) fn sqlstate<T>(outcome: Result<T>) -> Result<String> {
     let Err(error) = outcome else { return Ok("00000".to_owned()) };
     let code = error.downcast_ref::<Error>().and_then(Error::code).map(|code| code.code().to_owned());
     code.ok_or(error)

@@ -177,7 +177,7 @@ async fn begin_slow(cluster: &ProxiedCluster, row: u8) -> Result<SqlClient> {
     Ok(client)
 }
 
-async fn wait_for_waits(admin: &SqlClient, event: &str, count: usize) -> Result<()> {
+pub(crate) async fn wait_for_waits(admin: &SqlClient, event: &str, count: usize) -> Result<()> {
     let waiting = format!("SELECT count(*) >= {count} FROM pg_stat_activity WHERE wait_event = '{event}'");
     eventually(&format!("{count} waits for {event}"), async || Ok(admin.text(&waiting).await? == "t")).await
 }

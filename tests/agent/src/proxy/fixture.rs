@@ -27,9 +27,9 @@ pub(super) const PASSWORD: &str = "secret";
 /// This environment variable gives the default of [`ProxiedCluster::program`].
 const PROGRAM_VARIABLE: &str = "MATRIARCH_PROXY_PROGRAM";
 
-pub(super) struct ProxiedCluster {
+pub(crate) struct ProxiedCluster {
     proxies: Mutex<BTreeMap<u8, Arc<LocalProxy>>>,
-    cluster: TestCluster,
+    cluster: Arc<TestCluster>,
     pub(super) authority: Authority,
     psql: PathBuf,
     /// A `matriarch-proxy` to run instead of the one in the test program.
@@ -37,7 +37,7 @@ pub(super) struct ProxiedCluster {
 }
 
 /// Dropping it kills the process.
-pub(super) struct LocalProxy {
+pub(crate) struct LocalProxy {
     /// Where it listens for clients. Its HTTP port is on the same IP address.
     pub(super) address: SocketAddr,
     pub(super) process: Mutex<Child>,
@@ -75,6 +75,11 @@ impl ProxiedCluster {
     pub(super) async fn new(number: u8, binaries: &Binaries) -> Self {
         let cluster = TestCluster::new(number, binaries).await;
         cluster.writer.stop();
+        Self::around(cluster.into(), binaries)
+    }
+
+    /// Call this before the members start.
+    pub(crate) fn around(cluster: Arc<TestCluster>, binaries: &Binaries) -> Self {
         cluster.change_settings(&json!({
             "proxy": {"service": names::proxy(CLUSTER), "readService": names::proxy_read_service(CLUSTER)},
             "postgres": {"hba": ["hostnossl all all all scram-sha-256"], "parameters": {"max_connections": "100"}},
@@ -120,7 +125,7 @@ impl ProxiedCluster {
     }
 
     /// Starts the proxy with this number and further flags, and waits until it is ready.
-    pub(super) async fn start_proxy(&self, number: u8, flags: &[&str]) -> Result<Arc<LocalProxy>> {
+    pub(crate) async fn start_proxy(&self, number: u8, flags: &[&str]) -> Result<Arc<LocalProxy>> {
         self.proxies.lock().unwrap().remove(&number);
         let (ip, name) = (Ipv4Addr::new(127, 1, self.number, 20 + number), format!("proxy-{number}"));
         let mut command = if let Some(program) = &self.program {
@@ -170,7 +175,7 @@ impl ProxiedCluster {
     }
 
     /// The address of the leader's PostgreSQL.
-    pub(super) fn direct(&self) -> Result<SocketAddr> {
+    pub(crate) fn direct(&self) -> Result<SocketAddr> {
         let leader = self.record().and_then(|record| record.leader).context("no leader")?;
         Ok((self.member(&leader.name.0).address, ports::POSTGRES).into())
     }
@@ -181,7 +186,7 @@ impl ProxiedCluster {
     }
 
     /// Logs in as `app` through proxy 0.
-    pub(super) async fn client(&self) -> Result<SqlClient> {
+    pub(crate) async fn client(&self) -> Result<SqlClient> {
         SqlClient::connect(self.proxy(0).address, "app").await
     }
 
@@ -224,7 +229,7 @@ impl ProxiedCluster {
         Ok(client)
     }
 
-    pub(super) fn print_logs(&self) {
+    pub(crate) fn print_logs(&self) {
         self.cluster.print_logs();
         for (number, proxy) in self.proxies.lock().unwrap().iter() {
             println!("the log of proxy {number}:\n{}", proxy.log());
@@ -237,7 +242,7 @@ pub(super) fn member_host() -> String {
 }
 
 /// Waits until `check` returns true. An error ends the wait.
-pub(super) async fn eventually(what: &str, check: impl AsyncFn() -> Result<bool>) -> Result<()> {
+pub(crate) async fn eventually(what: &str, check: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     while !check().await.context(what.to_owned())? {
         ensure!(start.elapsed() < WAIT_TIMEOUT, "{what}: not within {WAIT_TIMEOUT:?}");
