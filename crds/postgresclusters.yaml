@@ -4497,7 +4497,9 @@ spec:
                     description: Ends the pause if no operator runs. Use it only when a member says that it waits for the new image.
                     type: string
                   digest:
-                    description: Changes with the target, the images, `update.major` and `upgrade-attempt`. Each value gets one attempt.
+                    description: |-
+                      Changes with the target, the images, `update.major`, `restarted-at` and `upgrade-attempt`. Each
+                      value gets one attempt.
                     type: string
                   estimatedPauseMs:
                     description: How long the check expects the pause to be, in milliseconds.
