@@ -96,8 +96,8 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "pods: get, list, watch, create, patch, delete",
-        "Roll-outs delete pods one by one, after a dry run of `create`. `patch` is granted to members, and tells proxies of new certificates.",
-        "Policy: only of a cluster, and `create` only as a dry run.",
+        "Roll-outs delete pods one by one, after a dry run of `create`. `patch` is granted to members, tells proxies of new certificates, and starts a new major version.",
+        "Policy: only of a cluster, `create` only as a dry run, and no new image but that of the container `next`.",
     ),
     reason(
         "configmaps, secrets, services, serviceaccounts: get, list, watch, create, patch, delete",
