@@ -2,7 +2,7 @@
 //!
 //! The API server refuses every invalid value that the schema can detect, with a message that says what to
 //! write instead. The operator reports all other invalid values in a condition. The schema contains only
-//! fields that are implemented. `tests/crd.rs` checks the schema's size and its length limits (K23). The
+//! fields that are implemented. `tests/integration/crd.rs` checks the schema's size and its length limits (K23). The
 //! end-to-end tests check the CEL rules on a real API server.
 
 use kube::{CustomResource, KubeSchema};

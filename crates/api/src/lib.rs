@@ -2,7 +2,7 @@
 //!
 //! This crate defines the schema of the resources: limits, defaults, CEL rules and their messages. It also
 //! defines the shared [`names`], and the [`MemberSettings`] that the operator sends to members. It contains
-//! no Kubernetes client. `tests/crd.rs` checks that the CRDs in `crds/` match this code and stay small.
+//! no Kubernetes client. `tests/integration/crd.rs` checks that the CRDs in `crds/` match this code and stay small.
 
 #![warn(missing_docs)]
 #![expect(

@@ -6,7 +6,7 @@
 //! - values below a parameter's minimum;
 //! - names and values that could inject a line into a configuration file.
 //!
-//! The Helm chart's admission policy also lists the owned parameters. `tests/crd.rs` compares the two lists.
+//! The Helm chart's admission policy also lists the owned parameters. `tests/integration/crd.rs` compares the two lists.
 
 /// The maximum number of parameters that a cluster may set.
 pub const MAX_PARAMETERS: u32 = 256;

@@ -2,7 +2,7 @@
 //!
 //! This crate also has the client that the operator uses to query a member on that channel. The crate `ha`
 //! defines the announcements, and `pki` decides which certificates are trusted. No message is longer than
-//! [`frame::MAX_FRAME`], and every wait has a timeout. `crates/agent/tests/peers.rs` tests this crate with
+//! [`frame::MAX_FRAME`], and every wait has a timeout. `crates/agent/tests/integration/peers.rs` tests this crate with
 //! real connections.
 
 pub mod frame;

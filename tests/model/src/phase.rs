@@ -1,7 +1,7 @@
 //! The phases of a member, as in the diagram in `docs/development/protocol.md`.
 //!
 //! The phases exist only for documentation; the protocol's code (`ha::decide`) has no such states.
-//! `tests/transitions.rs` checks that the diagram has exactly the transitions that occur in the model checker
+//! `tests/integration/transitions.rs` checks that the diagram has exactly the transitions that occur in the model checker
 //! and the simulator.
 
 use std::collections::BTreeSet;

@@ -12,6 +12,9 @@ use crate::{checkout, command};
 
 pub(super) const UID: u32 = 65532;
 
+/// A copy of `ha::rules::MARK`, because `ha` would be compiled once more for xtask alone.
+const MARK_OF_SWITCHES: &str = "matriarch: the rules of the protocol can be switched off in this program";
+
 pub(crate) struct Product {
     pub(crate) reference: &'static str,
     file: &'static str,
@@ -160,7 +163,7 @@ pub(crate) fn build_static(architecture: Architecture, profile: &str, programs: 
 /// disable rules. Both leave the same mark.
 /// Any package in the same cargo build can enable that feature, so only the binary shows it reliably.
 fn has_switches(program: &[u8]) -> bool {
-    memchr::memmem::find(program, ha::rules::MARK.as_bytes()).is_some()
+    memchr::memmem::find(program, MARK_OF_SWITCHES.as_bytes()).is_some()
 }
 
 /// Whether an ELF file has a `PT_INTERP` program header (type 3). A truncated file counts as dynamic.
@@ -211,6 +214,11 @@ mod tests {
         );
         let dockerfile = std::fs::read_to_string(checkout::root().join("Dockerfile")).unwrap();
         assert!(dockerfile.ends_with(&expected), "the Dockerfile must end with:\n{expected}");
+    }
+
+    #[test]
+    fn the_mark_of_switchable_rules_is_recognised() {
+        assert!(has_switches(ha::rules::MARK.as_bytes()));
     }
 
     #[test]

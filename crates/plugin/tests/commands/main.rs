@@ -3,6 +3,7 @@
 
 mod arguments;
 mod import;
+mod kubeconfig;
 mod mock;
 mod queries;
 mod silence;

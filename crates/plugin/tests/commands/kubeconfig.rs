@@ -1,5 +1,4 @@
 //! Runs the plugin with various kubeconfigs against a mock of the API server on the loopback.
-#![cfg(test)]
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

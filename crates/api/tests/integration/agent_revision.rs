@@ -1,14 +1,13 @@
 //! Checks the table of agent revisions against the released definitions and against the manual.
 
 #[cfg(test)]
-#[path = "../../../tests/released/samples.rs"]
-mod samples;
-
 use std::{collections::BTreeSet, path::Path};
 
 use api::{AgentRevision, Capability, OlderMembers, PostgresCluster, agent_revision::CapabilityRow};
 use kube::CustomResourceExt as _;
 use serde_json::{Value, json};
+
+use crate::samples;
 
 /// The agent's revision in each folder of `tests/released`.
 const RELEASES: [(&str, AgentRevision); 3] =

@@ -13,7 +13,7 @@ use sim::mutation::WorldRules;
 use sim::run::prepared;
 use sim::world::World;
 
-const DOCUMENT: &str = include_str!("../../../docs/development/protocol.md");
+const DOCUMENT: &str = include_str!("../../../../docs/development/protocol.md");
 
 /// Parses the first state diagram. An edge to or from a composite state becomes one edge per inner state.
 fn diagram_edges() -> BTreeSet<(String, String)> {
@@ -94,7 +94,8 @@ fn names(seen: &Transitions) -> BTreeSet<(String, String)> {
 }
 
 #[test]
-fn the_diagram_shows_what_the_code_does() {
+#[ignore = "takes minutes"]
+fn long_the_diagram_shows_what_the_code_does() {
     let drawn = diagram_edges();
     let mut seen = transitions(Bound::named("two").expect("listed"));
     for seed in 1..=40 {

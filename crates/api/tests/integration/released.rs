@@ -1,11 +1,8 @@
 //! Checks that this code loses no field when it reads manifests, clusters and settings of earlier releases.
 
+use crate::samples::{assert_kept, assert_says, parse, read, samples, text};
 #[cfg(test)]
-#[path = "../../../tests/released/samples.rs"]
-mod samples;
-
 use api::{MemberSettings, PostgresCluster, names};
-use samples::{assert_kept, assert_says, parse, read, samples, text};
 use serde_json::Value;
 
 #[test]

@@ -2,10 +2,7 @@
 //! manifests must remain valid after an upgrade of the operator.
 
 #[cfg(test)]
-#[path = "../../../tests/released/samples.rs"]
-mod samples;
-
-use samples::{assert_says, samples, text};
+use crate::samples::{assert_says, samples, text};
 use serde_json::{Value, json};
 
 /// CEL rules that were added or changed since a release, but still accept everything that the release

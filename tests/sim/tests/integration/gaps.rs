@@ -3,7 +3,7 @@
 //! members that wait for each other.
 //!
 //! To run more seeds and print the percentiles of the gaps:
-//! `GAPS=2000 cargo test --release -p matriarch-sim --test gaps -- --nocapture`
+//! `GAPS=2000 cargo test --release -p matriarch-sim --test integration gaps -- --nocapture`
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test fails by panicking and tells people")]
 

@@ -2,12 +2,9 @@
 //! cluster is upgraded one member at a time. So old and new agents read the same record and receive each
 //! other's announcements (status messages).
 
+use crate::samples::{assert_kept, read, samples, text};
 #[cfg(test)]
-#[path = "../../../tests/released/samples.rs"]
-mod samples;
-
 use ha::{Announcement, Promise, Record};
-use samples::{assert_kept, read, samples, text};
 use serde_json::Value;
 
 #[test]

@@ -35,5 +35,5 @@ fn every_action_is_written_as_before() {
         RouteAction::Retract.into(),
     ];
     let written = serde_json::to_string(&Decision { actions, ..Decision::default() }).unwrap();
-    assert_eq!(written, include_str!("samples/actions.json").trim_end());
+    assert_eq!(written, include_str!("../samples/actions.json").trim_end());
 }

@@ -1,0 +1,8 @@
+//! Tests of the resources' schemas, and of what earlier releases accepted.
+
+mod agent_revision;
+mod compatibility;
+mod crd;
+mod released;
+#[path = "../../../../tests/released/samples.rs"]
+mod samples;

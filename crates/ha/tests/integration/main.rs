@@ -1,0 +1,6 @@
+//! Tests of the formats that the protocol stores.
+
+mod decision_log;
+mod released;
+#[path = "../../../../tests/released/samples.rs"]
+mod samples;

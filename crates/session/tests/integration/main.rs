@@ -1,0 +1,4 @@
+//! Tests of the analysis of SQL that need no PostgreSQL.
+
+mod dblink;
+mod lexer;

@@ -1,0 +1,4 @@
+//! Tests that run the model checker.
+
+mod tiny;
+mod transitions;

@@ -1,0 +1,9 @@
+//! Tests that run the simulator.
+
+mod determinism;
+mod gaps;
+mod replay;
+mod scenarios;
+mod seeds;
+mod switches;
+mod traps;
