@@ -62,7 +62,11 @@ impl Cache {
             return Ok(finished);
         }
         fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
-        let _lock = lock(&self.path(format!("locks/{kind}-{name}-{}", key.text())))?;
+        let lock_file = self.path(format!("locks/{kind}-{name}-{}", key.text()));
+        if fs::File::open(&lock_file).is_ok_and(|file| file.try_lock().is_err()) {
+            eprintln!("… wait for {name}, which another process is making");
+        }
+        let _lock = lock(&lock_file)?;
         if finished.exists() {
             return Ok(finished);
         }

@@ -52,7 +52,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (target, options, client_image) = target_and_images(arguments)?;
     let rig = match target {
         DeployTarget::Rig => {
-            machine::prepare()?;
+            machine::prepare_for_nodes()?;
             StartedRig::unless_running(None, &["--nodes", &arguments.nodes.to_string()])?
         }
         DeployTarget::Own(_) => None,

@@ -35,9 +35,17 @@ pub(crate) struct RigPrograms {
     /// One executable for all of Kubernetes and `kubectl`. Its first argument selects the program.
     pub(crate) kube: PathBuf,
     pub(crate) etcd: PathBuf,
+    pub(crate) helm: PathBuf,
+    /// `None` for a rig without nodes.
+    #[serde(flatten)]
+    for_nodes: Option<NodePrograms>,
+}
+
+/// The programs that only pods need.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodePrograms {
     /// The directory of `containerd`, `containerd-shim-runc-v2` and `ctr`.
     pub(crate) containerd: PathBuf,
-    pub(crate) helm: PathBuf,
     pub(crate) coredns: PathBuf,
     pub(crate) provisioner: PathBuf,
 }
@@ -58,15 +66,24 @@ macro_rules! module {
 }
 
 impl RigPrograms {
-    /// Builds the missing programs one at a time, because each build uses all processors.
-    pub(crate) fn ensure(cache: &Cache, kubernetes: &str) -> Result<Self> {
-        let build = |module: &GoModule| module.ensure(cache);
+    pub(crate) fn without_nodes(cache: &Cache, kubernetes: &str) -> Result<Self> {
         let kube = if conda::has_kubernetes(kubernetes) {
             conda::kubernetes(cache, kubernetes)?
         } else {
-            build(&kube(kubernetes)?)?.join("kube")
+            kube(kubernetes)?.ensure(cache)?.join("kube")
         };
-        let etcd = build(&GoModule::new("etcd", cluster_files(), &[("etcd", "./etcd")]))?.join("etcd");
+        let etcd = packages::of_trixie(cache, "etcd", &["etcd-server"])?.join("usr/bin/etcd");
+        Ok(Self { kube, etcd, helm: helm(cache)?, for_nodes: None })
+    }
+
+    pub(crate) fn for_nodes(&self) -> Result<&NodePrograms> {
+        self.for_nodes.as_ref().context("this rig has no nodes")
+    }
+
+    /// Builds the missing programs one at a time, because each build uses all processors.
+    pub(crate) fn ensure(cache: &Cache, kubernetes: &str) -> Result<Self> {
+        let control_plane = Self::without_nodes(cache, kubernetes)?;
+        let build = |module: &GoModule| module.ensure(cache);
         let containerd = build(&GoModule {
             tags: "no_btrfs,no_zfs,no_devmapper",
             ..GoModule::new("containerd", cluster_files(), CONTAINERD_PROGRAMS)
@@ -74,7 +91,8 @@ impl RigPrograms {
         let coredns = build(&GoModule::new("coredns", cluster_files(), &[("coredns", "./coredns")]))?;
         let provisioner = GoModule::new("provisioner", cluster_files(), &[("provisioner", "./provisioner")]);
         let provisioner = build(&provisioner)?.join("provisioner");
-        Ok(Self { kube, etcd, containerd, helm: helm(cache)?, coredns: coredns.join("coredns"), provisioner })
+        let for_nodes = Some(NodePrograms { containerd, coredns: coredns.join("coredns"), provisioner });
+        Ok(Self { for_nodes, ..control_plane })
     }
 }
 
@@ -83,7 +101,7 @@ pub(crate) fn default_kubernetes() -> &'static str {
     if conda::has_kubernetes(conda::NEWEST_KUBERNETES) { conda::NEWEST_KUBERNETES } else { KUBERNETES }
 }
 
-/// Kubernetes, etcd, containerd, CoreDNS and Helm share a module, so that Go compiles common libraries once.
+/// Kubernetes, containerd, CoreDNS and Helm share a module, so that Go compiles common libraries once.
 fn cluster_files() -> Vec<(&'static str, String)> {
     module!(
         "cluster",
@@ -92,7 +110,6 @@ fn cluster_files() -> Vec<(&'static str, String)> {
         "kube/main.go",
         "provisioner/main.go",
         "provisioner/disk.go",
-        "etcd/main.go",
         "coredns/main.go"
     )
 }
@@ -127,7 +144,7 @@ pub(crate) fn gcs_server(cache: &Cache) -> Result<PathBuf> {
     Ok(module.ensure(cache)?.join("gcs"))
 }
 
-/// Returns the program `go`. If the machine has none that is new enough, a package manager installs it.
+/// Returns the program `go`. If the machine has none that is new enough, one is put into the cache.
 pub(crate) fn compiler(cache: &Cache) -> Result<PathBuf> {
     let installed = || {
         let printed = command::output(&mut command::command("go", ["env", "GOVERSION"]));
@@ -138,13 +155,9 @@ pub(crate) fn compiler(cache: &Cache) -> Result<PathBuf> {
         return Ok(conda::ensure(cache, "go", &[&format!("go-nocgo={wanted}")])?.join("go"));
     }
     if installed() < GO_THAT_UPDATES {
-        packages::install(&["golang-go"])?;
+        // Debian 12's own Go is too old for that.
+        return Ok(packages::of_trixie(cache, "go", &["golang-1.24-go"])?.join("usr/lib/go-1.24/bin/go"));
     }
-    ensure!(
-        installed() >= GO_THAT_UPDATES,
-        "parts of the rig are compiled with Go {wanted}, and this machine's is too old to fetch it; \
-         install Go from https://go.dev/dl, or micromamba"
-    );
     Ok("go".into())
 }
 
@@ -260,6 +273,7 @@ fn go(compiler: &Path, directory: &Path, mode: &str) -> std::process::Command {
     command
         .current_dir(directory)
         .env("CGO_ENABLED", "0")
+        .env("GOTOOLCHAIN", "auto")
         // The compiler runs faster if it collects garbage less often.
         .env("GOGC", "400")
         .env("GOFLAGS", format!("-mod={mode} -buildvcs=false"));

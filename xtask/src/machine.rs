@@ -20,25 +20,63 @@ const NETWORK_FEATURES: [(&str, &[&str]); 4] = [
     ("NAT", &["iptables", "--table", "nat", "--append", "POSTROUTING", "--jump", "MASQUERADE"]),
 ];
 
+/// Prepares for servers in namespaces, and for a rig without nodes.
 pub(crate) fn prepare() -> Result<()> {
+    eprintln!("… check this machine");
     let cache = Cache::open()?;
-    let obstacles = MachineFacts::read(&cache)?.obstacles();
+    let facts = MachineFacts::read(&cache)?;
+    let obstacles = facts.obstacles();
     ensure!(obstacles.is_empty(), "this machine cannot run the rig:\n- {}", obstacles.join("\n- "));
+    if facts.distribution == Distribution::DerivedFromDebian {
+        eprintln!(
+            "warning: only Debian 12 is tested, and this system is derived from Debian. The images are built \
+             from Debian's archive; if that fails, use a virtual machine with Debian."
+        );
+    }
     packages::ensure_installed()?;
+    golang::compiler(&cache).map(drop)
+}
+
+pub(crate) fn prepare_for_nodes() -> Result<()> {
+    prepare()?;
     for (feature, probe) in NETWORK_FEATURES {
         command::output(command::command("unshare", ["--net", "--"]).args(probe)).with_context(|| {
             format!("the rig needs {feature}; use a virtual machine with Debian's kernel")
         })?;
     }
     rig::load_bridge_filter()?;
-    golang::compiler(&cache)?;
+    packages::runc()?;
     Architecture::HOST.install_rust_target()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Distribution {
+    Debian,
+    /// Such as Ubuntu, which GitHub's runners have.
+    DerivedFromDebian,
+    Other,
+}
+
+impl Distribution {
+    fn from_os_release(text: &str) -> Self {
+        let names = |key: &str, wanted: &[&str]| {
+            let values = text.lines().filter_map(|line| line.strip_prefix(key));
+            values.flat_map(|value| value.split(['"', '\'', ' '])).any(|name| wanted.contains(&name))
+        };
+        if names("ID=", &["debian"]) {
+            Self::Debian
+        } else if names("ID_LIKE=", &["debian", "ubuntu"]) {
+            Self::DerivedFromDebian
+        } else {
+            Self::Other
+        }
+    }
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 struct MachineFacts {
     is_root: bool,
-    has_apt: bool,
+    distribution: Distribution,
     has_namespaces: bool,
     has_overlay: bool,
     has_cgroups: bool,
@@ -59,7 +97,9 @@ impl MachineFacts {
         let mounts = fs::read_to_string("/proc/mounts").context("reading the mounts")?;
         Ok(Self {
             is_root: rustix::process::geteuid().is_root(),
-            has_apt: command::is_installed("apt-get"),
+            distribution: Distribution::from_os_release(
+                &fs::read_to_string("/etc/os-release").unwrap_or_default(),
+            ),
             has_namespaces: works("unshare", &["--net", "--mount", "--pid", "--fork", "true"]),
             has_overlay: fs::read_to_string("/proc/filesystems").is_ok_and(|known| known.contains("overlay"))
                 || works("modprobe", &["overlay"]),
@@ -75,9 +115,13 @@ impl MachineFacts {
         let needs = [
             (
                 self.is_root,
-                "it makes namespaces and mounts, and installs packages: run it as root, in a virtual machine",
+                "it makes namespaces and mounts, and installs packages: run it as root, in a virtual machine. \
+                 Root finds your Rust with `sudo --preserve-env env \"PATH=$PATH\" cargo xtask …`",
             ),
-            (self.has_apt, "apt-get is missing: use Debian"),
+            (
+                self.distribution != Distribution::Other,
+                "it installs Debian's packages: use a virtual machine with Debian",
+            ),
             (
                 self.has_namespaces || is_unknown,
                 "root may not make namespaces: use a virtual machine, not a container",
@@ -104,10 +148,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn ubuntu_is_not_taken_for_debian() {
+        let of = Distribution::from_os_release;
+        assert_eq!(of("VERSION_ID=\"12\"\nID=debian\n"), Distribution::Debian);
+        assert_eq!(of("ID=ubuntu\nID_LIKE=debian\n"), Distribution::DerivedFromDebian);
+        assert_eq!(of("ID=pop\nID_LIKE=\"ubuntu debian\"\n"), Distribution::DerivedFromDebian);
+        assert_eq!(of("ID=\"rocky\"\nID_LIKE=\"rhel fedora\"\n"), Distribution::Other);
+    }
+
+    #[test]
     fn all_known_obstacles_are_named_at_once() {
         let facts = MachineFacts {
             is_root: false,
-            has_apt: true,
+            distribution: Distribution::Debian,
             has_namespaces: false,
             has_overlay: true,
             has_cgroups: true,

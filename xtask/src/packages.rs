@@ -1,4 +1,4 @@
-//! Installs missing Debian packages that the rig and the images need. Installed packages are not upgraded.
+//! Installs missing Debian packages that the rig and the images need. No package is ever removed.
 //! What the product's image needs can also be unpacked without root.
 
 use std::path::{Path, PathBuf};
@@ -8,8 +8,9 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cache::{Cache, Key};
 use crate::command;
+use crate::images::Architecture;
 
-pub(crate) const NEEDED: [&str; 15] = [
+pub(crate) const NEEDED: [&str; 14] = [
     "ca-certificates",
     "conntrack",
     "containernetworking-plugins",
@@ -22,7 +23,6 @@ pub(crate) const NEEDED: [&str; 15] = [
     "mmdebstrap",
     "nftables",
     "procps",
-    "runc",
     "util-linux",
     "xfsprogs",
 ];
@@ -33,6 +33,17 @@ pub(crate) fn ensure_installed() -> Result<()> {
         "the rig needs root: it makes namespaces, mounts and cgroups"
     );
     install(&NEEDED)
+}
+
+/// Returns the machine's runc, and installs Debian's if it has none. Docker's package brings a runc too, and
+/// conflicts with Debian's.
+pub(crate) fn runc() -> Result<&'static str> {
+    const OF_DEBIAN: &str = "/usr/sbin/runc";
+    let places = [OF_DEBIAN, "/usr/bin/runc", "/usr/local/sbin/runc", "/usr/local/bin/runc"];
+    match places.into_iter().find(|place| Path::new(place).exists()) {
+        Some(found) => Ok(found),
+        None => install(&["runc"]).map(|()| OF_DEBIAN),
+    }
 }
 
 pub(crate) fn install(packages: &[&str]) -> Result<()> {
@@ -49,9 +60,20 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
     // apt fails instead of waiting for the background builds.
     let _lock = crate::cache::lock(&Cache::open()?.path("locks/apt"))?;
     command::run("refresh the list of Debian packages", command::command("apt-get", ["update", "-q"]))?;
-    let mut install = command::command("apt-get", ["install", "-y", "-q", "--no-install-recommends"]);
-    install.args(&missing).env("DEBIAN_FRONTEND", "noninteractive");
-    command::run(&format!("install {list}"), install).context("installing Debian packages")
+    command::run(&format!("install {list}"), installation(&missing)).with_context(|| {
+        format!(
+            "apt cannot install {list}, and has removed nothing; `apt-get install {}` shows what is in the way",
+            missing.join(" ")
+        )
+    })
+}
+
+/// Fails where apt would resolve a conflict by removing a package.
+fn installation(packages: &[&str]) -> Command {
+    let mut install =
+        command::command("apt-get", ["install", "-y", "-q", "--no-install-recommends", "--no-remove"]);
+    install.args(packages).env("DEBIAN_FRONTEND", "noninteractive");
+    install
 }
 
 fn installed(package: &str) -> bool {
@@ -92,6 +114,13 @@ pub(crate) fn unpacked_program(cache: &Cache, name: &str) -> Result<PathBuf> {
     Ok(root.join("usr/bin").join(name))
 }
 
+/// Returns a cached directory into which these packages of Debian 13 are unpacked.
+pub(crate) fn of_trixie(cache: &Cache, name: &str, packages: &[&str]) -> Result<PathBuf> {
+    cache.ensure("tools", name, &Key::new("trixie 1").with(packages.join(" ")), "", |root| {
+        extract(cache, "trixie", Architecture::HOST.name(), packages, root)
+    })
+}
+
 /// Unpacks packages of any Debian suite and architecture into `root`, with their dependencies. Runs nothing
 /// from them, and so needs neither root nor an emulator. The `.deb` files stay in apt's cache within `root`.
 pub(crate) fn extract(
@@ -113,4 +142,38 @@ pub(crate) fn extract(
     extract.arg(format!("--architectures={architecture}")).arg(format!("--include={}", packages.join(",")));
     extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", suite]).arg(root);
     command::run(&format!("fetch {} ({suite}, {architecture})", packages.join(", ")), extract)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// apt only simulates, and knows only the packages of this test.
+    #[test]
+    #[ignore = "needs apt: cargo xtask test unit"]
+    fn apt_does_not_remove_docker_to_install_runc() {
+        let root = tempfile::tempdir().unwrap();
+        let package = |name, more| format!("Package: {name}\nVersion: 1\nArchitecture: all\n{more}\n\n");
+        let docker = package("containerd.io", "Status: install ok installed\nConflicts: runc");
+        let available = ["runc", "tmux"].map(|name| package(name, "Filename: none.deb\nSize: 1")).concat();
+        fs::write(root.path().join("status"), docker).unwrap();
+        fs::write(root.path().join("Packages"), available).unwrap();
+        let simulate = |name| {
+            let (mut apt, root) = (installation(&[name]), root.path().display());
+            apt.args(["--simulate", &format!("--with-source={root}/Packages")]);
+            for option in [
+                format!("Dir={root}"),
+                format!("Dir::State::status={root}/status"),
+                "Dir::Cache=/dev/null".into(),
+            ] {
+                apt.args(["-o", &option]);
+            }
+            command::output(apt.env("LC_ALL", "C"))
+        };
+        assert!(simulate("tmux").unwrap().contains("Inst tmux"));
+        let refusal = simulate("runc").unwrap_err().to_string();
+        assert!(refusal.contains("remove is disabled"), "{refusal}");
+    }
 }

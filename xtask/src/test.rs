@@ -103,8 +103,9 @@ fn run_tier(arguments: &Arguments, tier: Tier) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let is_whole = layer.is_none() && !arguments.failed && tier > Tier::Check;
-    let mut builds =
-        is_whole.then(|| machine::prepare().and_then(|()| BackgroundBuilds::start())).transpose()?;
+    let mut builds = is_whole
+        .then(|| machine::prepare_for_nodes().and_then(|()| BackgroundBuilds::start()))
+        .transpose()?;
     let results = Arc::new(Results::create(&home)?);
     for layer in layers {
         println!("==== {layer}");

@@ -22,7 +22,7 @@ use crate::golang::RigPrograms;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn ensure(cache: &Cache, programs: &RigPrograms, archives: &[PathBuf]) -> Result<PathBuf> {
-    let mut key = Key::new("template 1").with(programs.containerd.to_string_lossy().as_bytes());
+    let mut key = Key::new("template 1").with(programs.for_nodes()?.containerd.to_string_lossy().as_bytes());
     for archive in archives {
         // The archive's name contains the hash of its inputs, so the path can stand in for the contents.
         key = key.with(archive.to_string_lossy().as_bytes());
@@ -31,7 +31,7 @@ pub(crate) fn ensure(cache: &Cache, programs: &RigPrograms, archives: &[PathBuf]
         fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
         let server = Containerd::start(cache, programs, directory)?;
         for archive in archives {
-            let mut import = Command::new(programs.containerd.join("ctr"));
+            let mut import = Command::new(programs.for_nodes()?.containerd.join("ctr"));
             import.arg("--address").arg(&server.socket);
             import.args(["--namespace", "k8s.io", "images", "import"]).arg(archive);
             let name = archive.file_name().unwrap_or_default().to_string_lossy();
@@ -97,7 +97,7 @@ impl Containerd {
         let log = fs::File::create(scratch.path().join("log")).context("making a log")?;
         // In a separate mount namespace, all of containerd's mounts disappear when it exits.
         let child = command::command("unshare", ["--mount", "--kill-child=KILL", "--fork", "--"])
-            .arg(programs.containerd.join("containerd"))
+            .arg(programs.for_nodes()?.containerd.join("containerd"))
             .arg("--config")
             .arg(&config)
             .stdin(Stdio::null())

@@ -13,7 +13,7 @@ use super::addresses::Family;
 use super::layout::{API_PORT, RigLayout, Setup, VOLUMES_IN_NODE, control_netns, write};
 use super::net;
 use super::process::{self, Service};
-use crate::golang::RigPrograms;
+use crate::golang::{NodePrograms, RigPrograms};
 use crate::{checkout, command};
 
 /// How long etcd or the API server may take to become ready. The API server usually needs four seconds.
@@ -51,7 +51,7 @@ pub(crate) fn ensure(layout: &RigLayout, setup: &Setup) -> Result<()> {
     start(layout, "scheduler", scheduler(layout, programs))?;
     apply(layout, programs, &objects(&setup.stack.first()))?;
     start(layout, "coredns", coredns(layout, programs, setup)?)?;
-    start(layout, "provisioner", provisioner(layout, programs))
+    start(layout, "provisioner", provisioner(layout, programs.for_nodes()?))
 }
 
 pub(crate) fn all_alive(layout: &RigLayout, setup: &Setup) -> Result<()> {
@@ -220,10 +220,10 @@ fn coredns(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Result<
     );
     let path = layout.path("Corefile");
     write(path.clone(), corefile)?;
-    Ok(vec![text(&programs.coredns), "-conf".into(), text(&path)])
+    Ok(vec![text(&programs.for_nodes()?.coredns), "-conf".into(), text(&path)])
 }
 
-fn provisioner(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {
+fn provisioner(layout: &RigLayout, programs: &NodePrograms) -> Vec<String> {
     vec![
         text(&programs.provisioner),
         format!("--kubeconfig={}", text(&layout.inner_kubeconfig("admin"))),

@@ -46,7 +46,7 @@ pub(crate) fn start(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<
     command.extend(["rig", "boot", &node.0.to_string(), "--kube"].map(str::to_owned));
     command.push(programs.kube.to_string_lossy().into_owned());
     command.push("--containerd".to_owned());
-    command.push(programs.containerd.to_string_lossy().into_owned());
+    command.push(programs.for_nodes()?.containerd.to_string_lossy().into_owned());
     Service { name: &node.name(), netns: Some(&node.netns()), command }.ensure(layout)
 }
 
@@ -109,7 +109,10 @@ fn write_configuration(
         fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
     }
     write(home.join("cni/10-rig.conflist"), pod_network(setup, node))?;
-    write(home.join("containerd.toml"), containerd(&home, programs))?;
+    write(
+        home.join("containerd.toml"),
+        containerd(&home, &programs.for_nodes()?.containerd, crate::packages::runc()?),
+    )?;
     write(home.join("kubelet.json"), kubelet(layout, setup, node)?)?;
     write(home.join("proxy.json"), proxy(layout, setup, node))
 }
@@ -124,7 +127,7 @@ fn pod_network(setup: &Setup, node: RigNode) -> String {
     .to_string()
 }
 
-fn containerd(home: &Path, programs: &RigPrograms) -> String {
+fn containerd(home: &Path, shims: &Path, runc: &str) -> String {
     format!(
         r#"version = 3
 root = "{home}/containerd"
@@ -145,7 +148,7 @@ oom_score = 0
       runtime_type = "io.containerd.runc.v2"
       runtime_path = "{shims}/containerd-shim-runc-v2"
       [plugins.'io.containerd.cri.v1.runtime'.containerd.runtimes.runc.options]
-        BinaryName = "/usr/sbin/runc"
+        BinaryName = "{runc}"
         SystemdCgroup = false
   [plugins.'io.containerd.cri.v1.runtime'.cni]
     bin_dirs = ["/usr/lib/cni"]
@@ -153,7 +156,7 @@ oom_score = 0
 "#,
         home = home.display(),
         pause = crate::images::PAUSE,
-        shims = programs.containerd.display(),
+        shims = shims.display(),
     )
 }
 

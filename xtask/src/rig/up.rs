@@ -54,13 +54,16 @@ pub(crate) struct RigParts {
 }
 
 impl RigParts {
-    fn build(cache: &Cache, kubernetes: &str, nodes: u8) -> Result<Self> {
+    pub(crate) fn build(cache: &Cache, kubernetes: &str, nodes: u8) -> Result<Self> {
+        if nodes == 0 {
+            return Ok(Self {
+                programs: RigPrograms::without_nodes(cache, kubernetes)?,
+                images: PathBuf::new(),
+            });
+        }
+        packages::runc()?;
         let programs = RigPrograms::ensure(cache, kubernetes)?;
-        let images = if nodes == 0 {
-            PathBuf::new()
-        } else {
-            images::template::ensure(cache, &programs, &images::base(cache)?)?
-        };
+        let images = images::template::ensure(cache, &programs, &images::base(cache)?)?;
         Ok(Self { programs, images })
     }
 }

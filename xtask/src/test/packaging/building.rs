@@ -91,6 +91,7 @@ struct Buildah {
 
 impl Buildah {
     fn with_base(cache: &Cache) -> Result<Self> {
+        packages::runc()?;
         packages::provide("buildah", "buildah")?;
         let root = cache.ensure("images", "rust-base", &Key::new("rust base 1"), ".tar", |path| {
             let mut build = command::command("mmdebstrap", ["--variant=apt", "--format=tar"]);

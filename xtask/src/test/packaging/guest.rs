@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::cache::{self, Cache, Key};
-use crate::golang::{KUBERNETES, RigPrograms};
+use crate::golang::{KUBERNETES, NodePrograms, RigPrograms};
 use crate::rig::RigParts;
 use crate::{checkout, command, images, packages};
 
@@ -22,7 +22,7 @@ pub(super) const PASSED: &str = "passed";
 pub(super) const PARTS: &str = "parts.json";
 
 const SUITE: &str = "trixie";
-const SYSTEM: [&str; 4] = ["linux-image-amd64", "systemd-sysv", "udev", "dbus"];
+const SYSTEM: [&str; 5] = ["linux-image-amd64", "systemd-sysv", "udev", "dbus", "runc"];
 /// Emulation is about twenty times slower than the host, which the timeouts of Kubernetes do not allow for.
 /// The kernel is told that the processor counts at 20 GHz, so the guest's clock runs several times slower too.
 const SLOW_CLOCK: &str = "tsc_early_khz=20000000 tsc=reliable clocksource=tsc";
@@ -67,7 +67,8 @@ fn write_disk(cache: &Cache, system: &Path, parts: &RigParts, disk: &Path) -> Re
     let root = disk.with_extension("root");
     command::output(command::command("cp", ["--archive", "--link"]).arg(system).arg(&root))?;
     let (xtask, checkout) = (checkout::own_program()?, checkout::root().canonicalize()?);
-    let RigPrograms { kube, etcd, containerd, helm, coredns, provisioner } = &parts.programs;
+    let RigPrograms { kube, etcd, helm, .. } = &parts.programs;
+    let NodePrograms { containerd, coredns, provisioner } = parts.programs.for_nodes()?;
     let mut copy = command::command("cp", ["--archive", "--parents"]);
     copy.args([&xtask, kube, etcd, containerd, helm, coredns, provisioner, &parts.images]);
     copy.args(["charts", "crds", "examples", "xtask/Cargo.toml"].map(|name| checkout.join(name)));
