@@ -1,6 +1,5 @@
 //! Checks the table of agent revisions against the released definitions and against the manual.
 
-#[cfg(test)]
 use std::{collections::BTreeSet, path::Path};
 
 use api::{AgentRevision, Capability, OlderMembers, PostgresCluster, agent_revision::CapabilityRow};

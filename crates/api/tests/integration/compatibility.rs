@@ -1,9 +1,9 @@
 //! Checks that the current CRDs accept every object that a released CRD accepted. Stored objects and
 //! manifests must remain valid after an upgrade of the operator.
 
-#[cfg(test)]
-use crate::samples::{assert_says, samples, text};
 use serde_json::{Value, json};
+
+use crate::samples::{assert_says, samples, text};
 
 /// CEL rules that were added or changed since a release, but still accept everything that the release
 /// accepted. A test cannot tell this from a rule's text, so these rules are listed as exceptions.

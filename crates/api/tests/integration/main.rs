@@ -4,5 +4,6 @@ mod agent_revision;
 mod compatibility;
 mod crd;
 mod released;
+#[cfg(test)]
 #[path = "../../../../tests/released/samples.rs"]
 mod samples;

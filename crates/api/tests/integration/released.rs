@@ -1,9 +1,9 @@
 //! Checks that this code loses no field when it reads manifests, clusters and settings of earlier releases.
 
-use crate::samples::{assert_kept, assert_says, parse, read, samples, text};
-#[cfg(test)]
 use api::{MemberSettings, PostgresCluster, names};
 use serde_json::Value;
+
+use crate::samples::{assert_kept, assert_says, parse, read, samples, text};
 
 #[test]
 fn manifests() {

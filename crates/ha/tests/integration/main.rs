@@ -2,5 +2,6 @@
 
 mod decision_log;
 mod released;
+#[cfg(test)]
 #[path = "../../../../tests/released/samples.rs"]
 mod samples;

@@ -2,10 +2,10 @@
 //! cluster is upgraded one member at a time. So old and new agents read the same record and receive each
 //! other's announcements (status messages).
 
-use crate::samples::{assert_kept, read, samples, text};
-#[cfg(test)]
 use ha::{Announcement, Promise, Record};
 use serde_json::Value;
+
+use crate::samples::{assert_kept, read, samples, text};
 
 #[test]
 fn records() {
