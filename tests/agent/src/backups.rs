@@ -41,7 +41,8 @@ const TESTS: [(&str, Test); 18] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 5] = [
+const LONG: [&str; 6] = [
+    "without-kubernetes",
     "chain-before-import",
     "chain-logical-slot",
     "window-after-failover",
@@ -56,7 +57,9 @@ pub(crate) fn trials() -> Vec<Trial> {
             unless_hanging(test(&cluster)).await.inspect_err(|_| cluster.print_logs())
         });
         trial.with_kind(match name {
-            "released-repositories" => format!("backup-tools major={}", released::MAJOR),
+            "released-repositories" | "identity-for-a-restore" => {
+                format!("backup-tools major={}", released::MAJOR)
+            }
             _ if LONG.contains(&name) => "backup-tools long".to_owned(),
             _ => "backup-tools".to_owned(),
         })

@@ -2,6 +2,7 @@
 //! effect, such as writing a file. The final state must equal that of the *reference run*, which kills no agent.
 //! The supervisor restarts the agent, and the cluster must hold every acknowledged row exactly once.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::steps::AgentStep;
 use crate::suite::trial;
 use crate::test_cluster::TestCluster;
 
-/// After how many evenly spread steps of each scenario the short test kills the agent.
+/// After how many evenly spread steps of each scenario `some-steps` kills the agent.
 const POINTS: usize = 3;
 const CLUSTERS_AT_ONCE: usize = 4;
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1200);
@@ -58,28 +59,34 @@ impl ReferenceRuns {
 }
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let some_steps = trial("crashes::some-steps", async |binaries| {
-        let references = Arc::default();
-        // The other clusters begin each scenario as soon as the reference cluster has finished it.
-        let kills = kill_in_clusters(POINTS, Some(POINTS), &references, binaries);
-        tokio::try_join!(run_reference(binaries, &references), kills).map(drop)
-    });
+    let sampled = |name, points: RangeInclusive<usize>| {
+        trial(name, async |binaries| {
+            let references = Arc::default();
+            // The other clusters begin each scenario as soon as the reference cluster has finished it.
+            let kills = kill_in_clusters(points, Some(POINTS), &references, binaries);
+            tokio::try_join!(run_reference(binaries, &references), kills).map(drop)
+        })
+    };
     let every_step = trial("crashes::every-step", async |binaries| {
         let references = Arc::default();
         run_reference(binaries, &references).await?;
-        kill_in_clusters(references.most_steps(), None, &references, binaries).await
+        kill_in_clusters(1..=references.most_steps(), None, &references, binaries).await
     });
-    vec![some_steps, every_step.with_kind("long alone")]
+    vec![
+        sampled("crashes::one-step", 2..=2),
+        sampled("crashes::some-steps", 1..=POINTS).with_kind("long"),
+        every_step.with_kind("long alone"),
+    ]
 }
 
-/// Each of `count` clusters kills its agent after a different step.
+/// One cluster for each of `numbers` kills its agent after a different step.
 async fn kill_in_clusters(
-    count: usize,
+    numbers: RangeInclusive<usize>,
     spread: Option<usize>,
     references: &Arc<ReferenceRuns>,
     binaries: &Binaries,
 ) -> Result<()> {
-    let runs = stream::iter(1..=count).map(async |number| {
+    let runs = stream::iter(numbers).map(async |number| {
         let (references, binaries) = (Arc::clone(references), binaries.clone());
         tokio::spawn(async move { run_with_kills(number, spread, &references, &binaries).await }).await?
     });

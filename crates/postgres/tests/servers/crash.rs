@@ -50,7 +50,7 @@ fn crash_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
 }
 
 /// If this variable is set, tests crash after every step, not only after a sample of the steps.
-/// `cargo xtask test postgres --all` sets it.
+/// `cargo xtask test postgres @every-step` sets it, for the tests with `_after_any_step` in their names.
 const EVERY_STEP: &str = "MATRIARCH_EVERY_STEP";
 
 /// The most steps that one operation may take. On a busy disk, waiting for a promotion takes many polls.
@@ -127,7 +127,7 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
     assert!(rounds > 3, "nothing was ever cut short");
 });
 
-each_major!(a_seal_that_died_is_undone_by_following_again, async |lab| {
+each_major!(a_seal_that_died_after_any_step_is_undone_by_following_again, async |lab| {
     let (one, two) = PgMember::synchronous_pair(&lab).await;
     one.commit("CREATE TABLE public.t (x int)").await;
     let (mut crash_points, mut done) = (CrashPoints::new(), false);
@@ -229,7 +229,7 @@ each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
     two.promote(target).await;
 });
 
-each_major!(a_crashed_promotion_restarts_as_a_standby_and_retries_on_a_new_timeline, async |lab| {
+each_major!(a_promotion_that_died_after_any_step_is_retried_on_a_new_timeline, async |lab| {
     let (mut one, mut two) = PgMember::synchronous_pair(&lab).await;
     one.commit("CREATE TABLE public.t AS SELECT 1 AS x").await;
     let mut end = two.seal().await;

@@ -81,7 +81,7 @@ proptest! {
 
 /// With quadratic work each of these would take many minutes, and with recursion the stack would overflow.
 #[test]
-fn long_repetitions_are_classified() {
+fn many_repetitions_are_classified() {
     for piece in
         ["set_config(", "(", "/*", "U&'' uescape ", "''\n", "$a", "$a$ $b$ ", "begin set a.", "a(b", "--\n"]
     {

@@ -152,9 +152,7 @@ pub(super) async fn replaces_keys(cluster: &BackedUpCluster) -> anyhow::Result<(
 
 pub(super) async fn serves_a_restore(cluster: &BackedUpCluster) -> anyhow::Result<()> {
     let services = TokenServices::start(cluster).await?;
-    if !super::released::copy_sample(cluster)? {
-        return Ok(());
-    }
+    super::released::copy_sample(cluster)?;
     cluster.store.start().await?;
     let mut released = services.repository(cluster, "released", "webIdentity");
     released["readOnly"] = json!(true);

@@ -12,19 +12,16 @@ use crate::objects::CLUSTER_UID;
 /// The sample's major version of PostgreSQL.
 pub(super) const MAJOR: i32 = 17;
 
-/// Puts the sample below the prefix `released`. Returns false if the cluster's major version cannot read it.
-pub(super) fn copy_sample(cluster: &BackedUpCluster) -> anyhow::Result<bool> {
-    if cluster.settings().version != MAJOR {
-        println!("SKIPPED: the sample needs PostgreSQL {MAJOR}");
-        return Ok(false);
-    }
+/// Puts the sample below the prefix `released`.
+pub(super) fn copy_sample(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    ensure!(cluster.settings().version == MAJOR, "the sample needs PostgreSQL {MAJOR}");
     let sample = PathBuf::from(std::env::var("MATRIARCH_RELEASED")?).join("v2/repository");
     copy_directory(&sample, &cluster.store.path("released"))?;
-    Ok(true)
+    Ok(())
 }
 
 pub(super) async fn repositories_are_restored(cluster: &BackedUpCluster) -> anyhow::Result<()> {
-    ensure!(copy_sample(cluster)?, "the sample needs PostgreSQL {MAJOR}");
+    copy_sample(cluster)?;
     cluster.store.start().await?;
     let mut released = cluster.store.repository("released");
     (released["name"], released["readOnly"]) = (json!("released"), json!(true));

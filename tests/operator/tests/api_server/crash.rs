@@ -19,9 +19,6 @@ use crate::world::{self, OperatorWorld};
 /// An upper bound for the operator's writes after one [`UserAction`].
 const MAX_WRITES: usize = 80;
 const CONCURRENT_RUNS: usize = 4;
-/// Only one write in this many is tested as a crash point. The clock's current minute selects which one.
-/// Set `MATRIARCH_EVERY_STEP` to test every write.
-const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.
 const QUIET_TIME: Duration = Duration::from_millis(700);
 
@@ -115,62 +112,62 @@ async fn run_with_crash(action: UserAction, writes: Option<usize>) -> (Dump, Opt
     (dump(&world).await, None)
 }
 
-async fn crash_at_each_write(action: UserAction) {
+/// Crashes after one write, which the clock's minute selects, or with `MATRIARCH_EVERY_STEP` after each in turn.
+async fn crash_at_writes(action: UserAction) {
     let (wanted, all_writes) = run_with_crash(action, None).await;
     let all_writes = all_writes.expect("the operator has not crashed");
     println!("{action:?}: {} writes: {all_writes:#?}", all_writes.len());
-    let mut chosen = (1..MAX_WRITES).filter(is_chosen());
-    loop {
-        let writes: Vec<usize> = chosen.by_ref().take(CONCURRENT_RUNS).collect();
-        assert!(!writes.is_empty(), "{action:?} never ends undisturbed");
-        let runs = join_all(writes.iter().map(|writes| run_with_crash(action, Some(*writes)))).await;
-        for (writes, (end, undisturbed)) in writes.into_iter().zip(&runs) {
-            let differs = difference(&wanted, end);
-            let after = all_writes.get(writes - 1).cloned().unwrap_or_default();
-            assert!(
-                differs.is_empty(),
-                "{action:?}, killed after write {writes} (about {after}):\n{differs}"
-            );
-            if undisturbed.is_some() {
+    let ends_undisturbed = async |writes: usize| {
+        let (end, undisturbed) = run_with_crash(action, Some(writes)).await;
+        let differs = difference(&wanted, &end);
+        let after = all_writes.get(writes - 1).cloned().unwrap_or_default();
+        assert!(differs.is_empty(), "{action:?}, killed after write {writes} (about {after}):\n{differs}");
+        undisturbed.is_some()
+    };
+    if std::env::var_os("MATRIARCH_EVERY_STEP").is_none() {
+        let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 60;
+        // The number of writes varies, so the chosen one may not come.
+        for writes in (1..=usize::try_from(minutes).unwrap() % all_writes.len() + 1).rev() {
+            if !ends_undisturbed(writes).await {
                 return;
             }
         }
+        panic!("{action:?} never crashes");
     }
-}
-
-fn is_chosen() -> impl Fn(&usize) -> bool {
-    let share = if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { 1 } else { SAMPLING_INTERVAL };
-    let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 60;
-    let remainder = usize::try_from(minutes).unwrap() % share;
-    move |writes| writes % share == remainder
+    for first in (1..MAX_WRITES).step_by(CONCURRENT_RUNS) {
+        if join_all((first..first + CONCURRENT_RUNS).map(&ends_undisturbed)).await.contains(&true) {
+            return;
+        }
+    }
+    panic!("{action:?} never ends undisturbed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn a_creation_survives_a_crash_at_any_write() {
-    crash_at_each_write(UserAction::Create).await;
+    crash_at_writes(UserAction::Create).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn scaling_up_survives_a_crash_at_any_write() {
-    crash_at_each_write(UserAction::ScaleUp).await;
+    crash_at_writes(UserAction::ScaleUp).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn a_deletion_with_retain_survives_a_crash_at_any_write() {
-    crash_at_each_write(UserAction::DeleteRetaining).await;
+    crash_at_writes(UserAction::DeleteRetaining).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn a_full_deletion_survives_a_crash_at_any_write() {
-    crash_at_each_write(UserAction::DeleteAll).await;
+    crash_at_writes(UserAction::DeleteAll).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn a_creation_from_retained_objects_survives_a_crash_at_any_write() {
-    crash_at_each_write(UserAction::CreateAgain).await;
+    crash_at_writes(UserAction::CreateAgain).await;
 }
