@@ -7,8 +7,9 @@ on:
 permissions:
   contents: read
 env:
-  # The version of the Dockerfile. A newer one may bring lints that fail the tests.
+  # The version of the Dockerfile. A newer one may bring new lints.
   RUSTUP_TOOLCHAIN: "1.95"
+  CARGO_INCREMENTAL: "0"
 jobs:
   test:
     runs-on: ubuntu-24.04
@@ -23,5 +24,4 @@ jobs:
           go-version-file: xtask/rig/go/cluster/go.mod
           cache: false
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask test
-        env:
-          CARGO_INCREMENTAL: "0"
+      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask ci

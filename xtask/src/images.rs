@@ -171,11 +171,6 @@ pub(crate) fn product(cache: &Cache, architecture: Architecture) -> Result<(Path
     Ok((archive, bill))
 }
 
-pub(crate) fn is_oldest_or_newest(major: u8) -> bool {
-    let ends = [debian::MAJORS.first(), debian::MAJORS.last()];
-    ends.into_iter().flatten().any(|end| end.major() == major)
-}
-
 /// The names of the PostgreSQL images by major version.
 pub(crate) fn references() -> Vec<(String, String)> {
     debian::MAJORS.iter().map(|postgres| (postgres.major().to_string(), postgres.reference())).collect()

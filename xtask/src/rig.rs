@@ -180,7 +180,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<ExitCode> {
             let command = if command.is_empty() { vec!["bash".to_owned()] } else { command };
             inside.args(command).env("CONTAINERD_NAMESPACE", "k8s.io");
             let path = std::env::var("PATH").unwrap_or_default();
-            inside.env("PATH", format!("{}:{path}", programs(&layout)?.containerd.display()));
+            inside.env("PATH", format!("{}:{path}", programs(&layout)?.for_nodes()?.containerd.display()));
             return command::replace(&mut inside);
         }
         RigCommand::Node { fault, node } => break_node(&layout, fault, node)?,
@@ -223,7 +223,7 @@ pub(crate) fn kubeconfig() -> Result<PathBuf> {
 pub(crate) fn load_images(cache: &Cache, archives: &[PathBuf]) -> Result<()> {
     let layout = RigLayout::new(cache.clone());
     let setup = layout.running()?;
-    let ctr = programs(&layout)?.containerd.join("ctr");
+    let ctr = programs(&layout)?.for_nodes()?.containerd.join("ctr");
     std::thread::scope(|scope| {
         let loads: Vec<_> = setup
             .nodes()

@@ -93,15 +93,6 @@ pub(crate) fn ensure_source(cache: &Cache, major: u8) -> Result<PathBuf> {
 }
 
 impl ServerRoot {
-    /// PostgreSQL's version, without Debian's revision.
-    pub(crate) fn version(&self) -> Result<String> {
-        let mut query =
-            command::command("dpkg-query", ["--showformat=${source:Upstream-Version}", "--admindir"]);
-        command::output(
-            query.arg(self.root.join("var/lib/dpkg")).args(["--show", &format!("postgresql-{}", self.major)]),
-        )
-    }
-
     /// A command that runs a program inside this root file system. The caller appends the program.
     pub(crate) fn runner(&self) -> Result<Command> {
         let mut runner = Command::new("unshare");

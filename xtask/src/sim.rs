@@ -1,6 +1,6 @@
 //! Runs the protocol simulator: `cargo xtask sim --seeds 2000`, or `--seed N` to replay one run.
 
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use anyhow::Result;
 
@@ -14,21 +14,28 @@ pub(crate) struct Arguments {
     arguments: Vec<String>,
 }
 
-pub(crate) fn build_all() -> Result<()> {
+pub(crate) fn build_all(profile: &str) -> Result<()> {
     let programs = ["sim", "model", "elector-sim", "proxy-sim"].map(|name| format!("--bin=matriarch-{name}"));
     let arguments: Vec<&str> =
-        ["build", "--release"].into_iter().chain(programs.iter().map(String::as_str)).collect();
+        ["build", "--profile", profile].into_iter().chain(programs.iter().map(String::as_str)).collect();
     workspace::build(&arguments, "build the simulators").map(drop)
 }
 
-/// Replaces this process with a release build of the simulator. A debug build would be too slow, because each
-/// simulated cluster makes thousands of decisions.
+/// Replaces this process with a release build of the simulator, which long runs need.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    let (first, rest) = match arguments.arguments.split_first() {
-        Some((first, rest)) if first == "--exhaustive" => ("matriarch-model", rest),
-        Some((first, rest)) if first == "--elector" => ("matriarch-elector-sim", rest),
-        Some((first, rest)) if first == "--proxy" => ("matriarch-proxy-sim", rest),
-        _ => ("matriarch-sim", arguments.arguments.as_slice()),
+    let arguments: Vec<&str> = arguments.arguments.iter().map(String::as_str).collect();
+    command::replace(&mut simulator("release", &arguments)?)
+}
+
+/// `arguments` are those of `cargo xtask sim`.
+pub(crate) fn simulator(profile: &str, arguments: &[&str]) -> Result<Command> {
+    let (name, rest) = match arguments {
+        ["--exhaustive", rest @ ..] => ("matriarch-model", rest),
+        ["--elector", rest @ ..] => ("matriarch-elector-sim", rest),
+        ["--proxy", rest @ ..] => ("matriarch-proxy-sim", rest),
+        _ => ("matriarch-sim", arguments),
     };
-    command::replace(workspace::program(first, "release")?.args(rest))
+    let mut program = workspace::program(name, profile)?;
+    program.args(rest);
+    Ok(program)
 }

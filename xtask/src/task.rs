@@ -23,9 +23,11 @@ pub(crate) enum Xtask {
     Deploy(deploy::Arguments),
     /// Start three members, kill the primary, and show that nothing is lost. Leaves the cluster running.
     Demo(demo::Arguments),
-    /// Run all tests, or only one layer (group) of them.
+    /// Run the tests that need no Kubernetes nodes, or any chosen ones.
     Test(test::Arguments),
-    /// Run the tests that are quick and deterministic, and name uncommitted files. Needs no root.
+    /// Run what CI adds to `test`: the linters, the main scenarios on a real Kubernetes, and the demonstration.
+    Ci,
+    /// Run the linters and the tests that are quick and deterministic, and name uncommitted files. Needs no root.
     Check,
     /// Run a benchmark.
     Bench(bench::Arguments),
@@ -51,7 +53,11 @@ pub(crate) enum Xtask {
     HelpTexts(help::Arguments),
     /// Build what the later layers of tests need, in this control group.
     #[command(hide = true)]
-    BuildAhead { group: PathBuf },
+    BuildAhead {
+        group: PathBuf,
+        #[arg(value_enum)]
+        scope: test::Scope,
+    },
     /// Run a program in the root file system of one major version of PostgreSQL.
     #[command(hide = true)]
     Servers(servers::Arguments),
@@ -76,9 +82,10 @@ impl Xtask {
             Self::Deploy(arguments) => deploy::command(&arguments),
             Self::Demo(arguments) => demo::run(&arguments),
             Self::Test(arguments) => test::run(&arguments),
+            Self::Ci => test::ci(),
             Self::Check => test::check(),
             Self::HelpTexts(arguments) => help::write_texts(&arguments),
-            Self::BuildAhead { group } => test::build_ahead(&group),
+            Self::BuildAhead { group, scope } => test::build_ahead(&group, scope),
             Self::Bench(arguments) => bench::run(&arguments),
             Self::Tidy(arguments) => tidy::run(&arguments),
             Self::Crd(arguments) => crd::run(&arguments),

@@ -1,12 +1,14 @@
-//! `cargo xtask test` and `cargo xtask check`: lists the tests of each layer, provides what the chosen ones need,
+//! `cargo xtask test`, `ci` and `check`: lists the tests of each layer, provides what the chosen ones need,
 //! and runs them. The last line says how many passed and failed.
 
+mod arguments;
 mod background;
 mod case;
 mod chart;
 mod environments;
 mod fixtures;
 mod layers;
+mod ledger;
 mod listing;
 pub(crate) mod packaging;
 mod results;
@@ -18,64 +20,34 @@ mod suites;
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use clap::ValueEnum as _;
 
 use crate::{checkout, command, machine};
+pub(crate) use arguments::Arguments;
 use background::BackgroundBuilds;
 pub(crate) use background::build_ahead;
-use case::{TestCase, Tier};
+use case::TestCase;
 use fixtures::Fixtures;
 use layers::Layer;
+use ledger::Ledger;
+use ledger::recorder::Recorder;
+use ledger::sweep::{ChangedFiles, Sweep};
 use results::{FailedTests, Results};
+pub(crate) use selection::Scope;
 use selection::Selection;
 
-/// Runs tests.
-#[derive(clap::Args, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
-pub(crate) struct Arguments {
-    /// Only this layer.
-    #[arg(value_enum)]
-    layer: Option<Layer>,
-    /// Only tests whose name contains one of these, also long ones. Their output is shown.
-    names: Vec<String>,
-    /// The names are whole names.
-    #[arg(long, requires = "names")]
-    exact: bool,
-    /// Add the long tests: all scenarios and environments, every major version, a crash after every step, new seeds.
-    #[arg(long)]
-    all: bool,
-    /// Only tests that failed when they last ran.
-    #[arg(long)]
-    failed: bool,
-    /// Print the layer and name of each chosen test, and run none.
-    #[arg(long)]
-    list: bool,
-    /// Run each test this many times. It must pass every time.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    repeat: Option<u16>,
-    /// For `postgres` and `agent`: only this major version of PostgreSQL.
-    #[arg(long)]
-    major: Option<u8>,
-    /// For the scenario `upgrade`: the revision to upgrade from.
-    #[arg(long, default_value = "9e8ea5b")]
-    from: String,
-    /// For `e2e`: enforce NetworkPolicies, and do this to the connections that they deny.
-    #[arg(long, value_parser = ["drop", "reject"])]
-    network_policies: Option<String>,
-    /// Stop at the first failure, and keep the rig and its clusters for inspection.
-    #[arg(long)]
-    keep: bool,
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
+    run_scope(arguments, arguments.scope())
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    run_tier(arguments, if arguments.all { Tier::Long } else { Tier::Ci })
+pub(crate) fn ci() -> Result<ExitCode> {
+    run_scope(&Arguments::default(), Scope::Ci)
 }
 
 pub(crate) fn check() -> Result<ExitCode> {
-    let outcome = run_tier(&Arguments::default(), Tier::Check);
+    let outcome = run_scope(&Arguments::default(), Scope::Check);
     let changes =
         command::output(command::command("git", ["status", "--short"]).current_dir(checkout::root()))?;
     if !changes.is_empty() {
@@ -84,7 +56,7 @@ pub(crate) fn check() -> Result<ExitCode> {
     outcome
 }
 
-fn run_tier(arguments: &Arguments, tier: Tier) -> Result<ExitCode> {
+fn run_scope(arguments: &Arguments, scope: Scope) -> Result<ExitCode> {
     let home = checkout::target_directory()?.join("test-runs");
     let failed = arguments.failed.then(|| FailedTests::read(&home)).transpose()?;
     if failed.as_ref().is_some_and(FailedTests::is_empty) {
@@ -92,68 +64,156 @@ fn run_tier(arguments: &Arguments, tier: Tier) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let Arguments { layer, exact, major, .. } = *arguments;
-    let selection = Selection { layer, names: arguments.names.clone(), is_exact: exact, tier, major, failed };
-    let layers = Layer::value_variants().iter().copied().filter(|layer| selection.has_layer(*layer));
+    let selection =
+        Selection { layer, names: arguments.names.clone(), is_exact: exact, scope, major, failed };
+    let time = arguments.time()?;
+    let changes = arguments
+        .changed_since()
+        .map(|revision| ChangedFiles::since(&checkout::root(), revision))
+        .transpose()?;
     if arguments.list {
-        for layer in layers {
-            for case in selection.choose(layer, layer.tests()?) {
-                println!("{layer} {}", case.name);
-            }
-        }
+        list(&selection, arguments.earlier_revision(), changes.as_ref())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let is_whole = layer.is_none() && !arguments.failed && tier > Tier::Check;
-    let mut builds = is_whole
-        .then(|| machine::prepare_for_nodes().and_then(|()| BackgroundBuilds::start()))
-        .transpose()?;
-    let results = Arc::new(Results::create(&home)?);
-    for layer in layers {
-        println!("==== {layer}");
-        let started = Instant::now();
-        if let Some(builds) = builds.take_if(|_| layer == Layer::E2e) {
-            builds.wait()?;
-        }
-        let chosen = layer.tests().and_then(|tests| {
-            results.forget_others(layer, &tests)?;
-            Ok(selection.choose(layer, tests))
-        });
-        if let Some(chosen) = chosen.as_ref().ok().filter(|_| !arguments.failed) {
-            let unknown = selection.unmatched_names(chosen);
-            ensure!(
-                !chosen.is_empty() && unknown.is_empty(),
-                "no test matches {unknown:?}; `cargo xtask test {layer} --list --all` shows them"
-            );
-        }
-        let outcome = chosen.and_then(|chosen| run_layer(arguments, layer, &chosen, &results));
-        results.end_layer(layer, started.elapsed(), outcome)?;
-        if results.has_failures() && (arguments.keep || is_whole && layer == Layer::Unit) {
-            println!("The other layers are left out after this failure.");
-            break;
-        }
+    let recorder =
+        Recorder::new(&checkout::root(), arguments.repeat.unwrap_or(1), arguments.reason_not_to_record());
+    let mut run = TestRun {
+        arguments,
+        selection,
+        results: Arc::new(Results::create(&home)?),
+        recorder: Arc::new(recorder),
+        time,
+    };
+    if scope == Scope::Ledger {
+        run.sweep(changes.as_ref())?;
+    } else {
+        run.each_layer()?;
     }
-    drop(builds);
-    Ok(if results.print_summary() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if run.results.print_summary() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn run_layer(arguments: &Arguments, layer: Layer, tests: &[TestCase], results: &Arc<Results>) -> Result<()> {
-    let is_named = !arguments.names.is_empty();
-    let needs = tests.iter().flat_map(|case| case.needs.iter().cloned()).collect();
-    let options = fixtures::Options {
-        earlier: &arguments.from,
-        every_step: arguments.all,
-        keep: arguments.keep,
-        network_policies: arguments.network_policies.as_deref(),
-        only_pinned_servers: !(arguments.all || arguments.failed || is_named || arguments.major.is_some()),
+fn list(selection: &Selection, from: &str, changes: Option<&ChangedFiles>) -> Result<()> {
+    let mut tests = Vec::new();
+    for layer in selection.layers() {
+        tests.extend(selection.choose(layer, layer.tests(from)?).into_iter().map(|case| (layer, case)));
+    }
+    let names: Vec<_> = if selection.scope == Scope::Ledger {
+        plan_sweep(tests, changes)?.names().cloned().collect()
+    } else {
+        tests.into_iter().map(|(layer, case)| (layer, case.name)).collect()
     };
-    let (fixtures, rig) = Fixtures::provide(&needs, &options)?;
-    let options = runner::Options {
-        repeat: arguments.repeat.unwrap_or(1),
-        shows_output: is_named,
-        stops_at_failure: arguments.keep,
-    };
-    runner::run(layer, tests, &Arc::new(fixtures), results, options)?;
-    if let Some(rig) = rig.filter(|_| arguments.keep && results.has_failures()) {
-        rig.keep();
+    for (layer, name) in names {
+        println!("{layer} {name}");
     }
     Ok(())
+}
+
+fn plan_sweep(tests: Vec<(Layer, TestCase)>, changes: Option<&ChangedFiles>) -> Result<Sweep> {
+    let mut sweep = Sweep::by_age(&Ledger::read(&checkout::root())?, tests);
+    if let Some(changes) = changes {
+        sweep.narrow(&checkout::root(), changes);
+    }
+    Ok(sweep)
+}
+
+struct TestRun<'a> {
+    arguments: &'a Arguments,
+    selection: Selection,
+    results: Arc<Results>,
+    recorder: Arc<Recorder>,
+    /// For how much longer tests may start.
+    time: Duration,
+}
+
+impl TestRun<'_> {
+    fn each_layer(&mut self) -> Result<()> {
+        let (arguments, scope) = (self.arguments, self.selection.scope);
+        let is_whole = arguments.layer.is_none() && !arguments.failed && scope != Scope::Check;
+        let prepare = if scope.has_layer(Layer::E2e) { machine::prepare_for_nodes } else { machine::prepare };
+        let mut builds =
+            is_whole.then(|| prepare().and_then(|()| BackgroundBuilds::start(scope))).transpose()?;
+        for layer in self.selection.layers() {
+            println!("==== {layer}");
+            let started = Instant::now();
+            if let Some(builds) = builds.take_if(|_| layer == Layer::E2e) {
+                builds.wait()?;
+            }
+            let chosen = self.choose(layer);
+            if let Some(chosen) = chosen.as_ref().ok().filter(|_| !arguments.failed) {
+                let unknown = self.selection.unmatched_names(chosen);
+                ensure!(
+                    !chosen.is_empty() && unknown.is_empty(),
+                    "no test matches {unknown:?}; `cargo xtask test {layer} --list --all` shows them"
+                );
+            }
+            let outcome = chosen.and_then(|chosen| self.run_batch(layer, &chosen));
+            self.results.end_layer(layer, started.elapsed(), outcome)?;
+            if self.results.has_failures() && (arguments.keep || is_whole && layer == Layer::Unit) {
+                println!("The other layers are left out after this failure.");
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn sweep(&mut self, changes: Option<&ChangedFiles>) -> Result<()> {
+        if changes.is_none() && self.arguments.reason_not_to_record().is_none() {
+            // Without results in the ledger, the next run would choose the same tests.
+            self.recorder.tested_commit()?;
+        }
+        if self.arguments.layer.is_none() {
+            machine::prepare_for_nodes()?;
+        }
+        let mut tests = Vec::new();
+        for layer in self.selection.layers() {
+            let chosen = self.choose(layer)?;
+            let unknown = self.selection.unmatched_names(&chosen);
+            ensure!(unknown.is_empty(), "no long test matches {unknown:?}; {} lists them", ledger::FILE);
+            tests.extend(chosen.into_iter().map(|case| (layer, case)));
+        }
+        let mut sweep = plan_sweep(tests, changes)?;
+        while let Some((layer, tests)) = sweep.next_batch(self.time) {
+            println!("==== {layer}");
+            let started = Instant::now();
+            let outcome = self.run_batch(layer, &tests);
+            self.results.end_layer(layer, started.elapsed(), outcome)?;
+            if self.arguments.keep && self.results.has_failures() {
+                break;
+            }
+        }
+        sweep.print_left_out(&self.recorder);
+        println!("{}", Ledger::read(&checkout::root())?.summary());
+        Ok(())
+    }
+
+    /// Also brings the list of failures and the ledger's rows in line with the layer's tests.
+    fn choose(&self, layer: Layer) -> Result<Vec<TestCase>> {
+        let tests = layer.tests(self.arguments.earlier_revision())?;
+        self.results.forget_others(layer, &tests)?;
+        let chosen = self.selection.choose(layer, tests.clone());
+        if self.selection.scope == Scope::Ledger || chosen.iter().any(|case| case.ledger_row().is_some()) {
+            self.recorder.add_layer(layer, &tests)?;
+        }
+        Ok(chosen)
+    }
+
+    fn run_batch(&mut self, layer: Layer, tests: &[TestCase]) -> Result<()> {
+        let Arguments { names, repeat, keep, network_policies, .. } = self.arguments;
+        let needs = tests.iter().flat_map(|case| case.needs.iter().cloned()).collect();
+        let options = fixtures::Options { keep: *keep, network_policies: network_policies.as_deref() };
+        let (fixtures, rig) = Fixtures::provide(&needs, &options)?;
+        let (fixtures, started) = (Arc::new(fixtures), Instant::now());
+        let options = runner::Options {
+            repeat: repeat.unwrap_or(1),
+            shows_output: !names.is_empty(),
+            stops_at_failure: *keep,
+            deadline: started.checked_add(self.time),
+        };
+        let outcome = runner::run(layer, tests, &fixtures, &self.results, &self.recorder, options);
+        self.time = self.time.saturating_sub(started.elapsed());
+        if let Some(rig) = rig.filter(|_| *keep && self.results.has_failures()) {
+            rig.keep();
+        }
+        outcome.and(fixtures.ensure_complete())
+    }
 }

@@ -78,7 +78,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
 }
 
 pub(crate) fn clippy() -> std::process::Command {
-    checkout::cargo(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])
+    let mut clippy = checkout::cargo(["clippy", "--workspace", "--locked"]);
+    clippy.args(crate::workspace::TARGETS).args(["--", "-D", "warnings"]);
+    clippy
 }
 
 /// A rule's description, and the function that finds its violations in a checkout.

@@ -12,6 +12,9 @@ use serde_json::Value;
 use crate::servers::ServerRoot;
 use crate::{checkout, command};
 
+/// Unlike `--all-targets`, these leave out the test programs of targets with `test = false`.
+pub(crate) const TARGETS: [&str; 4] = ["--lib", "--bins", "--tests", "--examples"];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TestProgram {
     /// Tells its tests from those of other programs: the package, and the target if it is an integration test.
@@ -51,8 +54,9 @@ impl TestProgram {
 /// Compiles the test programs that `selection` (arguments of `cargo test`) selects. If it is empty, compiles
 /// all of them, and the ordinary programs in the same build.
 pub(crate) fn tests(selection: &[&str]) -> Result<Vec<TestProgram>> {
-    let command = if selection.is_empty() { ["build", "--all-targets"] } else { ["test", "--no-run"] };
-    let messages = build(&[&command[..], selection].concat(), "build the tests")?;
+    let arguments: [&[&str]; 2] =
+        if selection.is_empty() { [&["build"], &TARGETS] } else { [&["test", "--no-run"], selection] };
+    let messages = build(&arguments.concat(), "build the tests")?;
     let mut programs: Vec<_> =
         messages.lines().filter_map(|line| test_program(&serde_json::from_str(line).ok()?)).collect();
     // The order of cargo's messages varies.

@@ -19,9 +19,6 @@ pub(crate) struct PostgresImage {
     suite: &'static str,
     /// A second suite, which supplies this major version until `suite` has it.
     early: Option<&'static str>,
-    /// For an unreleased suite: the version with which the tests last passed. Debian keeps no older packages there,
-    /// so CI skips any other version, which could fail a change that is not to blame.
-    pub(crate) pinned: Option<&'static str>,
     /// Packages with extensions and tools that tests need.
     extensions: &'static [&'static str],
 }
@@ -32,22 +29,15 @@ pub(crate) struct PostgresImage {
 /// A new major version enters `experimental` first. Later it moves to `sid` and replaces the version there.
 /// So PostgreSQL 18 will disappear from `sid`. Then take it from the Debian release after `trixie`.
 pub(crate) const MAJORS: [PostgresImage; 4] = [
-    PostgresImage { major: 15, suite: "bookworm", early: None, pinned: None, extensions: &[] },
+    PostgresImage { major: 15, suite: "bookworm", early: None, extensions: &[] },
     PostgresImage {
         major: 17,
         suite: "trixie",
         early: None,
-        pinned: None,
         extensions: &["pgbadger", "postgresql-17-pgaudit", "postgresql-17-pgvector"],
     },
-    PostgresImage { major: 18, suite: "sid", early: None, pinned: Some("18.6"), extensions: &[] },
-    PostgresImage {
-        major: 19,
-        suite: "sid",
-        early: Some("experimental"),
-        pinned: Some("19~rc1"),
-        extensions: &[],
-    },
+    PostgresImage { major: 18, suite: "sid", early: None, extensions: &[] },
+    PostgresImage { major: 19, suite: "sid", early: Some("experimental"), extensions: &[] },
 ];
 
 /// The major version that a cluster gets by default.

@@ -13,14 +13,24 @@ use crate::{checkout, command, rig};
 const REFERENCE: &str = "rig.test/matriarch:earlier";
 const PROGRAMS: [&str; 3] = ["agent", "operator", "proxy"];
 
-/// Builds a git revision, loads its image into the rig, and returns the directory with its sources.
+/// The commits of all releases, oldest first.
+pub(crate) const RELEASES: [&str; 4] = ["9e8ea5b", "27d33116", "6d29694f", "ac912a30"];
+
+/// Loads the image of a git revision into the rig, in place of any other's. Returns the directory with its sources.
 pub(crate) fn load(revision: &str) -> Result<PathBuf> {
+    let cache = Cache::open()?;
+    let tree = ensure(&cache, revision)?;
+    rig::load_images(&cache, &[tree.join("image.tar")])?;
+    Ok(tree)
+}
+
+/// Builds a git revision, and returns the directory with its sources and its image.
+pub(crate) fn ensure(cache: &Cache, revision: &str) -> Result<PathBuf> {
     let git = |arguments: &[&str]| {
         command::output(command::command("git", arguments).current_dir(checkout::root()))
     };
     let commit = git(&["rev-parse", "--verify", "--end-of-options", &format!("{revision}^{{commit}}")])?;
-    let cache = Cache::open()?;
-    let tree = cache.ensure("images", "earlier", &Key::new("earlier 3").with(&commit), "", |tree| {
+    cache.ensure("images", "earlier", &Key::new("earlier 3").with(&commit), "", |tree| {
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the build")?;
         let source = scratch.path().join("source.tar");
         git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
@@ -38,7 +48,7 @@ pub(crate) fn load(revision: &str) -> Result<PathBuf> {
         command::run(&format!("build the revision {revision}"), build)?;
         let binaries = scratch.path().join(Architecture::HOST.rust_target()).join("debug");
         archive::write_with_layer(
-            &cache,
+            cache,
             REFERENCE,
             Architecture::HOST,
             &Config { user: format!("{UID}:{UID}"), ..Config::default() },
@@ -53,7 +63,5 @@ pub(crate) fn load(revision: &str) -> Result<PathBuf> {
                 Ok(())
             },
         )
-    })?;
-    rig::load_images(&cache, &[tree.join("image.tar")])?;
-    Ok(tree)
+    })
 }

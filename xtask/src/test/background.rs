@@ -9,11 +9,15 @@ use std::process::{Child, ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use clap::ValueEnum as _;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::layers::Layer;
+use super::selection::Scope;
 use crate::cache::Cache;
 use crate::golang::{self, RigPrograms, default_kubernetes};
-use crate::{checkout, command, images, servers, sim};
+use crate::rig::RigParts;
+use crate::{checkout, command, images, servers};
 
 /// Dropping this ends the builds.
 pub(super) struct BackgroundBuilds {
@@ -22,7 +26,7 @@ pub(super) struct BackgroundBuilds {
 }
 
 impl BackgroundBuilds {
-    pub(super) fn start() -> Result<Self> {
+    pub(super) fn start(scope: Scope) -> Result<Self> {
         let root = Path::new("/sys/fs/cgroup");
         let (tree, weight, lowest) = if root.join("cgroup.controllers").exists() {
             fs::write(root.join("cgroup.subtree_control"), "+cpu").context("enabling the cpu controller")?;
@@ -36,7 +40,9 @@ impl BackgroundBuilds {
             .with_context(|| format!("creating {}", group.display()))?;
         // Since Linux 5.15, any other process that wakes up then gets the processor at once.
         let _ = fs::write(group.join("cpu.idle"), "1");
-        let child = checkout::xtask(["build-ahead"])?.arg(&group).stdin(Stdio::null()).spawn();
+        let scope = scope.to_possible_value().context("a scope has no name")?;
+        let child =
+            checkout::xtask(["build-ahead"])?.arg(&group).arg(scope.get_name()).stdin(Stdio::null()).spawn();
         Ok(Self { child: child.context("starting the builds")?, group })
     }
 
@@ -63,16 +69,23 @@ impl Drop for BackgroundBuilds {
 }
 
 /// Joins `group`, and builds in the order in which the layers need the results.
-pub(crate) fn build_ahead(group: &Path) -> Result<ExitCode> {
+pub(crate) fn build_ahead(group: &Path, scope: Scope) -> Result<ExitCode> {
     fs::write(group.join("cgroup.procs"), "0").context("joining the control group")?;
     let cache = Cache::open()?;
-    // An unreleased Debian suite may be broken, and a download that gets no processor time may time out.
-    // Neither must hold up the other builds.
-    let _ = servers::ensure(|_| true);
-    let _ = golang::s3_server(&cache);
-    let programs = RigPrograms::ensure(&cache, default_kubernetes());
-    sim::build_all()?;
-    images::programs(images::RIG_PROFILE, &[])?;
-    images::template::ensure(&cache, &programs?, &images::base(&cache)?)?;
+    // A download that gets no processor time may time out, which must not hold up the other builds.
+    if scope.has_layer(Layer::Postgres) {
+        let _ = servers::ensure(|major| major == images::DEFAULT_MAJOR);
+        let _ = images::pgbackrest::ensure(&cache, images::Architecture::HOST);
+        let _ = golang::s3_server(&cache);
+        let _ = RigPrograms::without_nodes(&cache, default_kubernetes());
+    }
+    if scope.has_layer(Layer::E2e) {
+        // Each of these leaves a processor idle at times.
+        std::thread::scope(|threads| {
+            threads.spawn(|| drop(RigParts::build(&cache, default_kubernetes(), 1)));
+            threads.spawn(|| drop(images::debian::MAJORS[0].ensure(&cache)));
+            drop(images::programs(images::RIG_PROFILE, &[]));
+        });
+    }
     Ok(ExitCode::SUCCESS)
 }

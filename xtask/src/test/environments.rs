@@ -4,6 +4,7 @@
 use anyhow::{Result, ensure};
 
 use super::case::{TestCase, Tier};
+use super::fixtures::Need;
 use crate::checkout;
 use crate::golang::KUBERNETES;
 use crate::rig::StartedRig;
@@ -24,7 +25,10 @@ const SCENARIOS: [&str; 7] =
 
 pub(super) fn tests() -> Vec<TestCase> {
     let case = |(parts, tier): ([&'static str; 3], _)| {
-        TestCase::function(&parts.join("-"), move || run(parts)).in_tier(tier)
+        TestCase::function(&parts.join("-"), move || run(parts))
+            .in_tier(tier)
+            .with_own_row()
+            .needing(Need::Kubernetes(parts[0]))
     };
     ENVIRONMENTS.map(case).into()
 }
@@ -32,8 +36,10 @@ pub(super) fn tests() -> Vec<TestCase> {
 fn run([version, families, domain]: [&str; 3]) -> Result<()> {
     let options = ["--kubernetes", version, "--ip-family", families, "--cluster-domain", domain];
     let _rig = StartedRig::unless_running(Some(RIG), &options)?;
-    let status =
-        checkout::xtask(["test", "e2e", "--exact"])?.args(SCENARIOS).env("MATRIARCH_RIG", RIG).status()?;
+    let status = checkout::xtask(["test", "e2e", "--no-ledger", "--exact"])?
+        .args(SCENARIOS)
+        .env("MATRIARCH_RIG", RIG)
+        .status()?;
     ensure!(status.success(), "a scenario failed");
     Ok(())
 }

@@ -6,12 +6,12 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::case::TestCase;
 use crate::cache::Cache;
-use crate::images::{self, Architecture, RIG_PROFILE, debian};
-use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
+use crate::images::{self, Architecture, RIG_PROFILE};
+use crate::rig::{CONTROL_PLANE_RIG, RigParts, StartedRig};
 use crate::servers::{self, ServerRoot};
 use crate::{checkout, end_to_end, golang, packages, prometheus, sim, workspace};
 
@@ -30,7 +30,11 @@ pub(super) enum Need {
     BackupTools,
     /// The agent's program.
     Supervisor,
-    Simulators,
+    /// The test suites of drivers and of PostgreSQL.
+    Suites,
+    Simulators {
+        profile: &'static str,
+    },
     Prometheus,
     /// The program that judges an object as Helm, Flux and Argo CD do.
     HealthJudge,
@@ -40,31 +44,29 @@ pub(super) enum Need {
     Debezium,
     /// A rig without nodes.
     ControlPlane,
-    /// The rig runs optimised programs, because the test measures them.
+    /// Optimised programs, because the test measures or packages them.
     ReleaseProfile,
+    /// What a test needs to start its own rig with this version.
+    Kubernetes(&'static str),
+    /// The image and the charts of a revision to upgrade from.
+    EarlierRevision(String),
     /// The rig, with this checkout's images and charts.
     Rig,
     /// A value of `cargo xtask images --extra`.
     Image(String),
-    /// The image and the charts of the revision to upgrade from.
-    EarlierRevision,
 }
 
 pub(super) struct Options<'a> {
-    pub(super) earlier: &'a str,
-    pub(super) every_step: bool,
     pub(super) keep: bool,
     pub(super) network_policies: Option<&'a str>,
-    /// Skip a major version whose package has changed or gone in an unreleased Debian suite.
-    pub(super) only_pinned_servers: bool,
 }
 
 pub(super) struct Fixtures {
     variables: BTreeMap<&'static str, OsString>,
     servers: Vec<ServerRoot>,
     sources: BTreeMap<u8, PathBuf>,
-    /// Why the tests of a major version are skipped.
-    unpinned: BTreeMap<u8, String>,
+    /// What could not be provided, and why.
+    missing: BTreeMap<Need, String>,
     /// The tests keep in here what only the first of them has to make.
     _shared: tempfile::TempDir,
 }
@@ -82,103 +84,94 @@ impl Fixtures {
             variables,
             servers: Vec::new(),
             sources: BTreeMap::new(),
-            unpinned: BTreeMap::new(),
+            missing: BTreeMap::new(),
             _shared: private,
         })
     }
 
-    /// Also returns the rig, if it had to be started.
+    /// Also returns the rig, if it had to be started. What fails to build holds up only the tests that need it.
     pub(super) fn provide(
         needs: &BTreeSet<Need>,
         options: &Options<'_>,
     ) -> Result<(Self, Option<StartedRig>)> {
         let (mut fixtures, mut rig, cache) = (Self::new()?, None, Cache::open()?);
-        let mut profile = RIG_PROFILE;
-        fixtures.variables.extend(options.every_step.then(|| ("MATRIARCH_EVERY_STEP", "1".into())));
+        let profile = if needs.contains(&Need::ReleaseProfile) { "release" } else { RIG_PROFILE };
         fixtures.variables.extend(options.keep.then(|| ("MATRIARCH_KEEP", "true".into())));
         fixtures
             .variables
             .extend(options.network_policies.map(|it| ("MATRIARCH_NETWORK_POLICIES", it.into())));
         for need in needs {
-            match need {
-                Need::Package(name) => packages::install(&[name])?,
-                Need::Servers(major) => fixtures.add_servers(*major, options.only_pinned_servers)?,
-                Need::Source(major) => {
-                    fixtures.sources.insert(*major, servers::ensure_source(&cache, *major)?);
-                }
-                Need::RegressionTests => {
-                    fixtures.set(servers::REGRESSION_TESTS, super::suites::root::regression_tests(&cache)?);
-                }
-                Need::BackupTools => {
-                    fixtures.set(
-                        servers::PGBACKREST,
-                        images::pgbackrest::ensure(&cache, Architecture::HOST)?.program(),
-                    );
-                    fixtures.set(servers::RELEASED, checkout::root().join("tests/released"));
-                    fixtures.set(servers::S3_SERVER, golang::s3_server(&cache)?);
-                }
-                Need::Supervisor => {
-                    fixtures.set(
-                        servers::SUPERVISOR,
-                        workspace::program("matriarch-agent", "dev")?.get_program(),
-                    );
-                }
-                Need::Simulators => sim::build_all()?,
-                Need::Prometheus => fixtures.set("MATRIARCH_PROMETHEUS", prometheus::programs()?),
-                Need::HealthJudge => fixtures.set("MATRIARCH_HEALTH_JUDGE", golang::health_judge(&cache)?),
-                Need::Stacks => fixtures.set("MATRIARCH_STACK_LIBRARIES", super::stacks::install(&cache)?),
-                Need::Debezium => {
-                    fixtures.set("MATRIARCH_DEBEZIUM", super::stacks::install_debezium(&cache)?);
-                }
-                Need::ControlPlane => {
-                    rig = StartedRig::unless_running(Some(CONTROL_PLANE_RIG), &["--nodes", "0"])?;
-                    let home = cache.path(CONTROL_PLANE_RIG);
-                    fixtures.set("MATRIARCH_API_SERVER_KUBECONFIG", home.join("kubeconfig"));
-                    fixtures.set("MATRIARCH_HELM", home.join("bin/helm"));
-                }
-                Need::ReleaseProfile => profile = "release",
-                Need::Rig => {
-                    rig = StartedRig::unless_running(None, &[])?;
-                    fixtures.variables.extend(end_to_end::prepare(profile)?);
-                }
-                Need::Image(name) => end_to_end::load_image(name)?,
-                Need::EarlierRevision => {
-                    fixtures.set("MATRIARCH_EARLIER_TREE", images::earlier::load(options.earlier)?);
-                }
+            if let Err(error) = fixtures.add(need, &cache, profile, &mut rig) {
+                fixtures.missing.insert(need.clone(), format!("{error:#}"));
             }
         }
         Ok((fixtures, rig))
+    }
+
+    fn add(&mut self, need: &Need, cache: &Cache, profile: &str, rig: &mut Option<StartedRig>) -> Result<()> {
+        match need {
+            Need::Package(name) => packages::install(&[name])?,
+            Need::Servers(major) => self.servers.extend(servers::ensure(|it| it == *major)?),
+            Need::Source(major) => {
+                self.sources.insert(*major, servers::ensure_source(cache, *major)?);
+            }
+            Need::RegressionTests => {
+                self.set(servers::REGRESSION_TESTS, super::suites::root::regression_tests(cache)?);
+            }
+            Need::BackupTools => {
+                self.set(
+                    servers::PGBACKREST,
+                    images::pgbackrest::ensure(cache, Architecture::HOST)?.program(),
+                );
+                self.set(servers::RELEASED, checkout::root().join("tests/released"));
+                self.set(servers::S3_SERVER, golang::s3_server(cache)?);
+            }
+            Need::Supervisor => {
+                self.set(servers::SUPERVISOR, workspace::program("matriarch-agent", "dev")?.get_program());
+            }
+            Need::Suites => drop(super::suites::root::ensure(cache)?),
+            Need::Simulators { profile } => sim::build_all(profile)?,
+            Need::Prometheus => self.set("MATRIARCH_PROMETHEUS", prometheus::programs()?),
+            Need::HealthJudge => self.set("MATRIARCH_HEALTH_JUDGE", golang::health_judge(cache)?),
+            Need::Stacks => self.set("MATRIARCH_STACK_LIBRARIES", super::stacks::install(cache)?),
+            Need::Debezium => {
+                self.set("MATRIARCH_DEBEZIUM", super::stacks::install_debezium(cache)?);
+            }
+            Need::ControlPlane => {
+                *rig = StartedRig::unless_running(Some(CONTROL_PLANE_RIG), &["--nodes", "0"])?;
+                let home = cache.path(CONTROL_PLANE_RIG);
+                self.set("MATRIARCH_API_SERVER_KUBECONFIG", home.join("kubeconfig"));
+                self.set("MATRIARCH_HELM", home.join("bin/helm"));
+            }
+            Need::ReleaseProfile => drop(images::programs(profile, &[])?),
+            Need::Kubernetes(version) => {
+                packages::ensure_installed()?;
+                RigParts::build(cache, version, 1)?;
+                images::programs(RIG_PROFILE, &[])?;
+            }
+            Need::EarlierRevision(revision) => drop(images::earlier::ensure(cache, revision)?),
+            Need::Rig => {
+                *rig = StartedRig::unless_running(None, &[])?;
+                self.variables.extend(end_to_end::prepare(profile)?);
+            }
+            Need::Image(name) => end_to_end::load_image(name)?,
+        }
+        Ok(())
     }
 
     fn set(&mut self, variable: &'static str, value: impl Into<OsString>) {
         self.variables.insert(variable, value.into());
     }
 
-    fn add_servers(&mut self, major: u8, only_pinned: bool) -> Result<()> {
-        packages::ensure_installed()?;
-        let image = debian::of_major(major)?;
-        let pinned = image.pinned.filter(|_| only_pinned);
-        let change = match image.ensure(&Cache::open()?) {
-            Err(error) if pinned.is_some() => format!("cannot be installed ({error:#})"),
-            built => {
-                let root =
-                    built.and_then(|_| servers::ensure(|it| it == major))?.pop().context("no servers")?;
-                let version = root.version()?;
-                if pinned.is_none_or(|pinned| pinned == version) {
-                    self.servers.push(root);
-                    return Ok(());
-                }
-                format!("is now {version}")
-            }
-        };
-        let remedy =
-            format!("run `cargo xtask test postgres --major {major}`, and update xtask/src/images/debian.rs");
-        self.unpinned.insert(major, format!("Debian's unreleased PostgreSQL {major} {change}; {remedy}"));
+    pub(super) fn ensure_complete(&self) -> Result<()> {
+        let errors: Vec<&str> = self.missing.values().map(String::as_str).collect();
+        ensure!(errors.is_empty(), errors.join("\n"));
         Ok(())
     }
 
-    pub(super) fn reason_to_skip(&self, case: &TestCase) -> Option<&str> {
-        self.unpinned.get(&case.major()?).map(String::as_str)
+    pub(super) fn reason_to_skip(&self, case: &TestCase) -> Option<String> {
+        let need = case.needs.iter().find(|need| self.missing.contains_key(need))?;
+        Some(format!("{need:?} could not be provided"))
     }
 
     pub(super) fn servers(&self, major: u8) -> Result<&ServerRoot> {

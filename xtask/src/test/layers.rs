@@ -5,15 +5,15 @@ use std::fmt;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
-use super::case::{TestCase, Tier};
+use super::case::{LedgerRow, TestCase, Tier};
 use super::fixtures::Need;
 use super::{chart, environments, listing, packaging, simulators, suites};
-use crate::images::{self, DEFAULT_MAJOR, debian};
+use crate::images::{DEFAULT_MAJOR, debian, earlier};
 use crate::workspace::{self, TestProgram};
-use crate::{checkout, tidy};
+use crate::{checkout, command, tidy};
 
 /// The layers run in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Layer {
     /// House rules, format, lints.
     Tidy,
@@ -32,9 +32,8 @@ pub(super) enum Layer {
     /// Scenarios on a real Kubernetes.
     E2e,
     /// `cargo xtask demo` and some `e2e` scenarios on other versions of Kubernetes, with IPv6 and dual stack.
-    /// Runs only when named or with `--all`.
     Environments,
-    /// The Dockerfile, a release and arm64. Runs only when named.
+    /// The Dockerfile, a release and arm64. `--all` leaves it out.
     Packaging,
 }
 
@@ -45,16 +44,6 @@ impl fmt::Display for Layer {
 }
 
 impl Layer {
-    /// The smallest run that includes the layer without naming it.
-    pub(super) fn tier(self) -> Option<Tier> {
-        match self {
-            Self::Tidy | Self::Unit | Self::Chart | Self::Sim => Some(Tier::Check),
-            Self::Postgres | Self::Agent | Self::Operator | Self::E2e => Some(Tier::Ci),
-            Self::Environments => Some(Tier::Long),
-            Self::Packaging => None,
-        }
-    }
-
     /// Tests with real servers mostly wait, so more of them run at once than there are cores.
     pub(super) fn tests_at_once(self) -> usize {
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
@@ -67,8 +56,8 @@ impl Layer {
         }
     }
 
-    /// Compiles the layer's test programs, to ask them for their tests.
-    pub(super) fn tests(self) -> Result<Vec<TestCase>> {
+    /// Compiles the layer's test programs, to ask them for their tests. `from` is the revision to upgrade from.
+    pub(super) fn tests(self, from: &str) -> Result<Vec<TestCase>> {
         match self {
             Self::Tidy => Ok(tidy()),
             Self::Unit => unit(),
@@ -77,7 +66,7 @@ impl Layer {
             Self::Agent => agent(),
             Self::Operator => operator(),
             Self::Sim => Ok(simulators::tests()),
-            Self::E2e => e2e(),
+            Self::E2e => e2e(from),
             Self::Environments => Ok(environments::tests()),
             Self::Packaging => Ok(packaging::tests()),
         }
@@ -93,7 +82,7 @@ fn tidy() -> Vec<TestCase> {
         })
     };
     let mut tests = vec![
-        TestCase::process("clippy", |_| Ok(tidy::clippy())),
+        TestCase::function("clippy", || command::run("clippy", tidy::clippy())),
         TestCase::process("rustfmt", |_| Ok(checkout::cargo(["fmt", "--all", "--check"]))),
     ];
     tests.extend(tidy::HOUSE_RULES.map(case));
@@ -132,41 +121,42 @@ fn unit() -> Result<Vec<TestCase>> {
     Ok(tests)
 }
 
-const VERSION_DEPENDENT: [&str; 6] = [
-    "a_member_is_set_up_as_a_stock_server",
-    "nobody_makes_a_logical_slot_unless_a_plugin_is_allowed",
-    "p15_alter_system_beats_the_rendered_file",
-    "p17_a_stop_may_be_killed",
-    "p21_sessions_of_a_standby_end",
-    "p22_before_its_first_checkpoint",
-];
+/// Tests with one of these in their names try a sample of their crashes or workloads. A variant tries them all.
+const SAMPLING: [&str; 3] = ["_after_any_step", "_at_any_write", "_from_the_model_and_from_a_real_server"];
 
-/// By default, all server tests run on the oldest and the newest major version, and only [`VERSION_DEPENDENT`] on
-/// the others. The tests of the supervisor and of the test client run on the default version.
+fn with_exhaustive_variant(case: TestCase) -> Result<Vec<TestCase>> {
+    if !SAMPLING.iter().any(|part| case.name.contains(part)) {
+        return Ok(vec![case]);
+    }
+    let exhaustive = case.variant("every-step", |command| {
+        command.env("MATRIARCH_EVERY_STEP", "1");
+        Ok(())
+    })?;
+    Ok(vec![case, exhaustive])
+}
+
+/// Each major version but the default has one row in the ledger, for the tests that `--major` chooses.
 fn postgres() -> Result<Vec<TestCase>> {
     let mut tests = Vec::new();
     for program in workspace::tests(WITH_POSTGRES.as_flattened())? {
         for test in listing::ignored(&program)? {
             for major in debian::majors() {
-                let mut case = test.to_case(&program, Some(major))?;
-                case.is_on_other_major = match program.name.as_str() {
-                    "supervisor" | "matriarch-client" => major != DEFAULT_MAJOR,
-                    _ if images::is_oldest_or_newest(major) => false,
-                    _ => !VERSION_DEPENDENT.iter().any(|part| test.name.contains(part)),
-                };
-                if test.name.contains("::long_") {
-                    case = case.in_tier(Tier::Long);
-                }
-                tests.push(match program.name.as_str() {
+                let case = test.to_case(&program, Some(major))?;
+                let case = match program.name.as_str() {
                     "repository" => case.needing(Need::BackupTools),
                     "supervisor" => case.needing(Need::Supervisor),
                     _ => case,
-                });
+                };
+                tests.extend(with_exhaustive_variant(case)?.into_iter().map(|case| {
+                    let row = match (major, case.tier) {
+                        (DEFAULT_MAJOR, _) => LedgerRow::OwnIfLong,
+                        (_, Tier::Long) => LedgerRow::Nowhere,
+                        _ => LedgerRow::Named(format!("--major={major}")),
+                    };
+                    TestCase { is_on_other_major: major != DEFAULT_MAJOR, row, ..case }
+                }));
             }
         }
-    }
-    for part in VERSION_DEPENDENT {
-        ensure!(tests.iter().any(|case| case.name.contains(part)), "no test has {part} in its name");
     }
     Ok(tests)
 }
@@ -177,9 +167,14 @@ fn agent() -> Result<Vec<TestCase>> {
     let listed = listing::all(&program)?;
     for major in debian::majors() {
         for test in listed.iter().filter(|test| test.runs_on(major)) {
-            tests.push(TestCase {
+            let case = TestCase {
                 is_on_other_major: major != DEFAULT_MAJOR,
                 ..test.to_case(&program, Some(major))?
+            };
+            tests.push(match major {
+                DEFAULT_MAJOR => case,
+                _ if test.runs_on(DEFAULT_MAJOR) => TestCase { row: LedgerRow::Nowhere, ..case },
+                _ => case.with_own_row(),
             });
         }
     }
@@ -196,19 +191,35 @@ fn operator() -> Result<Vec<TestCase>> {
             if test.name.starts_with("gitops::") {
                 case = case.needing(Need::HealthJudge).in_tier(Tier::Long);
             }
-            if test.name.contains("::long_") {
-                case = case.in_tier(Tier::Long);
-            }
-            tests.push(case);
+            tests.extend(with_exhaustive_variant(case)?);
         }
     }
     Ok(tests)
 }
 
 /// The demo comes last, because it leaves its cluster running.
-fn e2e() -> Result<Vec<TestCase>> {
-    let program = TestProgram::standalone("matriarch-e2e")?;
-    let demo = TestCase::process("demo", |_| checkout::xtask(["demo"])).alone();
-    let scenarios = listing::all(&program)?.into_iter().map(|test| test.to_case(&program, None));
-    scenarios.chain([Ok(demo)]).map(|case| Ok(case?.needing(Need::Rig))).collect()
+fn e2e(from: &str) -> Result<Vec<TestCase>> {
+    let (program, mut tests) = (TestProgram::standalone("matriarch-e2e")?, Vec::new());
+    for test in listing::all(&program)? {
+        let case = test.to_case(&program, None)?.needing(Need::Rig);
+        tests.extend(if test.has_tag("earlier") { from_each_revision(&case, from)? } else { vec![case] });
+    }
+    tests.push(TestCase::process("demo", |_| checkout::xtask(["demo"])).alone().needing(Need::Rig));
+    Ok(tests)
+}
+
+/// One variant for each release, and one for `chosen` if that is another revision.
+fn from_each_revision(case: &TestCase, chosen: &str) -> Result<Vec<TestCase>> {
+    let unreleased = Some(chosen).filter(|chosen| !earlier::RELEASES.contains(chosen));
+    let variants = earlier::RELEASES.into_iter().chain(unreleased).map(|revision| {
+        let owned = revision.to_owned();
+        let variant = case.variant(revision, move |command| {
+            command.env("MATRIARCH_EARLIER_TREE", earlier::load(&owned)?);
+            Ok(())
+        })?;
+        let row = if unreleased == Some(revision) { LedgerRow::Nowhere } else { LedgerRow::OwnIfLong };
+        let variant = TestCase { is_other_variant: revision != chosen, row, ..variant };
+        Ok(variant.needing(Need::EarlierRevision(revision.to_owned())))
+    });
+    variants.collect()
 }

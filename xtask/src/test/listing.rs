@@ -1,7 +1,7 @@
 //! Asks a test program for its tests. Every program has libtest's command line, and runs one test per process.
 //!
 //! With libtest-mimic, a test's kind holds tags: `long`, `alone`, and what it needs. libtest has no tags, so a
-//! function whose name starts with `timed_` runs alone.
+//! function whose name starts with `timed_` runs alone, and one whose name starts with `long_` is long.
 
 use anyhow::{Result, bail};
 
@@ -40,6 +40,10 @@ fn successor(major: u8) -> Option<u8> {
 }
 
 impl ListedTest {
+    pub(super) fn has_tag(&self, wanted: &str) -> bool {
+        self.tags.split_whitespace().any(|tag| tag == wanted)
+    }
+
     /// The tag `major=17` limits a test to that version, and `upgrades` to those that have a successor.
     pub(super) fn runs_on(&self, major: u8) -> bool {
         self.tags.split_whitespace().all(|tag| match tag.strip_prefix("major=") {
@@ -52,8 +56,7 @@ impl ListedTest {
     pub(super) fn to_case(&self, program: &TestProgram, major: Option<u8>) -> Result<TestCase> {
         let parts = [major.map(|major| major.to_string()), program.prefix.clone(), Some(self.name.clone())];
         let (program, name) = (program.clone(), self.name.clone());
-        let upgrades = self.tags.split_whitespace().any(|tag| tag == "upgrades");
-        let next = major.filter(|_| upgrades).and_then(successor);
+        let next = major.filter(|_| self.has_tag("upgrades")).and_then(successor);
         let source = self.tags.split_whitespace().find_map(|tag| tag.strip_prefix("source=")?.parse().ok());
         let mut case =
             TestCase::process(&parts.into_iter().flatten().collect::<Vec<_>>().join("::"), move |fixtures| {
@@ -72,20 +75,22 @@ impl ListedTest {
             });
         case.needs.extend(major.into_iter().chain(next).map(Need::Servers));
         case.is_alone = self.name.split("::").any(|part| part.starts_with("timed_"));
+        if self.name.split("::").any(|part| part.starts_with("long_")) {
+            case = case.in_tier(Tier::Long);
+        }
         for tag in self.tags.split_whitespace() {
             case = match tag.split_once('=').unwrap_or((tag, "")) {
                 ("long", _) => case.in_tier(Tier::Long),
                 ("alone", _) => case.alone(),
                 ("backup-tools", _) => case.needing(Need::BackupTools),
                 ("debezium", _) => case.needing(Need::Debezium),
-                ("earlier", _) => case.needing(Need::EarlierRevision),
                 ("image", name) => case.needing(Need::Image(name.to_owned())),
-                ("major" | "upgrades", _) => case,
+                ("earlier" | "major" | "upgrades", _) => case,
                 ("package", name) => case.needing(Need::Package(name.to_owned())),
                 ("prometheus", _) => case.needing(Need::Prometheus),
                 ("regression-tests", _) => case.needing(Need::RegressionTests),
                 ("release", _) => case.needing(Need::ReleaseProfile),
-                ("simulator", _) => case.needing(Need::Simulators),
+                ("simulator", _) => case.needing(Need::Simulators { profile: "release" }),
                 ("source", major) => case.needing(Need::Source(major.parse()?)),
                 ("stacks", _) => case.needing(Need::Stacks),
                 _ => bail!("the test {} has the unknown tag {tag}", self.name),

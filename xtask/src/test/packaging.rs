@@ -12,6 +12,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::case::TestCase;
+use super::fixtures::Need;
 use crate::cache::Cache;
 use crate::deploy::DeployTarget;
 use crate::rig::StartedRig;
@@ -19,8 +20,7 @@ use crate::{checkout, command, conda, packages};
 
 type Test = fn(&Cache) -> Result<()>;
 
-const TESTS: [(&str, Test); 6] = [
-    ("workflows", workflows),
+const WITH_PROGRAMS: [(&str, Test); 5] = [
     ("without-root", building::without_root),
     ("dockerfile", building::dockerfile),
     ("release", release::run),
@@ -30,7 +30,9 @@ const TESTS: [(&str, Test); 6] = [
 
 pub(super) fn tests() -> Vec<TestCase> {
     let run = |test: Test| packages::ensure_installed().and_then(|()| test(&Cache::open()?));
-    TESTS.map(|(name, test)| TestCase::function(name, move || run(test))).into()
+    let case = |(name, test)| TestCase::function(name, move || run(test)).with_own_row();
+    let with_programs = WITH_PROGRAMS.map(|test| case(test).needing(Need::ReleaseProfile));
+    [case(("workflows", workflows))].into_iter().chain(with_programs).collect()
 }
 
 fn workflows(cache: &Cache) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Keeps the results of a run: a file of times, each test's output, and the list for `--failed`. Each result is
 //! written at once, so an interrupted run keeps what it has found.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -81,7 +81,7 @@ pub(super) struct Results {
 #[derive(Default)]
 struct Tally {
     tests: Vec<(Layer, String, TestOutcome)>,
-    layers: Vec<(Layer, Duration)>,
+    layers: BTreeMap<Layer, Duration>,
 }
 
 impl Tally {
@@ -161,7 +161,7 @@ impl Results {
 
     /// `took` includes the builds. An error counts as one failed test.
     pub(super) fn end_layer(&self, layer: Layer, took: Duration, outcome: Result<()>) -> Result<()> {
-        self.tally().layers.push((layer, took));
+        *self.tally().layers.entry(layer).or_default() += took;
         self.write_time(took, "total", layer, "")?;
         let Err(error) = outcome else { return self.mark(layer, SETUP, false) };
         println!("{error:#}");

@@ -15,6 +15,8 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use super::case::{TestCase, Work};
 use super::fixtures::Fixtures;
 use super::layers::Layer;
+use super::ledger::RowVerdict;
+use super::ledger::recorder::Recorder;
 use super::results::{Results, TestOutcome};
 use crate::command;
 
@@ -29,6 +31,8 @@ pub(super) struct Options {
     pub(super) repeat: u16,
     pub(super) shows_output: bool,
     pub(super) stops_at_failure: bool,
+    /// No test starts later.
+    pub(super) deadline: Option<Instant>,
 }
 
 pub(super) fn run(
@@ -36,26 +40,36 @@ pub(super) fn run(
     tests: &[TestCase],
     fixtures: &Arc<Fixtures>,
     results: &Arc<Results>,
+    recorder: &Arc<Recorder>,
     options: Options,
 ) -> Result<()> {
     let trial = |case: &TestCase, round| {
         let (case, fixtures, results) = (case.clone(), Arc::clone(fixtures), Arc::clone(results));
+        let recorder = Arc::clone(recorder);
         Trial::ignorable_test(case.name.clone(), move || {
             let started = Instant::now();
+            if options.stops_at_failure && results.has_failures() {
+                let outcome = TestOutcome::Skipped("an earlier test failed".to_owned());
+                results.record(layer, &case.name, Duration::ZERO, &outcome)?;
+                return Ok(Completion::ignored());
+            }
+            if !recorder.begin(layer, &case, options.deadline.is_some_and(|deadline| deadline <= started)) {
+                return Ok(Completion::ignored_with("the time is up"));
+            }
             let outcome = if let Some(why) = fixtures.reason_to_skip(&case) {
-                TestOutcome::Skipped(why.to_owned())
-            } else if options.stops_at_failure && results.has_failures() {
-                TestOutcome::Skipped("an earlier test failed".to_owned())
+                TestOutcome::Skipped(why)
             } else {
                 run_test(&case, &fixtures, &results.log(layer, &case.name, round), options.shows_output)
                     .map_or_else(|error| TestOutcome::Failed(format!("{error:#}")), |()| TestOutcome::Passed)
             };
             results.record(layer, &case.name, started.elapsed(), &outcome)?;
-            match outcome {
-                TestOutcome::Passed => Ok(Completion::Completed),
-                TestOutcome::Skipped(_) => Ok(Completion::ignored()),
-                TestOutcome::Failed(why) => Err(why.into()),
-            }
+            let (verdict, completion) = match outcome {
+                TestOutcome::Passed => (RowVerdict::Passed, Ok(Completion::Completed)),
+                TestOutcome::Skipped(_) => (RowVerdict::Skipped, Ok(Completion::ignored())),
+                TestOutcome::Failed(why) => (RowVerdict::Failed, Err(why.into())),
+            };
+            recorder.end(layer, &case, verdict, started.elapsed())?;
+            completion
         })
     };
     for (is_alone, threads) in [(false, layer.tests_at_once()), (true, 1)] {
@@ -128,8 +142,9 @@ mod tests {
 
     fn passes(home: &Path, tests: &[TestCase], repeat: u16) -> bool {
         let results = Arc::new(Results::create(home).unwrap());
-        let options = Options { repeat, shows_output: false, stops_at_failure: false };
-        run(Layer::Unit, tests, &Arc::new(Fixtures::new().unwrap()), &results, options).is_ok()
+        let options = Options { repeat, shows_output: false, stops_at_failure: false, deadline: None };
+        let recorder = Arc::new(Recorder::new(home, repeat, None));
+        run(Layer::Unit, tests, &Arc::new(Fixtures::new().unwrap()), &results, &recorder, options).is_ok()
             && !results.has_failures()
     }
 

@@ -6,14 +6,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::case::{TestCase, Tier};
 use super::fixtures::Need;
-use crate::checkout;
+use crate::sim;
 
 /// Each test with its arguments of `cargo xtask sim`.
 const FIXED: [(&str, Tier, &str); 30] = [
-    ("protocol::seeds", Tier::Ci, "--seeds 600"),
-    ("protocol::more-seeds", Tier::Long, "--seeds 1200 --from 601"),
-    ("protocol::asynchronous", Tier::Ci, "--asynchronous --seeds 300"),
-    ("protocol::more-asynchronous", Tier::Long, "--asynchronous --seeds 650 --from 301"),
+    ("protocol::seeds", Tier::Check, "--seeds 150"),
+    ("protocol::more-seeds", Tier::Long, "--seeds 1650 --from 151"),
+    ("protocol::asynchronous", Tier::Check, "--asynchronous --seeds 75"),
+    ("protocol::more-asynchronous", Tier::Long, "--asynchronous --seeds 875 --from 76"),
     ("protocol::proxies", Tier::Check, "--proxies --seeds 100"),
     ("protocol::asynchronous-proxies", Tier::Check, "--proxies --asynchronous --seeds 100"),
     ("protocol::pools", Tier::Check, "--pools --seeds 150"),
@@ -27,19 +27,19 @@ const FIXED: [(&str, Tier, &str); 30] = [
     ("protocol::major-upgrades-asynchronous", Tier::Check, "--upgrades --asynchronous --proxies --seeds 60"),
     ("protocol::more-major-upgrades", Tier::Long, "--upgrades --seeds 3000 --from 201"),
     ("protocol::more-major-upgrades-pools", Tier::Long, "--upgrades --pools --seeds 600 --from 41"),
-    ("protocol::mutations", Tier::Check, "--mutations --check"),
-    ("model::states", Tier::Ci, "--exhaustive"),
+    ("protocol::mutations", Tier::Long, "--mutations --check"),
+    ("model::states", Tier::Long, "--exhaustive"),
     ("model::two-members", Tier::Long, "--exhaustive --bound two"),
     ("model::major-upgrade", Tier::Long, "--exhaustive --bound upgrade-two"),
     ("model::second-major-upgrade", Tier::Long, "--exhaustive --bound upgrade-again"),
-    ("model::mutations", Tier::Check, "--exhaustive --mutations"),
+    ("model::mutations", Tier::Long, "--exhaustive --mutations"),
     ("elector::seeds", Tier::Check, "--elector --seeds 2000"),
-    ("elector::mutations", Tier::Check, "--elector --mutations"),
+    ("elector::mutations", Tier::Long, "--elector --mutations"),
     ("proxy::seeds", Tier::Check, "--proxy --seeds 80"),
     ("proxy::every-byte", Tier::Check, "--proxy --every-byte --seeds 6 --from 151"),
     ("proxy::pooled", Tier::Check, "--proxy --seeds 20 --from 1000000"),
     ("proxy::execute-shared-statement", Tier::Check, "--proxy --seeds 1 --from 1000100"),
-    ("proxy::mutations", Tier::Check, "--proxy --mutations"),
+    ("proxy::mutations", Tier::Long, "--proxy --mutations"),
 ];
 
 /// These take their seeds from the clock. CI leaves them out, because they could fail a change that is not to
@@ -52,19 +52,20 @@ const FRESH: [(&str, &str); 4] = [
 ];
 
 pub(super) fn tests() -> Vec<TestCase> {
-    let case = |name, arguments: &'static str, is_fresh: bool| {
+    let case = |name, tier, arguments: &'static str, is_fresh: bool| {
+        // Only long runs make up for the time of a release build.
+        let profile = if tier == Tier::Long { "release" } else { "dev" };
         let case = TestCase::process(name, move |_| {
-            let mut simulator = checkout::xtask(["sim"])?;
-            simulator.args(arguments.split(' '));
+            let mut simulator = sim::simulator(profile, &arguments.split(' ').collect::<Vec<_>>())?;
             if is_fresh {
                 simulator
                     .arg(format!("--from={}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros()));
             }
             Ok(simulator)
         });
-        case.needing(Need::Simulators)
+        case.in_tier(tier).needing(Need::Simulators { profile })
     };
-    let fixed = FIXED.map(|(name, tier, arguments)| case(name, arguments, false).in_tier(tier));
-    let fresh = FRESH.map(|(name, arguments)| case(name, arguments, true).in_tier(Tier::Long));
+    let fixed = FIXED.map(|(name, tier, arguments)| case(name, tier, arguments, false));
+    let fresh = FRESH.map(|(name, arguments)| case(name, Tier::Long, arguments, true));
     fixed.into_iter().chain(fresh).collect()
 }

@@ -28,7 +28,7 @@ pub(super) fn tests(program: &OsStr) -> [TestCase; 4] {
     SUITES.map(|suite| {
         let program = program.to_owned();
         let case = TestCase::function(&format!("suites::{suite}"), move || compare(&program, suite));
-        case.in_tier(Tier::Long).alone().needing(Need::Servers(DEFAULT_MAJOR))
+        case.in_tier(Tier::Long).alone().needing(Need::Servers(DEFAULT_MAJOR)).needing(Need::Suites)
     })
 }
 

@@ -14,7 +14,7 @@ use crate::{checkout, command, packages};
 /// The packages of pgx that talk to a server.
 const GO_PACKAGES: [&str; 5] = [".", "./pgconn", "./pgtype", "./pgxpool", "./stdlib"];
 
-pub(super) fn ensure(cache: &Cache) -> Result<ServerRoot> {
+pub(in crate::test) fn ensure(cache: &Cache) -> Result<ServerRoot> {
     packages::ensure_installed()?;
     // The name of the archive also covers the versions of pgx and asyncpg.
     let archive = drivers::ensure(cache)?;
