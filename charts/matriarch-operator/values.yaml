@@ -117,7 +117,7 @@ prometheusRule:
 dashboard:
   # A ConfigMap with a dashboard for Grafana. Needs podMonitor.enabled.
   enabled: false
-  # The labels that Grafana's side-car looks for. If empty, grafana_dashboard: "1".
+  # The labels that Grafana's sidecar looks for. If empty, grafana_dashboard: "1".
   labels: {}
 
 podAnnotations: {}

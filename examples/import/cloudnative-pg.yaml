@@ -18,4 +18,4 @@ spec:
       host: old-rw
       user: app
       passwordSecret: {name: old-app, key: password}
-      tlsSecret: old-tls          # not old-ca itself, which also holds the authority's key
+      tlsSecret: old-tls          # not old-ca itself, which also holds the CA's key
