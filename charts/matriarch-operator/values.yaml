@@ -23,9 +23,11 @@ agentImage: ""
 # in their own namespace, unless their cluster's spec.podTemplate names others.
 imagePullSecrets: []
 
-# The PostgreSQL image of clusters without spec.image, by major version. Stock images work. A change here is
-# rolled out to running clusters as their spec.update allows. Use tags with a minor version, because the
-# operator reads the tag to find outdated clusters, and with a Debian release, which decides how text is sorted.
+# The PostgreSQL image of clusters without spec.image, by major version. These official images are
+# untested: see docs/supported-environments.md.
+# A change here is rolled out to running clusters as their spec.update allows.
+# Use tags with a minor version, because the operator reads the tag to find outdated clusters, and with a
+# Debian release, which decides how text is sorted.
 # A cluster keeps its name of the official image until the minor version changes.
 postgresImages:
   "15": docker.io/library/postgres:15.20-trixie
