@@ -1,4 +1,4 @@
-//! Builds the manual as a site with search. It has everything that links lead to from the README, and the README's
+//! Builds the manual as a site with search. It has everything that links lead to from the README, and the index's
 //! table of pages is its navigation.
 
 use std::collections::BTreeMap;
@@ -14,6 +14,8 @@ use crate::{checkout, command, tidy, tools};
 
 const MDBOOK_VERSION: &str = "0.5.2";
 const README: &str = "README.md";
+/// The page with the table of all pages.
+const INDEX: &str = "docs/README.md";
 /// The name of the page that lists a directory.
 const LISTING: &str = "index.md";
 
@@ -93,17 +95,21 @@ fn content(source: &Path, name: &str) -> Result<String> {
     Ok(format!("# {name}\n\n````{language}\n{}\n````\n", text.trim_end()))
 }
 
-/// Each row of the README's table becomes a part. A directory's README or listing has its other pages below it.
+/// Each row of the index's table becomes a part. A directory's README or listing has its other pages below it.
 fn summary(files: &SiteFiles) -> Result<String> {
     let mut unlisted = files.clone();
     unlisted.retain(|path, _| is_markdown(path));
-    let readme = unlisted.remove(Path::new(README)).unwrap_or_default();
-    let (_, table) = readme.split_once("| task | pages |").context("the README has no table of pages")?;
-    let mut lines = vec![format!("[Matriarch]({README})")];
+    unlisted.remove(Path::new(README));
+    let index = unlisted.remove(Path::new(INDEX)).unwrap_or_default();
+    let (_, table) = index.split_once("| task | pages |").context("the index has no table of pages")?;
+    let mut lines = vec![format!("[Matriarch]({README})"), format!("[All pages]({INDEX})")];
     for (task, pages) in table.lines().filter_map(|row| row.strip_prefix("| ")?.split_once(" | ")) {
         lines.push(format!("\n# {task}\n"));
         for link in markdown_links(pages) {
-            let path = Path::new(link.target.split('#').next().unwrap_or_default());
+            let target = link.target.split('#').next().unwrap_or_default();
+            let path = &target
+                .strip_prefix("../")
+                .map_or_else(|| Path::new(INDEX).with_file_name(target), PathBuf::from);
             let Some(text) = unlisted.remove(path) else { continue };
             lines.push(chapter("", path, &text));
             if let Some(directory) =
@@ -147,7 +153,9 @@ mod tests {
         fs::create_dir(tree.join("examples")).unwrap();
         fs::write(tree.join("examples/a.yaml"), "a: 1\n").unwrap();
         fs::write(tree.join("examples/binary"), [0xff]).unwrap();
-        fs::write(tree.join(README), "| task | pages |\n|---|---|\n| Learn | [All](examples) |\n").unwrap();
+        fs::create_dir(tree.join("docs")).unwrap();
+        fs::write(tree.join(README), format!("[Index]({INDEX})")).unwrap();
+        fs::write(tree.join(INDEX), "| task | pages |\n|---|---|\n| Learn | [All](../examples) |\n").unwrap();
         let files = collect(&tree).unwrap();
         assert!(files[Path::new("examples/index.md")].contains("[a.yaml](a.yaml.md)"));
         assert!(files[Path::new("examples/a.yaml.md")].contains("```yaml\na: 1\n```"));
