@@ -85,6 +85,10 @@ impl Backend {
             || states.into_iter().any(|state| state.temporary_table || state.held_cursor)
     }
 
+    pub fn has_statement(&self, name: &str) -> bool {
+        self.prepared.contains_key(name)
+    }
+
     /// The next statement fails, unless the request ends first.
     pub fn cancel(&mut self) {
         self.cancelled = true;

@@ -79,6 +79,10 @@ struct Request {
     is_cut_off: bool,
     /// The server has asked for `COPY` data, and so has ignored a Sync.
     copies: bool,
+    /// The names of its Parse messages, which the server may not have read yet.
+    parsed: Vec<String>,
+    /// The statement of its last Bind, if the server has none of that name.
+    unknown_statement: Option<String>,
 }
 
 impl Request {
@@ -161,6 +165,17 @@ impl Observer {
         })
     }
 
+    /// Notices a Bind of a statement that was deallocated, or whose Parse has failed.
+    pub fn follow_names(&mut self, message: &Message, is_on_server: impl Fn(&str) -> bool) {
+        let (request, mut fields) = (&mut self.request, message.reader());
+        if message.tag == b'P' {
+            request.parsed.push(fields.text());
+        } else if message.tag == b'B' && fields.text().as_bytes() != NAME {
+            request.unknown_statement =
+                Some(fields.text()).filter(|name| !is_on_server(name) && !request.parsed.contains(name));
+        }
+    }
+
     /// Follows a message to the server. Returns how often it has been sent, if it is the client's Execute or Query.
     pub fn follow_to_server(
         &mut self,
@@ -190,6 +205,10 @@ impl Observer {
             self.block_has_failed && message.tag == b'E' && self.current(acts).all(|(_, it)| it.tag != b'B');
         let (statements, times) = &mut self.executions[index];
         let request = &mut self.request;
+        if let Some(name) = request.unknown_statement.take().filter(|_| message.tag == b'E') {
+            // For all that the proxy knows, a function has prepared a write under this name.
+            *statements = vec![Sql::Execute(name)];
+        }
         let is_control = |sql: &Sql| sql.class() == Class::Control && !sql.begins_or_ends_block();
         let is_opaque_string = statements.len() > 1 && !statements.iter().all(is_control);
         request.statements += statements.len().max(1);

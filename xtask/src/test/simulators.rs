@@ -2,6 +2,7 @@
 //! elector and the proxy. None may find a violation in the unchanged algorithm. `--mutations` switches off one rule
 //! at a time, and then each checker must find a violation.
 
+use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::case::{TestCase, Tier};
@@ -9,7 +10,7 @@ use super::fixtures::Need;
 use crate::sim;
 
 /// Each test with its arguments of `cargo xtask sim`.
-const FIXED: [(&str, Tier, &str); 30] = [
+const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::seeds", Tier::Check, "--seeds 150"),
     ("protocol::more-seeds", Tier::Long, "--seeds 1650 --from 151"),
     ("protocol::asynchronous", Tier::Check, "--asynchronous --seeds 75"),
@@ -39,33 +40,40 @@ const FIXED: [(&str, Tier, &str); 30] = [
     ("proxy::every-byte", Tier::Check, "--proxy --every-byte --seeds 6 --from 151"),
     ("proxy::pooled", Tier::Check, "--proxy --seeds 20 --from 1000000"),
     ("proxy::execute-shared-statement", Tier::Check, "--proxy --seeds 1 --from 1000100"),
+    ("proxy::bind-after-deallocate", Tier::Check, "--proxy --seeds 1 --from 266"),
+    ("proxy::bind-after-failed-parse", Tier::Check, "--proxy --seeds 1 --from 5242"),
+    ("proxy::terminated-during-reset", Tier::Check, "--proxy --seeds 1 --from 1000028"),
     ("proxy::mutations", Tier::Long, "--proxy --mutations"),
 ];
 
 /// These take their seeds from the clock. CI leaves them out, because they could fail a change that is not to
 /// blame. A seed that fails is printed with the command that replays it.
-const FRESH: [(&str, &str); 4] = [
-    ("fresh::protocol", "--seeds 400"),
-    ("fresh::asynchronous", "--asynchronous --seeds 100"),
-    ("fresh::mutations", "--mutations --safety --seeds 3000"),
-    ("fresh::elector", "--elector --seeds 400"),
+const FRESH: [(&str, Range<u64>, &str); 6] = [
+    ("fresh::protocol", ANY_SEED, "--seeds 400"),
+    ("fresh::asynchronous", ANY_SEED, "--asynchronous --seeds 100"),
+    ("fresh::mutations", ANY_SEED, "--mutations --safety --seeds 3000"),
+    ("fresh::elector", ANY_SEED, "--elector --seeds 400"),
+    // The proxy's seeds from 1 000 000 on use transaction pooling.
+    ("fresh::proxy", 1..999_000, "--proxy --seeds 300"),
+    ("fresh::proxy-pooled", 1_000_000..1 << 40, "--proxy --seeds 100"),
 ];
+const ANY_SEED: Range<u64> = 0..u64::MAX;
 
 pub(super) fn tests() -> Vec<TestCase> {
-    let case = |name, tier, arguments: &'static str, is_fresh: bool| {
+    let case = |name, tier, arguments: &'static str, fresh_seeds: Option<Range<u64>>| {
         // Only long runs make up for the time of a release build.
         let profile = if tier == Tier::Long { "release" } else { "dev" };
         let case = TestCase::process(name, move |_| {
             let mut simulator = sim::simulator(profile, &arguments.split(' ').collect::<Vec<_>>())?;
-            if is_fresh {
-                simulator
-                    .arg(format!("--from={}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros()));
+            if let Some(Range { start, end }) = fresh_seeds {
+                let now = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros())?;
+                simulator.arg(format!("--from={}", start + now % (end - start)));
             }
             Ok(simulator)
         });
         case.in_tier(tier).needing(Need::Simulators { profile })
     };
-    let fixed = FIXED.map(|(name, tier, arguments)| case(name, tier, arguments, false));
-    let fresh = FRESH.map(|(name, arguments)| case(name, Tier::Long, arguments, true));
-    fixed.into_iter().chain(fresh).collect()
+    let fixed = FIXED.iter().map(|&(name, tier, arguments)| case(name, tier, arguments, None));
+    let fresh = FRESH.map(|(name, seeds, arguments)| case(name, Tier::Long, arguments, Some(seeds)));
+    fixed.chain(fresh).collect()
 }

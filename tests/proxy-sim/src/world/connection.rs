@@ -1,7 +1,12 @@
 //! One server connection: its backend, and the bytes on their way in both directions.
 
 use crate::backend::{Backend, Store};
-use crate::protocol::Framer;
+use crate::protocol::{Framer, Message};
+
+/// Whether this is the last cleaning statement of a reset that a request follows at once.
+pub(super) fn is_part_of_reset(message: &Message) -> bool {
+    message.tag == b'P' && message.body.starts_with(b"\0DISCARD TEMP\0")
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
@@ -28,6 +33,10 @@ pub(super) struct Connection {
     pub(super) from_server: Vec<u8>,
     pub(super) read_by_server: usize,
     pub(super) read_by_proxy: usize,
+    messages_sent: usize,
+    messages_served: usize,
+    /// The number of the last message of the reset in front of a request. It is `usize::MAX` until its `COMMIT` is sent.
+    reset_end: usize,
     framer: Framer,
     commits: Vec<Commit>,
 }
@@ -41,6 +50,9 @@ impl Connection {
             from_server: Vec::new(),
             read_by_server: 0,
             read_by_proxy: 0,
+            messages_sent: 0,
+            messages_served: 0,
+            reset_end: 0,
             framer: Framer::default(),
             commits: Vec::new(),
         }
@@ -53,12 +65,32 @@ impl Connection {
             && !self.backend.in_transaction()
     }
 
+    /// Must see every message that the proxy sends.
+    pub(super) fn follow_reset(&mut self, message: &Message) {
+        self.messages_sent += 1;
+        if is_part_of_reset(message) {
+            self.reset_end = usize::MAX;
+        } else if self.reset_end == usize::MAX
+            && message.tag == b'P'
+            && message.body.starts_with(b"\0COMMIT\0")
+        {
+            // Bind, Execute and Close follow.
+            self.reset_end = self.messages_sent + 3;
+        }
+    }
+
+    /// Whether the server has not come to the request behind a reset.
+    pub(super) fn is_resetting(&self) -> bool {
+        self.messages_served < self.reset_end
+    }
+
     /// Lets the server read and carry out this many bytes.
     pub(super) fn serve(&mut self, count: usize, store: &mut Store) {
         self.framer.push(&self.to_server[..count]);
         self.to_server.drain(..count);
         self.read_by_server += count;
         while let Some(message) = self.framer.pop() {
+            self.messages_served += 1;
             let (sent, rows) = (self.read_by_proxy + self.from_server.len(), store.ledger.len());
             self.from_server.extend(self.backend.receive(&message, store));
             if store.ledger.len() > rows {

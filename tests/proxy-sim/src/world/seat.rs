@@ -7,7 +7,7 @@ use session::internal::NAME;
 use session::verdict::Verdict;
 use session::{Action, Database, Input, Login, Occurrence, Output, Phase, Session};
 
-use super::connection::{Connection, Health};
+use super::connection::{Connection, Health, is_part_of_reset};
 use crate::client::{Client, Step};
 use crate::protocol::{Framer, Message};
 use crate::sql::{self, Class};
@@ -143,6 +143,9 @@ impl<'a> Seat<'a> {
             self.answered_by_verdict.extend(given_before + 1..=self.answers_given);
         }
         if detaches {
+            // Its client is still between transactions, and goes on with another connection of the pool.
+            self.may_outlive_termination |=
+                self.was_terminated && self.connection.as_ref().is_some_and(Connection::is_resetting);
             self.earlier_connections += usize::from(self.connection.take().is_some());
             (self.sent_to_server, self.bytes_so_far) = (Framer::default(), (0, 0));
         }
@@ -241,7 +244,9 @@ impl<'a> Seat<'a> {
             if self.earlier_connections == 0 {
                 self.sizes_to_server.push(message.size());
             }
-            self.is_behind_reset |= message.tag == b'P' && message.body.starts_with(b"\0DISCARD TEMP\0");
+            self.is_behind_reset |= is_part_of_reset(&message);
+            connection.follow_reset(&message);
+            self.observer.follow_names(&message, |name| connection.backend.has_statement(name));
             let begins = !self.observer.is_in_block() && !self.observer.has_statement_in_flight();
             let message = converted_query(&message).unwrap_or(message);
             let Some(times) = self.observer.follow_to_server(
