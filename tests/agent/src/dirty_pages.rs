@@ -36,7 +36,11 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
 }
 
 /// Each row fills `fillfactor` percent of a page or less. A low value makes many pages from little WAL.
-async fn start_with_dirty_pages(cluster: &TestCluster, megabytes: u32, fillfactor: u32) -> Result<()> {
+pub(crate) async fn start_with_dirty_pages(
+    cluster: &TestCluster,
+    megabytes: u32,
+    fillfactor: u32,
+) -> Result<()> {
     let parameters = json!({"shared_buffers": format!("{}MB", megabytes + megabytes / 8 + 32),
         "max_wal_size": "32GB", "max_slot_wal_keep_size": "32GB", "checkpoint_timeout": "1h",
         "max_connections": "100", "autovacuum": "off"});

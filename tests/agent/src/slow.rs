@@ -7,15 +7,18 @@ use std::time::{Duration, Instant};
 
 use postgres::Session;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 use throttle::Throttle;
 
 use crate::crash_scenarios::{CrashScenario, advance_restartpoint, open_many_savepoints};
+use crate::dirty_pages::start_with_dirty_pages;
 use crate::objects::{DEFAULT_SETTINGS, TestSettings};
 use crate::test_cluster::{TestCluster, has_roles};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_RECOVERY: Duration = Duration::from_secs(30);
+const SLOW_CHECKPOINT: Duration = Duration::from_secs(70);
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
@@ -23,13 +26,6 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     CrashScenario::Clone.run(cluster, None, None).await?;
     follow_with_new_parameters(cluster).await?;
     recover_with_new_parameters(cluster).await
-}
-
-/// Fails with "it was not slow" if the checkpointer writes all its pages within a few time slices, which the throttle
-/// cannot cut short. Such a run proves nothing.
-pub(crate) async fn with_switchover(cluster: &TestCluster) -> anyhow::Result<()> {
-    scenario(cluster).await?;
-    switch_over_with_dirty_pages(cluster).await
 }
 
 /// Changes `shared_buffers`, which needs a restart, and waits until the standby's agent has saved the value.
@@ -115,28 +111,24 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
 }
 
 /// In a switchover, the leader serves clients until most of its dirty pages are written, then stops cleanly.
-async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<()> {
+pub(crate) async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<()> {
+    // The throttle cannot cut a time slice short, in which the checkpointer writes megabytes. These outlast them.
+    start_with_dirty_pages(cluster, 512, 10).await?;
     let leader = cluster.member("pg-0");
-    let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    let dirty = "CREATE TABLE public.dirty (x text);
-                 INSERT INTO public.dirty SELECT repeat('x', 1000) FROM generate_series(1, 10000)";
-    session.batch("write much", dirty).await?;
-    drop(session);
     let checkpointer = until("a checkpointer", async || leader.process(": checkpointer")).await?;
     let throttle = Throttle::process(checkpointer, 200 << 10);
-    let (began, before) = (Instant::now(), cluster.writer.acknowledged());
-    cluster.apply_settings(TestSettings { away: &["pg-0"], buffers: "24MB", ..DEFAULT_SETTINGS });
-    until("the switchover", async || {
-        let led_by = cluster.record()?.leader?;
-        (led_by.name.0 == "pg-1").then_some(())
-    })
-    .await?;
+    cluster.change_settings(&json!({"handoverAway": ["pg-0"]}));
+    let switchover =
+        || until("the switchover", async || cluster.record()?.leader.filter(|it| it.name.0 == "pg-1"));
+    for _ in 0..2 {
+        let before = cluster.writer.acknowledged();
+        let early = tokio::time::timeout(SLOW_CHECKPOINT / 2, switchover()).await;
+        anyhow::ensure!(early.is_err(), "the checkpoint was not slow, or was given up");
+        anyhow::ensure!(cluster.writer.acknowledged() > before + 100, "clients were not served meanwhile");
+    }
     drop(throttle);
-    let (took, served) = (began.elapsed(), cluster.writer.acknowledged() - before);
-    println!("slow work: switched over after {:.1} s, {served} rows written", took.as_secs_f64());
+    switchover().await?;
     anyhow::ensure!(!leader.log(true).contains("killed, it took too long"), "the stop was given up");
-    anyhow::ensure!(took > Duration::from_secs(45), "it was not slow: {took:?}");
-    anyhow::ensure!(served > 100, "clients were not served meanwhile");
     Ok(())
 }
 
