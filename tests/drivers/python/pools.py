@@ -32,7 +32,8 @@ def is_retried(error: Exception) -> bool:
     cause = error.orig if isinstance(error, DBAPIError) else error
     code: object = getattr(cause, "sqlstate", None)
     if not isinstance(code, str):
-        return isinstance(cause, psycopg.OperationalError | asyncpg.InterfaceError | OSError)
+        of_asyncpg = asyncpg.InterfaceError | asyncpg.InternalClientError
+        return isinstance(cause, psycopg.OperationalError | of_asyncpg | OSError)
     return code in RETRIED or code.startswith("08")
 
 
