@@ -12,6 +12,7 @@ mod databases;
 mod diverged_wal;
 mod drivers;
 mod elector;
+mod examples;
 pub(crate) mod failover;
 mod first_primary;
 mod forced;
@@ -295,6 +296,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| teams::share_a_cluster(world)).side_by_side(),
     scenario!(long "examples", "every example becomes ready as it stands", rig: false,
         |world| modes::examples(world)).side_by_side(),
+    scenario!(long "examples-readme", "the README's commands end in psql, whose session outlives the primary", rig: true,
+        |world| examples::follow_readme(world)).side_by_side(),
+    scenario!(long "examples-dumps", "the CronJob keeps only whole dumps, and pg_restore brings their rows back", rig: true,
+        |world| examples::dump_by_cron_job(world)).side_by_side(),
     scenario!(long "two-instances", "two members: either one is lost, writes go on", rig: false,
         |world| modes::two_instances(world)).side_by_side(),
     scenario!(long "scaled-again", "a member returns that needs WAL which the leader has removed: cloned anew", rig: false,

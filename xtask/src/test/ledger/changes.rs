@@ -22,7 +22,7 @@ const AFFECTED: [(&str, &str); 21] = [
     ("metrics monitoring alerts", "monitoring-"),
     ("tests/drivers/ docs/connect", "drivers"),
     ("crates/api/ crates/wire/ charts/ tests/released/", "upgrade@ chart examples gitops"),
-    ("docs/ examples/", "manual examples extensions ldap velero without-kubernetes diagram"),
+    ("README.md docs/ examples/", "manual examples extensions ldap velero without-kubernetes diagram"),
     ("Dockerfile .github/ xtask/src/release xtask/src/images xtask/src/test/packaging", "packaging:"),
     ("xtask/rig/ xtask/src/rig xtask/src/golang xtask/src/conda", "environments:"),
     ("crates/postgres/ crates/backup/ crates/parameters/ tests/differential/", "postgres: agent:"),
