@@ -4,6 +4,7 @@
 mod agent_parts;
 mod deny;
 pub(crate) mod links;
+mod unrun_tests;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -92,7 +93,7 @@ pub(crate) const ALLOWED_DEPENDENCIES: HouseRule =
 pub(crate) const ADVISORIES: HouseRule =
     ("no dependency with an advisory", |tree| deny::Deny::new(tree)?.advisories());
 
-pub(crate) const HOUSE_RULES: [HouseRule; 10] = [
+pub(crate) const HOUSE_RULES: [HouseRule; 11] = [
     ("a pure crate depends on nothing impure", pure_dependencies),
     ("a pure crate uses no clock and no I/O", pure_sources),
     ("no forbidden dependencies", forbidden_dependencies),
@@ -102,6 +103,7 @@ pub(crate) const HOUSE_RULES: [HouseRule; 10] = [
     ("names without Manager, Helper or Utils", vague_names),
     ("at most 15 modules in a folder of the crates agent and postgres", agent_parts::crowded_folders),
     ("only the agent's loop and acts take its whole context", agent_parts::context_outside_acts),
+    ("no test that cargo would not run", unrun_tests::find),
     ("every link leads somewhere", links::broken),
 ];
 
