@@ -138,8 +138,9 @@ pub struct PostgresClusterSpec {
     #[x_kube(validation = Rule::new(format!("self >= {}", ::parameters::OLDEST_MAJOR)).message(too_old().as_str()))]
     pub version: Option<i32>,
 
-    /// Image of PostgreSQL; stock images work. When left out, the operator uses its default image for
-    /// `version` and rolls out new minor versions according to `spec.update`.
+    /// Image of PostgreSQL. It needs nothing of Matriarch, but the official images are untested. When left
+    /// out, the operator uses its default image for `version` and rolls out new minor versions according to
+    /// `spec.update`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][A-Za-z0-9._/:@-]*$')")
@@ -158,7 +159,7 @@ pub struct PostgresClusterSpec {
     /// Volumes of the members.
     pub storage: Storage,
 
-    /// More members with special tasks: reporting members, spares and shadows. `instances` does not count them.
+    /// More members with special tasks: reporting members, spares and delayed standbys. `instances` does not count them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
@@ -203,7 +204,7 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub services: Services,
 
-    /// Labels and annotations for all objects of the cluster, including pods and volume claims. A change
+    /// Labels and annotations for all objects of the cluster, including pods and PVCs. A change
     /// replaces no pod.
     #[serde(default, skip_serializing_if = "CommonMetadata::is_empty")]
     pub common_metadata: CommonMetadata,
@@ -214,7 +215,7 @@ pub struct PostgresClusterSpec {
     pub proxy: Option<Proxy>,
 
     /// The certificate that PostgreSQL presents to clients. By default, it is issued by the cluster's own
-    /// certificate authority.
+    /// CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 
@@ -322,7 +323,7 @@ impl ImagePullPolicy {
 /// Selects what happens to the volumes when the PostgresCluster is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
-    /// Keeps the volume claims, the record, the certificate authority, and the Secrets of the superuser and
+    /// Keeps the PVCs, the record, the CA, and the Secrets of the superuser and
     /// the application. A new cluster of the same name adopts them.
     #[default]
     Retain,

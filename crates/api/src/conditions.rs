@@ -69,7 +69,7 @@ pub mod types {
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
     /// True when the Services `<cluster>-pgproxy` and `<cluster>-pgproxy-read` route to as many session proxies as the spec asks for.
     pub const PROXY_READY: &str = "ProxyReady";
-    /// True while a session proxy or a side-car is so old that it can report a lost transaction as committed; Unknown while the leader has not reported their revisions.
+    /// True while a session proxy or a sidecar is so old that it can report a lost transaction as committed; Unknown while the leader has not reported their revisions.
     pub const PROXY_OUTDATED: &str = "ProxyOutdated";
     /// True unless a certificate is missing or expired, or the certificate from `spec.tls` cannot be used.
     pub const CERTIFICATES_VALID: &str = "CertificatesValid";
@@ -199,7 +199,7 @@ pub mod reasons {
     pub const MEMBERS_MISSING: &str = "MembersMissing";
     /// All members are ready, but one of them reports a problem that needs attention.
     pub const MEMBER_PROBLEM: &str = "MemberProblem";
-    /// All members serve, but a side-car keeps a pod from being ready.
+    /// All members serve, but a sidecar keeps a pod from being ready.
     pub const SIDE_CAR_NOT_READY: &str = "SideCarNotReady";
     /// Enough standbys are streaming WAL.
     pub const QUORUM: &str = "Quorum";
@@ -241,9 +241,9 @@ pub mod reasons {
     pub const PROBE_TOO_SLOW: &str = "ProbeTooSlow";
     /// An object that the operator needs to create already exists and has another owner.
     pub const NAME_TAKEN: &str = "NameTaken";
-    /// An annotation `matriarch.dev/replay-<pool>` cannot be read, names a future time, or names no shadows.
+    /// An annotation `matriarch.dev/replay-<pool>` cannot be read, names a future time, or names no delayed standbys.
     pub const REPLAY_REFUSED: &str = "ReplayRefused";
-    /// A shadow gets a change of the spec only when its replay is no longer held.
+    /// A delayed standby gets a change of the spec only when its replay is no longer held.
     pub const SHADOW_HELD: &str = "ShadowHeld";
     /// The first updated member did not become healthy in time.
     pub const FIRST_MEMBER_UNHEALTHY: &str = "FirstMemberUnhealthy";
@@ -294,7 +294,7 @@ pub mod reasons {
     pub const RESTORE_DRILL_FAILED: &str = "RestoreDrillFailed";
     /// No restore drill has run yet.
     pub const NO_RESTORE_DRILL: &str = "NoRestoreDrill";
-    /// The certificate authority is being replaced; certificates stay valid meanwhile.
+    /// The CA is being replaced; certificates stay valid meanwhile.
     pub const ROTATING: &str = "Rotating";
     /// All session proxies get connections.
     pub const SERVING: &str = "Serving";

@@ -47,8 +47,8 @@ pub struct Import {
     #[serde(default)]
     pub ssl_mode: ImportSslMode,
 
-    /// Name of a Secret with the source's certificate authority in `ca.crt`, and optionally a client certificate
-    /// in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's authorities. With `ca.crt`,
+    /// Name of a Secret with the source's CA in `ca.crt`, and optionally a client certificate
+    /// in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's CAs. With `ca.crt`,
     /// `require` verifies as `verify-ca` does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
@@ -102,10 +102,10 @@ pub struct ImportDatabase {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ImportSslMode {
-    /// TLS, with a certificate for `host` from a trusted authority.
+    /// TLS, with a certificate for `host` from a trusted CA.
     #[default]
     VerifyFull,
-    /// TLS, with any certificate from the authority in `tlsSecret`.
+    /// TLS, with any certificate from the CA in `tlsSecret`.
     VerifyCa,
     /// TLS, with any certificate. If `tlsSecret` has `ca.crt`, this is the same as `verify-ca`.
     Require,

@@ -99,7 +99,7 @@ pub struct StoreAccess {
     pub credentials_secret: String,
 
     /// Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
-    /// left out, public authorities are trusted.
+    /// left out, public CAs are trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub ca_secret: Option<String>,
@@ -319,7 +319,7 @@ pub mod keys {
     pub const AZURE_SAS: &str = "AZURE_STORAGE_SAS_TOKEN";
     /// In `credentialsSecret`: the key file of a Google service account.
     pub const GCS_KEY: &str = "key.json";
-    /// In `caSecret`: the certificate of the authority.
+    /// In `caSecret`: the certificate of the CA.
     pub const AUTHORITY: &str = "ca.crt";
     /// In `encryptionSecret`: the passphrase that encrypts the repository.
     pub const PASSPHRASE: &str = "passphrase";

@@ -71,7 +71,7 @@ pub enum PoolRole {
     Reporting,
     /// Acknowledges commits and can lead, but serves no reads.
     Spare,
-    /// A shadow, which stays behind by `delay`. It never leads and never acknowledges a commit.
+    /// A delayed standby (shadow), which stays behind by `delay`. It never leads and never acknowledges a commit.
     Delayed,
 }
 
@@ -105,13 +105,13 @@ impl FromStr for PoolRole {
     }
 }
 
-/// The state of a shadow's replay.
+/// The state of a delayed standby's replay.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplayStatus {
-    /// Whether the shadow has stopped following the primary, so that its data stays as it is.
+    /// Whether the delayed standby has stopped following the primary, so that its data stays as it is.
     pub held: bool,
-    /// The moment that the data of a held shadow shows. It is absent while the shadow still replays towards it.
+    /// The moment that the data of a held delayed standby shows. It is absent while the delayed standby still replays towards it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<MicroTime>,
 }

@@ -137,7 +137,8 @@ pub struct PostgresClusterStatus {
     pub pinned: Option<Pinned>,
 
     /// Fields of the spec that are fixed once there is data, but may be changed now, because their value may
-    /// not be the one that the data was made with.
+    /// not be the one that the data was made with. `storage.storageClass` can always be changed, and only
+    /// older operators list it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub correctable: Vec<FixedField>,
@@ -179,11 +180,11 @@ pub struct ProxyRevisions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest: Option<AgentRevision>,
 
-    /// The lowest revision among the side-cars. Absent if the leader hears none.
+    /// The lowest revision among the sidecars. Absent if the leader hears none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_sidecar: Option<AgentRevision>,
 
-    /// The first five pods whose side-car must be replaced.
+    /// The first five pods whose sidecar must be replaced.
     // An empty list is written too, because server-side apply can turn an object without fields into null.
     #[serde(default)]
     #[schemars(length(max = 5))]
@@ -357,7 +358,7 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub zone: Option<String>,
-    /// For a shadow: whether its replay is held, and where.
+    /// For a delayed standby: whether its replay is held, and where.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<super::ReplayStatus>,
 }

@@ -3,7 +3,7 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// A server certificate from cert-manager or any other authority.
+/// A server certificate from cert-manager or any other CA.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
@@ -12,7 +12,7 @@ pub struct Tls {
     pub secret: SecretReference,
 
     /// Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, which is usual for
-    /// certificates from a public authority.
+    /// certificates from a public CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretReference>,
 }

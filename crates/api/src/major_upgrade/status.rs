@@ -178,7 +178,7 @@ pub enum ObstacleCode {
     Collation,
     /// A backup is missing, is running or would not fit.
     Backup,
-    /// The replay of a shadow is held.
+    /// The replay of a delayed standby is held.
     ShadowHeld,
     /// The cluster is paused or stopped.
     Paused,

@@ -17,16 +17,16 @@ pub const CLUSTER: &str = "matriarch.dev/cluster";
 pub const POOL: &str = "matriarch.dev/pool";
 /// On the pods that have the container `next`: the major version of the upgrade.
 pub const NEXT: &str = "matriarch.dev/next";
-/// On volume claims: the UID of the PostgresCluster that created the data. The cluster's name would not
+/// On PVCs: the UID of the PostgresCluster that created the data. The cluster's name would not
 /// identify the data, because a later cluster may have the same name.
 pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";
-/// On the pod and claim of a volume repository (a backup server with its own volume): the cluster's name.
+/// On the pod and PVC of a volume repository (a backup server with its own volume): the cluster's name.
 /// These objects do not have the label [`CLUSTER`], because the pod is not a member.
 pub const REPOSITORY: &str = "matriarch.dev/repository";
 /// On the pods of the session proxy: the cluster's name. They do not have the label [`CLUSTER`], because they
 /// are not members.
 pub const PROXY: &str = "matriarch.dev/proxy";
-/// Put this on a pod that has the session proxy as a side-car, with the cluster's name. The members' NetworkPolicy
+/// Put this on a pod that has the session proxy as a sidecar, with the cluster's name. The members' NetworkPolicy
 /// then admits it to the port for proxies.
 pub const PROXY_SIDECAR: &str = "matriarch.dev/proxy-sidecar";
 /// The standard label for the tool that manages an object.
@@ -59,7 +59,7 @@ pub const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub const SLICE_EPOCH: &str = "matriarch.dev/epoch";
 /// Annotation on the Lease: the record as JSON (K20).
 pub const RECORD: &str = "matriarch.dev/record";
-/// Annotation on the members' volume claims: what a later cluster of the same name must know about the data.
+/// Annotation on the members' PVCs: what a later cluster of the same name must know about the data.
 pub const VOLUME_NOTE: &str = "matriarch.dev/volume-note";
 /// Annotation on the pod template: the hash of all settings whose change requires a new pod.
 pub const TEMPLATE_HASH: &str = "matriarch.dev/template-hash";
@@ -81,7 +81,7 @@ pub const UPGRADE_ATTEMPT: &str = "matriarch.dev/upgrade-attempt";
 /// Annotation on a PostgresCluster: when the value changes, the operator replaces the CA (K10).
 pub const ROTATE_CA: &str = "matriarch.dev/rotate-ca";
 /// Annotation on a PostgresCluster: a list of members, such as `pg-1,pg-2`. A rotation of the certificate
-/// authority does not wait for these members while they are unreachable.
+/// CA does not wait for these members while they are unreachable.
 pub const ROTATE_CA_WITHOUT: &str = "matriarch.dev/rotate-ca-without";
 
 /// Annotation on a PostgresCluster that forces a promotion. It applies only while its `epoch` equals the
@@ -94,13 +94,13 @@ pub const RECLONE: &str = "matriarch.dev/reclone";
 /// Annotation on a PostgresCluster: when the value changes, the operator replaces the volumes that are larger
 /// than the spec says, or of another class.
 pub const REPLACE_VOLUMES: &str = "matriarch.dev/replace-volumes";
-/// Annotation on a volume claim that is to be replaced. The claim does not grow, and its size does not count for
+/// Annotation on a PVC that is to be replaced. The PVC does not grow, and its size does not count for
 /// other volumes.
 pub const RETIRED: &str = "matriarch.dev/retired";
 /// Annotation on a PostgresCluster, in which `kubectl matriarch stop` keeps `spec.instances` for `start`.
 pub const INSTANCES_BEFORE_STOP: &str = "matriarch.dev/instances-before-stop";
 
-/// With the name of a pool appended, an annotation on a PostgresCluster that holds the shadows of that pool:
+/// With the name of a pool appended, an annotation on a PostgresCluster that holds the delayed standbys of that pool:
 /// `hold`, or a time to replay up to, such as `2026-12-24T15:29:00Z`.
 pub const REPLAY_PREFIX: &str = "matriarch.dev/replay-";
 

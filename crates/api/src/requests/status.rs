@@ -98,7 +98,7 @@ pub enum RequestReason {
     AgentTooOld,
     /// `spec.instances` is 0.
     Stopped,
-    /// The member's volume claim has another UID.
+    /// The member's PVC has another UID.
     OtherClaim,
     /// The cluster is too small to do without a copy of the data.
     TooFewMembers,
