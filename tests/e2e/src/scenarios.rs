@@ -196,7 +196,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| pools::replace_authority(world)).side_by_side(),
     scenario!(long "reclone", "a user has a standby cloned anew, and is refused for the leader", rig: false,
         |world| requests::reclone(world)).side_by_side(),
-    scenario!(long "deleted-without-operator", "the primary's pod deleted while the operator is down", rig: false,
+    scenario!("deleted-without-operator", "the primary's pod deleted while the operator is down", rig: false,
         |world| failover::run_fault(world, Fault::DeleteOperatorDown)),
     scenario!(long "operator-down", "kill -9 of the primary's postmaster while the operator is scaled to 0", rig: false,
         |world| control::operator_down(world)),

@@ -49,7 +49,7 @@ pub(crate) async fn dump_by_cron_job(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("dumps").await?;
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": {"instances": 1}})).await?;
     cluster.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
-    let run_job = async |name, outcome, script: Option<&str>| {
+    let run_job = async |name: &str, outcome: &str, script: Option<&str>| {
         let mut container = json!({"name": "dump", "env": [{"name": "KEEP", "value": "1"}]});
         if let Some(script) = script {
             container["command"] = json!(["bash", "-ec", script]);
