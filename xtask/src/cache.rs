@@ -63,10 +63,7 @@ impl Cache {
         }
         fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let lock_file = self.path(format!("locks/{kind}-{name}-{}", key.text()));
-        if fs::File::open(&lock_file).is_ok_and(|file| file.try_lock().is_err()) {
-            eprintln!("… wait for {name}, which another process is making");
-        }
-        let _lock = lock(&lock_file)?;
+        let _lock = lock_aloud(&lock_file, &format!("{name}, which another process is making"))?;
         if finished.exists() {
             return Ok(finished);
         }
@@ -85,6 +82,14 @@ impl Cache {
 pub(crate) fn lock(path: &Path) -> Result<fs::File> {
     let file = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::File::create(path));
     file.and_then(|file| file.lock().map(|()| file)).with_context(|| format!("locking {}", path.display()))
+}
+
+/// Like [`lock`], and says what it waits for.
+pub(crate) fn lock_aloud(path: &Path, awaited: &str) -> Result<fs::File> {
+    if fs::File::open(path).is_ok_and(|file| file.try_lock().is_err()) {
+        eprintln!("… wait for {awaited}");
+    }
+    lock(path)
 }
 
 /// Removes a file or a whole directory. A missing path is not an error.

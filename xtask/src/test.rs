@@ -157,8 +157,9 @@ impl TestRun<'_> {
     }
 
     fn sweep(&mut self, changes: Option<&ChangedFiles>) -> Result<()> {
-        if changes.is_none() && self.arguments.reason_not_to_record().is_none() {
-            // Without results in the ledger, the next run would choose the same tests.
+        // Without results in the ledger, the next run would choose the same tests.
+        let must_record = changes.is_none() && self.arguments.reason_not_to_record().is_none();
+        if must_record {
             self.recorder.tested_commit()?;
         }
         if self.arguments.layer.is_none() {
@@ -177,6 +178,9 @@ impl TestRun<'_> {
             let started = Instant::now();
             let outcome = self.run_batch(layer, &tests);
             self.results.end_layer(layer, started.elapsed(), outcome)?;
+            if must_record {
+                self.recorder.tested_commit()?;
+            }
             if self.arguments.keep && self.results.has_failures() {
                 break;
             }

@@ -85,6 +85,9 @@ impl Arguments {
         if self.no_ledger {
             return Some("--no-ledger is given");
         }
+        if std::env::var_os("MATRIARCH_STARVED_SECONDS").is_some() {
+            return Some("MATRIARCH_STARVED_SECONDS changes a scenario");
+        }
         self.network_policies.is_some().then_some("--network-policies changes the scenarios")
     }
 }

@@ -1,7 +1,7 @@
 //! Runs `cargo xtask demo` and some end-to-end scenarios with several Kubernetes versions, IP families and
 //! cluster domains. Each combination gets a new rig.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::case::{TestCase, Tier};
 use super::fixtures::Need;
@@ -35,7 +35,9 @@ pub(super) fn tests() -> Vec<TestCase> {
 
 fn run([version, families, domain]: [&str; 3]) -> Result<()> {
     let options = ["--kubernetes", version, "--ip-family", families, "--cluster-domain", domain];
-    let _rig = StartedRig::unless_running(Some(RIG), &options)?;
+    let _rig = StartedRig::unless_running(Some(RIG), &options)?.with_context(|| {
+        format!("a rig is left from another run; `MATRIARCH_RIG={RIG} cargo xtask rig down` removes it")
+    })?;
     let status = checkout::xtask(["test", "e2e", "--no-ledger", "--exact"])?
         .args(SCENARIOS)
         .env("MATRIARCH_RIG", RIG)

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 
 use super::case::TestCase;
-use crate::cache::Cache;
+use crate::cache::{self, Cache};
 use crate::images::{self, Architecture, RIG_PROFILE};
 use crate::rig::{CONTROL_PLANE_RIG, RigParts, StartedRig};
 use crate::servers::{self, ServerRoot};
@@ -67,6 +67,8 @@ pub(super) struct Fixtures {
     sources: BTreeMap<u8, PathBuf>,
     /// What could not be provided, and why.
     missing: BTreeMap<Need, String>,
+    /// Keeps another run from loading its own images into the rig.
+    rig_lock: Option<fs::File>,
     /// The tests keep in here what only the first of them has to make.
     _shared: tempfile::TempDir,
 }
@@ -85,6 +87,7 @@ impl Fixtures {
             servers: Vec::new(),
             sources: BTreeMap::new(),
             missing: BTreeMap::new(),
+            rig_lock: None,
             _shared: private,
         })
     }
@@ -151,6 +154,8 @@ impl Fixtures {
             }
             Need::EarlierRevision(revision) => drop(images::earlier::ensure(cache, revision)?),
             Need::Rig => {
+                let lock = crate::rig::kubeconfig()?.with_file_name("tests.lock");
+                self.rig_lock = Some(cache::lock_aloud(&lock, "the rig, on which other tests run")?);
                 *rig = StartedRig::unless_running(None, &[])?;
                 self.variables.extend(end_to_end::prepare(profile)?);
             }

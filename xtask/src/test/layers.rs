@@ -108,7 +108,9 @@ fn unit() -> Result<Vec<TestCase>> {
         let has_layer = WITH_POSTGRES.iter().chain([&WITH_API_SERVER]).any(|[_, name]| *name == program.name);
         let elsewhere = if has_layer { listing::ignored(&program)? } else { Vec::new() };
         for test in listing::all(&program)?.iter().filter(|test| !elsewhere.contains(test)) {
-            tests.push(test.to_case(&program, None)?);
+            let case = test.to_case(&program, None)?;
+            // `check` also runs where there is no apt.
+            tests.push(if test.name.contains("::apt_") { case.in_tier(Tier::Ci) } else { case });
         }
     }
     // These run cargo, which may compile, and replace programs that the others start.

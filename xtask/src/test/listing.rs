@@ -75,7 +75,7 @@ impl ListedTest {
             });
         case.needs.extend(major.into_iter().chain(next).map(Need::Servers));
         case.is_alone = self.name.split("::").any(|part| part.starts_with("timed_"));
-        if self.name.split("::").any(|part| part.starts_with("long_")) {
+        if self.name.rsplit("::").next().is_some_and(|function| function.starts_with("long_")) {
             case = case.in_tier(Tier::Long);
         }
         for tag in self.tags.split_whitespace() {

@@ -12,7 +12,7 @@ use libtest_mimic::{Arguments, Completion, Trial};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-use super::case::{TestCase, Work};
+use super::case::{TestCase, Tier, Work};
 use super::fixtures::Fixtures;
 use super::layers::Layer;
 use super::ledger::RowVerdict;
@@ -56,6 +56,9 @@ pub(super) fn run(
             if !recorder.begin(layer, &case, options.deadline.is_some_and(|deadline| deadline <= started)) {
                 return Ok(Completion::ignored_with("the time is up"));
             }
+            if !case.is_alone && (case.tier == Tier::Long || layer == Layer::E2e) {
+                eprintln!("… {}", case.name);
+            }
             let outcome = if let Some(why) = fixtures.reason_to_skip(&case) {
                 TestOutcome::Skipped(why)
             } else {
@@ -72,7 +75,12 @@ pub(super) fn run(
             completion
         })
     };
-    for (is_alone, threads) in [(false, layer.tests_at_once()), (true, 1)] {
+    let mut groups = [(false, layer.tests_at_once()), (true, 1)];
+    // The first test is the most urgent one, so the deadline must not cut it off.
+    if options.deadline.is_some() && tests.first().is_some_and(|case| case.is_alone) {
+        groups.reverse();
+    }
+    for (is_alone, threads) in groups {
         let cases = tests.iter().filter(|case| case.is_alone == is_alone);
         let trials: Vec<_> =
             cases.flat_map(|case| (1..=options.repeat).map(|round| trial(case, round))).collect();
@@ -100,6 +108,9 @@ fn run_test(case: &TestCase, fixtures: &Fixtures, log: &Path, shows_output: bool
         println!("\n{}:\n  {}", case.name, command::last_lines(&output, PRINTED_LINES));
     }
     ensure!(status.success(), "{}\n{status}; see {}", excerpt(&output), log.display());
+    // libtest also succeeds if it finds no test of that name, or ignores it.
+    let is_libtest = command.get_args().any(|argument| argument == "--exact");
+    ensure!(!is_libtest || output.contains(" 1 passed;"), "it has not run; see {}", log.display());
     Ok(())
 }
 
@@ -173,6 +184,12 @@ mod tests {
             Ok(())
         });
         assert!(passes(tempfile::tempdir().unwrap().path(), &[alone.alone(), overlapping], 2));
+    }
+
+    #[test]
+    fn a_program_that_runs_no_test_does_not_pass() {
+        let missing = |_: &Fixtures| Ok(command::command(std::env::current_exe()?, ["--exact", "missing"]));
+        assert!(!passes(tempfile::tempdir().unwrap().path(), &[TestCase::process("missing", missing)], 1));
     }
 
     #[test]

@@ -93,6 +93,12 @@ impl Recorder {
         }
         let took = row.started.filter(|_| row.tests > 1).map_or(took, |started| started.elapsed());
         self.edit(|ledger, commit| {
+            // A test that could not run has not mended its last failure.
+            if row.verdict == RowVerdict::Skipped
+                && ledger.last_run(&name).is_some_and(|run| run.verdict == RowVerdict::Failed)
+            {
+                return;
+            }
             ledger
                 .0
                 .insert(name, Some(LastRun { verdict: row.verdict, commit, took, ended: SystemTime::now() }));

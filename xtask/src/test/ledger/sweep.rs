@@ -57,7 +57,7 @@ pub(in crate::test) struct Sweep {
 }
 
 impl Sweep {
-    /// Tests that never ran come first, and then the oldest results.
+    /// Tests that never ran or were skipped come first, and then the oldest results.
     pub(in crate::test) fn by_age(ledger: &Ledger, tests: Vec<(Layer, TestCase)>) -> Self {
         let mut rows: Vec<PendingRow> = Vec::new();
         for (layer, case) in tests {
@@ -71,7 +71,7 @@ impl Sweep {
         }
         rows.sort_by_key(|row| {
             (
-                row.last_run.as_ref().map(|run| run.ended),
+                row.last_run.as_ref().filter(|run| run.verdict != RowVerdict::Skipped).map(|run| run.ended),
                 row.needs_release_build(),
                 row.name.0,
                 row.is_alone(),
