@@ -99,7 +99,7 @@ spec:
                             caSecret:
                               description: |-
                                 Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
-                                left out, public authorities are trusted.
+                                left out, public CAs are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -176,7 +176,7 @@ spec:
                             caSecret:
                               description: |-
                                 Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
-                                left out, public authorities are trusted.
+                                left out, public CAs are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -265,7 +265,7 @@ spec:
                             caSecret:
                               description: |-
                                 Secret with the key `ca.crt`: the CA certificate that is used to verify the store's certificate. When
-                                left out, public authorities are trusted.
+                                left out, public CAs are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -584,8 +584,8 @@ spec:
                         type: string
                       tlsSecret:
                         description: |-
-                          Name of a Secret with the source's certificate authority in `ca.crt`, and optionally a client certificate
-                          in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's authorities. With `ca.crt`,
+                          Name of a Secret with the source's CA in `ca.crt`, and optionally a client certificate
+                          in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's CAs. With `ca.crt`,
                           `require` verifies as `verify-ca` does.
                         maxLength: 253
                         minLength: 1
@@ -864,7 +864,7 @@ spec:
                   rule: '!has(self.__import__) || !has(self.__import__.databases) || self.__import__.databases.size() == 0 || self.__import__.databases.exists(it, (has(it.__as__) ? it.__as__ : it.name) == self.init.database)'
               commonMetadata:
                 description: |-
-                  Labels and annotations for all objects of the cluster, including pods and volume claims. A change
+                  Labels and annotations for all objects of the cluster, including pods and PVCs. A change
                   replaces no pod.
                 properties:
                   annotations:
@@ -1052,8 +1052,9 @@ spec:
                   rule: '!(self.shrinkAfter.matches(''^([0-9]{1,7}(ms|s|m|h)){1,4}$'') && self.detection.matches(''^([0-9]{1,7}(ms|s|m|h)){1,4}$'')) || duration(self.shrinkAfter) > duration(self.detection)'
               image:
                 description: |-
-                  Image of PostgreSQL; stock images work. When left out, the operator uses its default image for
-                  `version` and rolls out new minor versions according to `spec.update`.
+                  Image of PostgreSQL. It needs nothing of Matriarch, but the official images are untested. When left
+                  out, the operator uses its default image for `version` and rolls out new minor versions according to
+                  `spec.update`.
                 maxLength: 512
                 minLength: 1
                 type: string
@@ -1136,7 +1137,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               pools:
-                description: 'More members with special tasks: reporting members, spares and shadows. `instances` does not count them.'
+                description: 'More members with special tasks: reporting members, spares and delayed standbys. `instances` does not count them.'
                 items:
                   description: A group of members with a special task. It has its own StatefulSet, `<cluster>--<name>`.
                   properties:
@@ -3653,12 +3654,12 @@ spec:
               tls:
                 description: |-
                   The certificate that PostgreSQL presents to clients. By default, it is issued by the cluster's own
-                  certificate authority.
+                  CA.
                 properties:
                   caSecret:
                     description: |-
                       Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, which is usual for
-                      certificates from a public authority.
+                      certificates from a public CA.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -4024,7 +4025,8 @@ spec:
               correctable:
                 description: |-
                   Fields of the spec that are fixed once there is data, but may be changed now, because their value may
-                  not be the one that the data was made with.
+                  not be the one that the data was made with. `storage.storageClass` can always be changed, and only
+                  older operators list it.
                 items:
                   description: A field of the spec that cannot be changed once there is data.
                   enum:
@@ -4508,13 +4510,13 @@ spec:
                       description: Whether a long WAL replay, rewind or clone made progress in the last minute. If so, roll-outs wait.
                       type: boolean
                     replay:
-                      description: 'For a shadow: whether its replay is held, and where.'
+                      description: 'For a delayed standby: whether its replay is held, and where.'
                       properties:
                         held:
-                          description: Whether the shadow has stopped following the primary, so that its data stays as it is.
+                          description: Whether the delayed standby has stopped following the primary, so that its data stays as it is.
                           type: boolean
                         until:
-                          description: The moment that the data of a held shadow shows. It is absent while the shadow still replays towards it.
+                          description: The moment that the data of a held delayed standby shows. It is absent while the delayed standby still replays towards it.
                           format: date-time
                           type: string
                       required:
@@ -4611,12 +4613,12 @@ spec:
                     minimum: 0.0
                     type: integer
                   oldestSidecar:
-                    description: The lowest revision among the side-cars. Absent if the leader hears none.
+                    description: The lowest revision among the sidecars. Absent if the leader hears none.
                     minimum: 0.0
                     type: integer
                   outdatedSidecars:
                     default: []
-                    description: The first five pods whose side-car must be replaced.
+                    description: The first five pods whose sidecar must be replaced.
                     items:
                       type: string
                     maxItems: 5
