@@ -71,7 +71,7 @@ fn rerun_unprivileged(name: &str) {
     let program = directory.path().join("test");
     std::fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
     let mut command = std::process::Command::new(&program);
-    command.args(["--exact", name, "--nocapture"]).current_dir("/").uid(uid).gid(gid);
+    command.args(["--include-ignored", "--exact", name, "--nocapture"]).current_dir("/").uid(uid).gid(gid);
     // Retry on ETXTBSY: if another test forked during the copy, its child keeps the file open until it execs.
     let start = Instant::now();
     let status = loop {
