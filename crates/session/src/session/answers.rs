@@ -114,7 +114,6 @@ impl Session {
             if self.server_tail.size == 0 {
                 if released == 0 {
                     let is_committing = matches!(self.request.commit, Commit::Sent(_))
-                        && !self.request.effects.may_commit
                         && self.holds(Rule::WarningNeedsVerdict);
                     released = match look_ahead(bytes, self.is_withholding(), is_committing) {
                         Ahead::Release(count) => count,
