@@ -134,7 +134,9 @@ fn with_exhaustive_variant(case: TestCase) -> Result<Vec<TestCase>> {
         command.env("MATRIARCH_EVERY_STEP", "1");
         Ok(())
     })?;
-    Ok(vec![case, exhaustive])
+    // The operator's variants run four clusters at once, which keeps the API server too busy for other tests.
+    let is_alone = case.needs.contains(&Need::ControlPlane);
+    Ok(vec![case, TestCase { is_alone, ..exhaustive }])
 }
 
 /// Each major version but the default has one row in the ledger, for the tests that `--major` chooses.
