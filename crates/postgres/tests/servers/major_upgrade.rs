@@ -11,7 +11,7 @@ use postgres::upgrade::{self, Converter, DataObstacle, Invocation, NewPrograms, 
 use postgres::verification::amcheck::Amcheck;
 use postgres::{Major, server::quoting::quote_identifier, settings::WalLevel};
 
-use crate::common::{PgLab, PgMember, ShutdownMode, TestQueries, each_major};
+use crate::common::{PgLab, PgMember, ShutdownMode, TestQueries, each_major, wait_until};
 
 impl NewPrograms for PgLab {
     fn major(&self) -> Major {
@@ -135,6 +135,35 @@ each_major!(the_finish_skips_a_database_that_is_dropped, async |lab| {
     };
     let (finished, ()) = tokio::try_join!(Box::pin(upgrade::finish(&one.layout)), Box::pin(remove)).unwrap();
     assert!(finished.unanalysed.is_empty(), "{finished:?}");
+});
+
+each_major!(a_consumer_is_not_behind_when_the_flushed_wal_ends_inside_a_record, async |lab| {
+    let mut one = PgMember::new(&lab, 1);
+    one.settings.protocol.wal_level = WalLevel::Logical;
+    one.settings.user = one.settings.user.clone().with_decoding();
+    one.initialize().await;
+    one.sql("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')").await;
+    // Like the pruning of a page, this commits nothing, so the WAL writer flushes only the full pages.
+    let client = one.client().await;
+    let write = "SELECT (pg_current_wal_flush_lsn() - '0/0') % 8192 = 0, pg_logical_emit_message(false, '', repeat('x', 20000))";
+    wait_until("the flushed WAL ends with a page", async || {
+        client.query_one(write, &[]).await.unwrap().get(0)
+    })
+    .await;
+    let consume = async {
+        loop {
+            client
+                .batch_execute("SELECT pg_replication_slot_advance('feed', pg_current_wal_lsn())")
+                .await
+                .unwrap();
+        }
+    };
+    // The WAL writer must have seen the last record too.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    tokio::select! {
+        found = upgrade::replication_obstacles(&one.layout, Major(17)) => assert_eq!(found.unwrap(), []),
+        () = consume => {}
+    }
 });
 
 each_major!(a_trial_lists_all_obstacles, async |lab| {
