@@ -193,14 +193,20 @@ pub async fn replication_obstacles(layout: &Layout, old: Major) -> Result<Vec<Da
 }
 
 async fn slots_behind(session: &Session) -> Result<Vec<String>, SqlError> {
+    const WHAT: &str = "list the slots that are behind";
     const BEHIND: &str = "
         SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary
             AND (confirmed_flush_lsn >= $1::text::pg_lsn) IS NOT TRUE ORDER BY 1";
     let present: String =
         session.value("read the WAL position", "SELECT pg_current_wal_flush_lsn()::text", &[]).await?;
+    if !texts(session, WHAT, BEHIND, &[&present]).await?.is_empty() {
+        // Without commits, only full pages are flushed, and no consumer can confirm half a record. This empty
+        // transaction's commit has the rest flushed.
+        session.batch("flush the last WAL record", "SELECT pg_current_xact_id()").await?;
+    }
     let deadline = Deadline::after(CONFIRMATION);
     loop {
-        let behind = texts(session, "list the slots that are behind", BEHIND, &[&present]).await?;
+        let behind = texts(session, WHAT, BEHIND, &[&present]).await?;
         if behind.is_empty() || deadline.passed() {
             return Ok(behind);
         }
