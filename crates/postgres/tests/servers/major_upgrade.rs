@@ -143,11 +143,15 @@ each_major!(a_consumer_is_not_behind_when_the_flushed_wal_ends_inside_a_record, 
     one.settings.user = one.settings.user.clone().with_decoding();
     one.initialize().await;
     one.sql("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')").await;
-    // Like the pruning of a page, this commits nothing, so the WAL writer flushes only the full pages.
-    let client = one.client().await;
-    let write = "SELECT (pg_current_wal_flush_lsn() - '0/0') % 8192 = 0, pg_logical_emit_message(false, '', repeat('x', 20000))";
+    // Nothing commits, so the WAL writer flushes only the full pages.
+    let (writer, client) = (one.client().await, one.client().await);
+    writer.batch_execute("BEGIN; CREATE TABLE public.t (x int)").await.unwrap();
     wait_until("the flushed WAL ends with a page", async || {
-        client.query_one(write, &[]).await.unwrap().get(0)
+        writer
+            .batch_execute("INSERT INTO public.t SELECT generate_series(1, 1000); SELECT pg_sleep(1)")
+            .await
+            .unwrap();
+        one.session().await.get("SELECT (pg_current_wal_flush_lsn() - '0/0') % 8192 = 0").await
     })
     .await;
     let consume = async {
@@ -158,8 +162,6 @@ each_major!(a_consumer_is_not_behind_when_the_flushed_wal_ends_inside_a_record, 
                 .unwrap();
         }
     };
-    // The WAL writer must have seen the last record too.
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     tokio::select! {
         found = upgrade::replication_obstacles(&one.layout, Major(17)) => assert_eq!(found.unwrap(), []),
         () = consume => {}
