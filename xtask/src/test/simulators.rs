@@ -44,6 +44,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("proxy::bind-after-failed-parse", Tier::Check, "--proxy --seeds 1 --from 5242"),
     ("proxy::terminated-during-reset", Tier::Check, "--proxy --seeds 1 --from 1000028"),
     ("proxy::cancelled-wait-in-pipeline", Tier::Check, "--proxy --seeds 1 --from 5478"),
+    ("proxy::rest-of-a-failed-copy", Tier::Check, "--proxy --seeds 1 --from 1000084"),
     ("proxy::mutations", Tier::Long, "--proxy --mutations"),
 ];
 

@@ -83,8 +83,11 @@ impl Session {
             }
             _ => {}
         }
+        if !matches!(self.link, Link::Lost(_)) {
+            return;
+        }
         // Only a whole message tells whether it commits.
-        let unsent = self.inbox.unsent();
+        let unsent = self.next_request();
         let has_request = self.request.is_open || unsent.len() >= super::requests::bytes_needed(unsent);
         let Link::Lost(loss) = &mut self.link else { return };
         if loss.awaits_verdict() {
@@ -102,7 +105,20 @@ impl Session {
     }
 
     fn has_request(&self) -> bool {
-        self.request.is_open || !self.inbox.unsent().is_empty()
+        self.request.is_open || !self.next_request().is_empty()
+    }
+
+    /// The unsent bytes from the first message that gets an answer. The rest of a failed `COPY` gets none.
+    pub(super) fn next_request(&self) -> &[u8] {
+        let mut rest = self.inbox.unsent().get(self.client_tail.size..).unwrap_or_default();
+        while let Some(&(frontend::COPY_DATA | frontend::COPY_DONE | frontend::COPY_FAIL | frontend::FLUSH)) =
+            rest.first()
+        {
+            if message::take_message(&mut rest).is_none() {
+                return &[];
+            }
+        }
+        rest
     }
 
     pub(super) fn lose_server(&mut self, step: &mut Step<'_>) {

@@ -448,7 +448,7 @@ impl Session {
     /// Whether the client's oldest unanswered message is an unsent Query that commits.
     pub(super) fn is_commit_next(&self) -> bool {
         let is_at_start = !self.request.is_open && self.client_tail.size == 0 && self.skip == Skip::Nothing;
-        message::take_message(&mut self.inbox.unsent())
+        message::take_message(&mut self.next_request())
             .filter(|(tag, _)| is_at_start && *tag == frontend::QUERY)
             .is_some_and(|(_, body)| self.classify(Fields(body).string()).has_commit)
     }
