@@ -345,9 +345,10 @@ fn a_late_collector_still_delivers_why_the_start_failed() {
     let env = vec![("ARGS", args), ("PROGRAM", program.display().to_string())];
     let pod =
         SupervisedPod::start(PodOptions { scene: "steady", env, dir: Some(keep), ..PodOptions::default() });
+    // Its title is `logger`, and `syslogger` since PostgreSQL 19.
     let find_collector = || {
         let title = |number: &u32| fs::read_to_string(format!("/proc/{number}/cmdline")).unwrap_or_default();
-        servers(&program, &pgdata).into_iter().map(|it| it.0).find(|it| title(it).contains(": logger"))
+        servers(&program, &pgdata).into_iter().map(|it| it.0).find(|it| title(it).contains("logger"))
     };
     pod.eventually("the collector starts", 60 * SECOND, |_| find_collector().is_some());
     kill_process(pid(find_collector().unwrap()), Signal::STOP).unwrap();
