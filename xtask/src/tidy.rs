@@ -332,6 +332,8 @@ mod tests {
             );
         }
         write("crates/agent/src/backups.rs", "//! Greedy.\nuse crate::acts::context::Context;\n");
+        write("Cargo.toml", "[package]\nname = 'a'\n[lib]\ntest = false\n");
+        write("src/lib.rs", "//! Untested.\n#[cfg(test)]\n");
         write("README.md", "[Gone](gone.md)\n");
         for (rule, find_offenders) in HOUSE_RULES {
             assert_eq!(find_offenders(tree.path()).unwrap().len(), 1, "{rule}");

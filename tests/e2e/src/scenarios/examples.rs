@@ -1,4 +1,4 @@
-//! Runs the README's first steps and the CronJob for dumps, with the rig's image in place of the official one.
+//! Runs the README's first steps and the `CronJob` for dumps, with the rig's image in place of the official one.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -12,7 +12,7 @@ const README: &str = include_str!("../../../../README.md");
 const QUICK_START: &str = include_str!("../../../../examples/proxy/quick-start.yaml");
 const CRON_JOB: &str = include_str!("../../../../examples/dumps/cronjob.yaml");
 
-/// Runs the CronJob's Job with the patch `$CHANGE`, and prints its log.
+/// Runs the example's Job with the patch `$CHANGE`, and prints its log.
 const RUN_JOB: &str = r#"```sh
 kubectl apply -f cronjob.yaml > /dev/null
 kubectl create job "$JOB" --from=cronjob/pg-dump --dry-run=client -o json |
