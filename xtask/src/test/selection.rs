@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn long_tests_and_other_majors_run_only_on_request() {
+    fn only_a_request_runs_long_tests_and_other_majors() {
         assert_eq!(chosen(&[], |_| ()), "17::a");
         assert_eq!(chosen(&[], |it| it.scope = Scope::All), "17::a 17::ab 15::a 17::a@x");
         assert_eq!(chosen(&[], |it| it.major = Some(15)), "15::a");
