@@ -19,6 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_RECOVERY: Duration = Duration::from_secs(30);
 const SLOW_CHECKPOINT: Duration = Duration::from_secs(70);
+const SLOW_STOP: Duration = Duration::from_secs(30);
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
@@ -130,6 +131,31 @@ pub(crate) async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyho
     switchover().await?;
     anyhow::ensure!(!leader.log(true).contains("killed, it took too long"), "the stop was given up");
     Ok(())
+}
+
+/// Only the shutdown checkpoint writes the pages of an unlogged table. So the stop itself is slow.
+pub(crate) async fn stop_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<()> {
+    cluster.change_settings(&json!({"postgres": {"parameters": {"shared_buffers": "600MB"}}}));
+    cluster.start_both().await?;
+    let leader = cluster.member("pg-0");
+    let session = Session::open(&leader.layout, TIMEOUT).await?;
+    let fill = "CREATE UNLOGGED TABLE public.dirty (x text) WITH (fillfactor = 10);
+                INSERT INTO public.dirty SELECT repeat('x', 1000) FROM generate_series(1, 65536)";
+    session.batch("write much", fill).await?;
+    session.batch("write all other pages", "CHECKPOINT").await?;
+    let checkpointer = until("a checkpointer", async || leader.process(": checkpointer")).await?;
+    let throttle = Throttle::process(checkpointer, 200 << 10);
+    cluster.change_settings(&json!({"handoverAway": ["pg-0"]}));
+    until("the stop", async || session.batch("stay connected", "SELECT").await.err()).await?;
+    tokio::time::sleep(SLOW_STOP).await;
+    anyhow::ensure!(
+        leader.process(": checkpointer") == Some(checkpointer),
+        "the stop was not slow, or was given up"
+    );
+    drop(throttle);
+    cluster.wait_for_roles("the switchover", "pg-1", Some("pg-0")).await?;
+    anyhow::ensure!(!leader.log(true).contains("killed, it took too long"), "the stop was given up");
+    cluster.writer.verify_rows(&cluster.member("pg-1").layout, None).await
 }
 
 async fn until<T>(what: &str, check: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {

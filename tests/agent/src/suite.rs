@@ -25,6 +25,7 @@ pub(crate) fn main() -> ExitCode {
         crashes::trials(),
         vec![on_new_cluster("slow-operations", slow::scenario)],
         vec![on_new_cluster("slow-switchover", slow::switch_over_with_dirty_pages).with_kind("long")],
+        vec![on_new_cluster("slow-stop", slow::stop_with_dirty_pages).with_kind("long")],
         vec![on_new_cluster("stuck-receiver", stuck_receiver::scenario).with_kind("long")],
         vec![on_new_cluster("subscriptions", subscriptions::scenario).with_kind("long")],
         major_upgrade::trials(),
