@@ -5,6 +5,8 @@ use std::ffi::OsString;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
@@ -13,7 +15,10 @@ use crate::cache::{self, Cache};
 use crate::images::{self, Architecture, RIG_PROFILE};
 use crate::rig::{CONTROL_PLANE_RIG, RigParts, StartedRig};
 use crate::servers::{self, ServerRoot};
-use crate::{checkout, end_to_end, golang, packages, prometheus, sim, workspace};
+use crate::{checkout, command, end_to_end, golang, packages, prometheus, sim, workspace};
+
+/// How long the rig may take to recover from a failed scenario.
+const RIG_RECOVERY: Duration = Duration::from_secs(120);
 
 /// Needs are provided in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +70,8 @@ pub(super) struct Fixtures {
     variables: BTreeMap<&'static str, OsString>,
     servers: Vec<ServerRoot>,
     sources: BTreeMap<u8, PathBuf>,
-    /// What could not be provided, and why.
-    missing: BTreeMap<Need, String>,
+    /// What could not be provided or has broken, and why.
+    missing: Mutex<BTreeMap<Need, String>>,
     /// Keeps another run from loading its own images into the rig.
     rig_lock: Option<fs::File>,
     /// The tests keep in here what only the first of them has to make.
@@ -86,7 +91,7 @@ impl Fixtures {
             variables,
             servers: Vec::new(),
             sources: BTreeMap::new(),
-            missing: BTreeMap::new(),
+            missing: Mutex::default(),
             rig_lock: None,
             _shared: private,
         })
@@ -105,7 +110,7 @@ impl Fixtures {
             .extend(options.network_policies.map(|it| ("MATRIARCH_NETWORK_POLICIES", it.into())));
         for need in needs {
             if let Err(error) = fixtures.add(need, &cache, profile, &mut rig) {
-                fixtures.missing.insert(need.clone(), format!("{error:#}"));
+                fixtures.missing().insert(need.clone(), format!("{error:#}"));
             }
         }
         Ok((fixtures, rig))
@@ -168,14 +173,32 @@ impl Fixtures {
         self.variables.insert(variable, value.into());
     }
 
+    fn missing(&self) -> MutexGuard<'_, BTreeMap<Need, String>> {
+        self.missing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// On a broken rig, all later scenarios would fail without having tested anything. They are skipped instead, and
+    /// so stay due in the ledger. None starts while this waits.
+    pub(super) fn check_after_failure(&self) {
+        let mut missing = self.missing();
+        if self.rig_lock.is_none() || missing.contains_key(&Need::Rig) {
+            return;
+        }
+        let failure = "the rig has broken or is overloaded; stop other work on this machine, and run again";
+        let is_healthy = || command::succeeds(&mut checkout::xtask(["rig", "status"])?);
+        if let Err(error) = command::wait_until(RIG_RECOVERY, Duration::from_secs(2), failure, is_healthy) {
+            missing.insert(Need::Rig, format!("{error:#}"));
+        }
+    }
+
     pub(super) fn ensure_complete(&self) -> Result<()> {
-        let errors: Vec<&str> = self.missing.values().map(String::as_str).collect();
+        let errors: Vec<String> = self.missing().values().cloned().collect();
         ensure!(errors.is_empty(), errors.join("\n"));
         Ok(())
     }
 
     pub(super) fn reason_to_skip(&self, case: &TestCase) -> Option<String> {
-        let need = case.needs.iter().find(|need| self.missing.contains_key(need))?;
+        let need = case.needs.iter().find(|need| self.missing().contains_key(need))?;
         Some(format!("{need:?} could not be provided"))
     }
 

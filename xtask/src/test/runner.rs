@@ -72,6 +72,9 @@ pub(super) fn run(
                 TestOutcome::Failed(why) => (RowVerdict::Failed, Err(why.into())),
             };
             recorder.end(layer, &case, verdict, started.elapsed())?;
+            if verdict == RowVerdict::Failed && !options.stops_at_failure {
+                fixtures.check_after_failure();
+            }
             completion
         })
     };
