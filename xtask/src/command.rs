@@ -16,11 +16,12 @@ const TAIL_LINES: usize = 40;
 /// How often a long step prints its progress when the output is not a terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(20);
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
-const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A step that prints nothing for this long hangs.
+const MAX_SILENCE: Duration = Duration::from_secs(3600);
 
 /// Runs a long step. Only the newest line of output is shown, as a sign of progress.
 pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
-    let started = Instant::now();
+    let mut last_output = Instant::now();
     let mut progress = ProgressLine::new(label);
     let (reader, writer) = std::io::pipe().context("making a pipe")?;
     command.stdin(Stdio::null()).stdout(writer.try_clone().context("copying a pipe")?).stderr(writer);
@@ -50,8 +51,11 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
         if is_quiet && let Some(status) = child.try_wait().context("waiting for a program")? {
             break status;
         }
-        if started.elapsed() > STEP_TIMEOUT {
-            child.kill().context("ending a program that took too long")?;
+        if !is_quiet {
+            last_output = Instant::now();
+        } else if last_output.elapsed() > MAX_SILENCE {
+            push_to_tail(&mut tail, format!("killed after {MAX_SILENCE:?} without output"));
+            child.kill().context("ending a program that hangs")?;
         }
         progress.update(tail.back().map_or("", String::as_str));
     };
