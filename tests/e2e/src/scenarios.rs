@@ -383,7 +383,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario!(long "network-policy", "enforced policies close the internal ports, and hide no dead leader", rig: true,
         |world| network_policy::enforced(world)),
     scenario!(long "elector", "the elector as a sidecar: deleted, killed, cut off, without an API server, rolled", rig: true,
-        |world| elector::sidecar(world)),
+        |world| elector::sidecar(world)).needing("release"),
 ];
 
 #[cfg(test)]
