@@ -173,7 +173,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario!(long "sessions-pooled-reads", "nor do readers with transaction pooling", rig: true,
         |world| proxy::reads::outlive_standbys(world, api::ProxyMode::Transaction)),
     scenario!(long "sessions-authority", "sessions at both Services and a side-car outlive a new certificate authority", rig: false,
-        |world| proxy::outlive_authority(world)).side_by_side(),
+        |world| proxy::outlive_authority(world)),
     scenario!(long "sessions-gap", "what the proxy adds to the gap of a switchover", rig: false,
         |world| proxy::measure_gap(world)).needing("release"),
     scenario!(long "pool-manual", "every command of the page on pools: a report, a dropped table, a failover, the removal", rig: true,
