@@ -92,7 +92,15 @@ fn warning(space: VolumeSpace, usage: Option<VolumeUsage>, size_field: &str) -> 
             let _ = write!(text, ", and diverged WAL that is kept for you {}", Bytes(usage.diverged));
         }
     }
-    format!("{text}. Raise {size_field}: PostgreSQL stops when its volume is full")
+    let _ = write!(text, ". Raise {size_field}: PostgreSQL stops when its volume is full");
+    let others = usage.map(|it| space.size.saturating_sub(space.free + it.data + it.wal + it.diverged));
+    if let Some(others) = others.filter(|others| *others > space.size / 2).map(Bytes) {
+        let _ = write!(
+            text,
+            ". Other files take {others}; if the volume is a directory on the node's disk, make room there instead"
+        );
+    }
+    text
 }
 
 struct Bytes(u64);
@@ -132,5 +140,12 @@ mod tests {
         );
         let kept = warning(space, Some(VolumeUsage { diverged: 44 * MIB, ..usage }), "it");
         assert!(kept.contains("WAL 200 MiB, and diverged WAL that is kept for you 44 MiB. Raise"), "{kept}");
+    }
+
+    #[test]
+    fn a_warning_names_other_files_that_fill_the_disk() {
+        let usage = VolumeUsage { data: 30 * MIB, wal: 20 * MIB, diverged: 0 };
+        let text = warning(VolumeSpace { size: 251 * GIB, free: 22 * GIB }, Some(usage), "it");
+        assert!(text.contains("Other files take 228 GiB; if the volume is a directory"), "{text}");
     }
 }
