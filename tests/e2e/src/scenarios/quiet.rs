@@ -130,8 +130,11 @@ fn requests(
 }
 
 /// Sums the resident memory of a program's processes by pod, in KiB, optionally within one namespace.
+///
+/// An agent and its supervisor map the same file, so their proportional sizes are added. Pods of one image may
+/// share pages too, so no pod counts for less than its largest process.
 fn resident_memory(program: &str, namespace: Option<&str>) -> Result<BTreeMap<String, u64>> {
-    let mut found = BTreeMap::new();
+    let mut found = BTreeMap::<String, (u64, u64)>::new();
     for entry in std::fs::read_dir("/proc").context("read /proc")? {
         let process = entry.context("read /proc")?.path();
         // Skip a process that has exited since `/proc` was listed.
@@ -151,12 +154,14 @@ fn resident_memory(program: &str, namespace: Option<&str>) -> Result<BTreeMap<St
         {
             continue;
         }
-        let Ok(status) = std::fs::read_to_string(process.join("status")) else { continue };
-        let kib = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:"))
-            .and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok());
-        *found.entry(pod.clone()).or_insert(0) += kib.unwrap_or(0);
+        let Ok(sizes) = std::fs::read_to_string(process.join("smaps_rollup")) else { continue };
+        let kib = |field: &str| {
+            let value = sizes.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix(" kB"));
+            value.and_then(|it| it.trim().parse::<u64>().ok()).with_context(|| format!("no {field} in {pod}"))
+        };
+        let (sum, largest) = found.entry(pod.clone()).or_default();
+        *sum += kib("Pss:")?;
+        *largest = kib("Rss:")?.max(*largest);
     }
-    Ok(found)
+    Ok(found.into_iter().map(|(pod, (sum, largest))| (pod, sum.max(largest))).collect())
 }
