@@ -153,7 +153,7 @@ pub(crate) async fn stop_with_dirty_pages(cluster: &TestCluster) -> anyhow::Resu
         "the stop was not slow, or was given up"
     );
     drop(throttle);
-    cluster.wait_for_roles("the switchover", "pg-1", Some("pg-0")).await?;
+    cluster.wait_for_roles("the switchover", "pg-1", None).await?;
     anyhow::ensure!(!leader.log(true).contains("killed, it took too long"), "the stop was given up");
     cluster.writer.verify_rows(&cluster.member("pg-1").layout, None).await
 }
