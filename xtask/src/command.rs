@@ -20,7 +20,11 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_SILENCE: Duration = Duration::from_secs(3600);
 
 /// Runs a long step. Only the newest line of output is shown, as a sign of progress.
-pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
+pub(crate) fn run(label: &str, command: Command) -> Result<()> {
+    run_until_silent(label, command, MAX_SILENCE)
+}
+
+fn run_until_silent(label: &str, mut command: Command, max_silence: Duration) -> Result<()> {
     let mut last_output = Instant::now();
     let mut progress = ProgressLine::new(label);
     let (reader, writer) = std::io::pipe().context("making a pipe")?;
@@ -53,8 +57,8 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
         }
         if !is_quiet {
             last_output = Instant::now();
-        } else if last_output.elapsed() > MAX_SILENCE {
-            push_to_tail(&mut tail, format!("killed after {MAX_SILENCE:?} without output"));
+        } else if last_output.elapsed() > max_silence {
+            push_to_tail(&mut tail, format!("killed after {max_silence:?} without output"));
             child.kill().context("ending a program that hangs")?;
         }
         progress.update(tail.back().map_or("", String::as_str));
@@ -208,6 +212,14 @@ mod tests {
     fn a_failed_step_ends_with_its_output() {
         let error = run("listing", command("ls", ["/nowhere-at-all"])).unwrap_err();
         assert!(error.to_string().contains("/nowhere-at-all"), "{error}");
+    }
+
+    #[test]
+    fn a_step_may_outlast_the_limit_only_while_it_prints() {
+        let script = "for line in $(seq 12); do echo line $line; sleep 0.3; done; exec sleep 60";
+        let step = command("sh", ["-c", script]);
+        let error = run_until_silent("counting", step, Duration::from_secs(3)).unwrap_err();
+        assert!(error.to_string().contains("line 12\n  killed after"), "{error}");
     }
 
     #[test]
