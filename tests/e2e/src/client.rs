@@ -34,11 +34,11 @@ const FRESH_INTERVAL: &str = "50ms";
 const FRESH_AT_ONCE: &str = "40";
 /// The interval between writes on the kept (long-lived) connection.
 const KEPT_INTERVAL: &str = "5ms";
-/// For scenarios that run side by side, and measure no gaps. Several clients at full pace take all of two cores.
-/// Their logins then time out, and each attempt that follows adds to the load.
-const SHARED_FRESH_INTERVAL: &str = "500ms";
-const SHARED_KEPT_INTERVAL: &str = "25ms";
-const SHARED_CONNECT_TIMEOUT: &str = "10s";
+/// For scenarios that measure no gaps. At full pace on a busy machine, logins time out, and each attempt that
+/// follows adds to the load.
+const CALM_FRESH_INTERVAL: &str = "500ms";
+const CALM_KEPT_INTERVAL: &str = "25ms";
+const CALM_CONNECT_TIMEOUT: &str = "10s";
 /// The interval between writes of the additional workloads: transfers, appends and deletions. It can be long,
 /// because gaps are measured only on the inserts of single rows.
 const COMPOUND_INTERVAL: &str = "50ms";
@@ -63,6 +63,8 @@ pub(crate) struct ClientOptions {
     pub(crate) node: Option<String>,
     /// Uses one long-lived connection and opens no fresh ones.
     pub(crate) only_kept: bool,
+    /// Logs in seldom and waits long, so that a busy machine fails no attempt. Side by side, all clients do.
+    pub(crate) is_calm: bool,
     /// Also runs transfers between accounts, appends to lists and deletions, besides inserting single rows.
     pub(crate) all_workloads: bool,
     /// Restarts the client after a failure of its node, with its logs kept. Set this only with `only_kept`.
@@ -298,9 +300,9 @@ pub(crate) async fn count_acknowledged(world: &E2eWorld, namespace: &str, pod: &
 
 fn manifest(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions, id: &str, pod: &str) -> Value {
     let mut arguments = vec!["write", "--id", id, "--ca-file", "/app/ca.crt", "--log-dir", "/log"];
-    let (kept, fresh) = if world.shares_machine {
-        arguments.extend(["--connect-timeout", SHARED_CONNECT_TIMEOUT]);
-        (SHARED_KEPT_INTERVAL, SHARED_FRESH_INTERVAL)
+    let (kept, fresh) = if options.is_calm || world.shares_machine {
+        arguments.extend(["--connect-timeout", CALM_CONNECT_TIMEOUT]);
+        (CALM_KEPT_INTERVAL, CALM_FRESH_INTERVAL)
     } else {
         (KEPT_INTERVAL, FRESH_INTERVAL)
     };

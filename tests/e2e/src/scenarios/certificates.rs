@@ -1,7 +1,7 @@
 //! The certificate authority is replaced while clients write (K10).
 //!
 //! Fails if the clients' Secret never holds both authorities, or if the old authority is never removed. Also
-//! fails if writes hang, the leader changes or PostgreSQL restarts during the replacement.
+//! fails if a login or a write fails, the leader changes or PostgreSQL restarts during the replacement.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use api::names::{self, labels};
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
+use crate::client::{ClientOptions, ClientPod, list};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::Fault;
 use crate::judge;
 use crate::scenarios::control::start_times;
-use crate::scenarios::failover::{self, start_bystander};
+use crate::scenarios::failover;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
@@ -32,7 +33,9 @@ pub(crate) async fn authority_replaced(world: &E2eWorld) -> Result<()> {
 pub(super) async fn replace_authority(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let instances = cluster.electable(world).await?;
     let before = cluster.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
-    let client = start_bystander(world, cluster, &before).await?;
+    let client =
+        ClientPod::start(world, cluster, &ClientOptions { is_calm: true, ..ClientOptions::default() })
+            .await?;
     let began = start_times(world, cluster, &client).await?;
     let old = authority(world, cluster).await?;
     let since = now();
@@ -63,6 +66,8 @@ pub(super) async fn replace_authority(world: &E2eWorld, cluster: &Cluster) -> Re
     after.ensure_same_leader(&before)?;
     ensure!(start_times(world, cluster, &client).await? == began, "PostgreSQL was restarted");
     client.report_gap(world, "gap all the while", since, Duration::from_secs(1)).await?;
+    let logs = client.summary(world, Some(since)).await?;
+    ensure!(logs.iter().all(|log| log.error + log.unknown == 0), "attempts failed: {}", list(&logs));
     client.finish(world, cluster).await?;
     failover::run_fault_on(world, cluster, Fault::Postmaster, instances).await
 }
