@@ -447,7 +447,13 @@ impl<'a> World<'a> {
             seat.is_closed || !seat.was_terminated || seat.may_outlive_termination,
             "the session has outlived its termination"
         );
-        ensure!(seat.is_closed || !self.cluster.may_have_lost_rows, "the session has outlived its rows");
+        // Only a scan shows that a table is unlogged. If none has succeeded, the session's next request brings one.
+        let awaits_scan =
+            self.store.durability == Durability::Unlogged && !self.database.was_scanned() && seat.run == 1;
+        ensure!(
+            seat.is_closed || awaits_scan || !self.cluster.may_have_lost_rows,
+            "the session has outlived its rows"
+        );
         ensure!(seat.is_closed || !seat.has_left, "the session has outlived its client");
         ensure!(
             seat.is_closed || !self.is_draining || seat.observer.is_in_block(),
