@@ -45,6 +45,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("proxy::terminated-during-reset", Tier::Check, "--proxy --seeds 1 --from 1000028"),
     ("proxy::cancelled-wait-in-pipeline", Tier::Check, "--proxy --seeds 1 --from 5478"),
     ("proxy::rest-of-a-failed-copy", Tier::Check, "--proxy --seeds 1 --from 1000084"),
+    ("proxy::crash-during-drain", Tier::Check, "--proxy --seeds 1 --from 22033"),
     ("proxy::mutations", Tier::Long, "--proxy --mutations"),
 ];
 

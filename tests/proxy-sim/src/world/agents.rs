@@ -401,11 +401,10 @@ impl World<'_> {
                 self.schedule(delay, Event::LoginEnds { seat: index, run, attempt });
             }
             Action::Detach => {
-                let is_unlogged = index == MAIN && self.store.durability == Durability::Unlogged;
-                seat.allowed.extend(["57P01", "40001"].into_iter().filter(|_| is_unlogged));
+                // A session that is about to end takes no census, so it may be unfit to be carried too.
+                let may_end = self.store.durability == Durability::Unlogged || self.is_draining;
+                seat.allowed.extend(["57P01", "40001"].into_iter().filter(|_| index == MAIN && may_end));
                 seat.attempt += 1;
-                // A session that is about to end takes no census.
-                seat.allowed.extend((index == MAIN && self.is_draining).then_some("57P01"));
             }
             Action::Release => self.return_connection(index)?,
             Action::Confirm(run) => self.schedule(delay, Event::ConfirmationArrives { seat: index, run }),
