@@ -149,11 +149,11 @@ pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError>
 }
 
 /// Removes a data directory that has no diverged WAL. The directory is renamed first, so that a crash never
-/// leaves a half-removed data directory. After a crash, the next call removes the renamed directory.
+/// leaves a half-removed data directory.
 pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
+    finish_interrupted_removal(layout).await?;
     let (data, replaced) = (layout.data(), layout.replaced_data());
     durable::run_off_thread(&data.clone(), move || {
-        durable::remove_tree(&replaced)?;
         if data.exists() {
             durable::rename(&data, &replaced)?;
             durable::remove_tree(&replaced)?;
@@ -161,6 +161,12 @@ pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
         Ok(())
     })
     .await
+}
+
+/// Removes what a crash in [`remove_replaced`] has left, which can be as large as the database.
+pub async fn finish_interrupted_removal(layout: &Layout) -> Result<(), DurableError> {
+    let replaced = layout.replaced_data();
+    durable::run_off_thread(&replaced.clone(), move || durable::remove_tree(&replaced)).await.map(drop)
 }
 
 fn run_time(work: Option<ProcessWork>) -> Option<u64> {

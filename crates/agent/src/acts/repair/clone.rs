@@ -10,7 +10,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use ha::{Boot, Bootstrap, MemberId, Promise, Record, Upstream};
 use postgres::command::basebackup::{
-    CloneError, fetch_clone, install_clone, remove_replaced, remove_replaced_tables, set_data_aside,
+    CloneError, fetch_clone, finish_interrupted_removal, install_clone, remove_replaced,
+    remove_replaced_tables, set_data_aside,
 };
 use postgres::command::controldata;
 use postgres::wal::archiver;
@@ -57,6 +58,7 @@ pub(crate) async fn replace_by_clone(
 ) -> anyhow::Result<()> {
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let mut record = ensure_replaceable(context, from).await?;
+    finish_interrupted_removal(&context.server.layout).await?;
     let has_room = free_percent(context)? >= FREE_PERCENT_FOR_TWO_COPIES;
     if !has_room {
         remove_before_clone(context, &record, diverged).await?;
