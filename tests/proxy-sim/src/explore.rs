@@ -113,30 +113,3 @@ fn later_fault(connection: usize, dice: &mut Dice) -> Fault {
     };
     Fault { connection, trigger, mishap: dice.pick(&Mishap::WEIGHTED) }
 }
-
-#[cfg(test)]
-mod tests {
-    use session::Occurrence;
-
-    use super::*;
-    use crate::backend::Durability;
-
-    #[test]
-    fn an_unlogged_table_that_a_cancelled_scan_missed_ends_the_session_at_its_next_request() {
-        let plan = Plan::new(20291, Coverage::EveryMessage, Rules::default());
-        assert_eq!(plan.workload.durability, Durability::Unlogged);
-        let baseline = plan.case(0).run().unwrap();
-        let fault = |trigger, mishap| Fault { connection: 0, trigger, mishap };
-        let mut ended = 0;
-        for trigger in triggers(&baseline, plan.coverage, &mut Dice::new(0)).into_iter().take(30) {
-            for answers in 0..=baseline.answers.len() {
-                let faults =
-                    vec![fault(trigger, Mishap::LateCancel), fault(Trigger::Answers(answers), Mishap::Crash)];
-                let outcome = Case { faults, ..plan.case(0) }.run().unwrap();
-                let has_missed = outcome.occurrences.contains(&Occurrence::ScanFailed);
-                ended += usize::from(has_missed && outcome.errors == ["57P01"]);
-            }
-        }
-        assert!(ended > 0);
-    }
-}

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use proxy_sim::backend::Migration;
+use proxy_sim::backend::{Durability, Migration};
 use proxy_sim::belief::CarelessBlock;
 use proxy_sim::client::Step;
 use proxy_sim::fault::{Fault, Mishap, Trigger};
@@ -482,4 +482,19 @@ fn a_careless_client_is_deceived_only_without_a_rule() {
         let violation = format!("{:#}", run(Rules::default().without(rule)).unwrap_err());
         assert!(violation.contains("believes that it has committed 1"), "{rule:?}: {violation}");
     }
+}
+
+#[test]
+fn an_unlogged_table_that_a_cancelled_scan_missed_ends_the_session_at_its_next_request() {
+    let workload = Workload { durability: Durability::Unlogged, ..Workload::generate(20291) };
+    let run = |faults| Case { workload: &workload, faults, seed: 0, rules: Rules::default() }.run().unwrap();
+    let fault = |trigger, mishap| Fault { connection: 0, trigger, mishap };
+    let mut ended = 0;
+    for answers in 0..=run(Vec::new()).answers.len() {
+        let cancel = fault(Trigger::ToServer(18), Mishap::LateCancel);
+        let outcome = run(vec![cancel, fault(Trigger::Answers(answers), Mishap::Crash)]);
+        let has_missed = outcome.occurrences.contains(&Occurrence::ScanFailed);
+        ended += usize::from(has_missed && outcome.errors == ["57P01"]);
+    }
+    assert!(ended > 0);
 }
