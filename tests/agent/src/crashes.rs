@@ -136,7 +136,9 @@ async fn run_with_kills(
     let cluster = TestCluster::new(network, binaries).await;
     let (mut killed, mut missed) = (0, 0);
     for scenario in CrashScenario::ALL {
-        if references.last_with_step(number) < Some(scenario as usize) && spread.is_none() {
+        // Both members must have decisions to replay, and the second one starts with the clone.
+        let last = references.last_with_step(number).max(Some(CrashScenario::Clone as usize));
+        if last < Some(scenario as usize) && spread.is_none() {
             break;
         }
         let reference = references.of(scenario).await;
