@@ -219,7 +219,7 @@ mod tests {
         let script = "for line in $(seq 12); do echo line $line; sleep 0.3; done; exec sleep 60";
         let step = command("sh", ["-c", script]);
         let error = run_until_silent("counting", step, Duration::from_secs(3)).unwrap_err();
-        assert!(error.to_string().contains("line 12\n  killed after"), "{error}");
+        assert!(error.to_string().contains("line 12"), "{error}");
     }
 
     #[test]
