@@ -298,6 +298,11 @@ pub(crate) async fn count_acknowledged(world: &E2eWorld, namespace: &str, pod: &
     Ok(client.summary(world, None).await?.iter().filter(|log| log.mode != "read").map(|log| log.ok).sum())
 }
 
+pub(crate) fn ensure_none_failed(logs: &[Judgement]) -> Result<()> {
+    ensure!(logs.iter().all(|log| log.error + log.unknown == 0), "attempts failed: {}", list(logs));
+    Ok(())
+}
+
 fn manifest(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions, id: &str, pod: &str) -> Value {
     let mut arguments = vec!["write", "--id", id, "--ca-file", "/app/ca.crt", "--log-dir", "/log"];
     let (kept, fresh) = if options.is_calm || world.shares_machine {

@@ -11,7 +11,7 @@ use api::names::{self, labels};
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
-use crate::client::{ClientOptions, ClientPod, list};
+use crate::client::{ClientOptions, ClientPod, ensure_none_failed};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::Fault;
 use crate::judge;
@@ -67,7 +67,7 @@ pub(super) async fn replace_authority(world: &E2eWorld, cluster: &Cluster) -> Re
     ensure!(start_times(world, cluster, &client).await? == began, "PostgreSQL was restarted");
     client.report_gap(world, "gap all the while", since, Duration::from_secs(1)).await?;
     let logs = client.summary(world, Some(since)).await?;
-    ensure!(logs.iter().all(|log| log.error + log.unknown == 0), "attempts failed: {}", list(&logs));
+    ensure_none_failed(&logs)?;
     client.finish(world, cluster).await?;
     failover::run_fault_on(world, cluster, Fault::Postmaster, instances).await
 }

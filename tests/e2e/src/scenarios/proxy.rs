@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::ListParams;
 use serde_json::json;
 
-use crate::client::{ClientOptions, ClientPod, gaps, list};
+use crate::client::{ClientOptions, ClientPod, ensure_none_failed, gaps};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT, report_duration};
 use crate::faults::{self, Fault};
 use crate::scenarios::failover::{leader_change, switch_over, wait_for_next_epoch};
@@ -72,7 +72,7 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     reader.finish().await?;
     let logs = inserter.finish_with_logs(world, &cluster).await?;
-    ensure!(logs.iter().all(|log| log.error + log.unknown == 0), "errors through the proxy: {}", list(&logs));
+    ensure_none_failed(&logs)?;
     for session in sessions {
         session.check().await?;
         session.close().await?;
@@ -200,7 +200,7 @@ pub(crate) async fn measure_gap(world: &E2eWorld) -> Result<()> {
     let median = added.get(GAP_REPETITIONS / 2).context("no switchover")?;
     world.say(format!("the proxy adds {median} ms in the median (target 100 ms); all: {added:?}"));
     let logs = proxied.summary(world, Some(began)).await?;
-    ensure!(logs.iter().all(|log| log.error + log.unknown == 0), "errors through the proxy: {}", list(&logs));
+    ensure_none_failed(&logs)?;
     direct.together_with(proxied).finish(world, &cluster).await?;
     world.remove_namespace(&cluster.namespace).await
 }
