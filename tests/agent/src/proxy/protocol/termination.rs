@@ -15,7 +15,8 @@ use crate::proxy::subscriber::Subscriber;
 pub(crate) async fn clients_leave_by_themselves(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start_leader().await?;
     let proxy = cluster.start_proxy(0, &[]).await?;
-    let mut watcher = Subscriber::connect(cluster, "pg-0", 1).await?;
+    // The agent believes the last message of each pod, so the watcher must not share a real proxy's number.
+    let mut watcher = Subscriber::connect(cluster, "pg-0", 9).await?;
     watcher.state.send_modify(|state| state.iter_mut().for_each(|state| state.serving = false));
     watcher.leader(|leader| leader.routed == ["uid-of-proxy-0"]).await?;
     proxy.signal(Signal::TERM)?;
