@@ -122,3 +122,23 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
     context.image_check.is_pending.store(false, Ordering::Release);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{assert_kept, samples, text};
+
+    #[test]
+    fn released_notes_are_read() {
+        let mut found = 0;
+        for volume in samples("volumes") {
+            let sample = volume.join("matriarch/collations.json");
+            if sample.exists() {
+                let note: CollationNote = assert_kept(&sample, &text(&sample));
+                assert_eq!(CollationNote::load(&Layout::new(&volume)), note);
+                found += 1;
+            }
+        }
+        assert!(found > 0);
+    }
+}

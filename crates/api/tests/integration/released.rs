@@ -48,3 +48,17 @@ fn statuses() {
         assert_kept::<api::PostgresClusterStatus>(&sample, &text(&sample));
     }
 }
+
+#[test]
+fn clusters_as_the_api_server_stores_them() {
+    for sample in samples("resources") {
+        assert_kept::<PostgresCluster>(&sample, &text(&sample));
+    }
+}
+
+#[test]
+fn status_pages() {
+    for sample in samples("status-pages") {
+        assert_kept::<api::agent_status::AgentStatus>(&sample, &text(&sample));
+    }
+}

@@ -2,7 +2,7 @@
 //! cluster is upgraded one member at a time. So old and new agents read the same record and receive each
 //! other's announcements (status messages).
 
-use ha::{Announcement, Promise, Record};
+use ha::{Announcement, Promise, Reason, Record, View};
 use serde_json::Value;
 
 use crate::samples::{assert_kept, read, samples, text};
@@ -34,5 +34,17 @@ fn announcements() {
         // The message also carries `divergedWal`, which `crates/agent` parses. `Announcement` lacks it.
         said.as_object_mut().unwrap().remove("divergedWal");
         assert_kept::<Announcement>(&sample, &said.to_string());
+    }
+}
+
+/// The plugin reads these parts of `/status`, and would silently leave out one that it cannot parse.
+#[test]
+fn status_pages() {
+    for sample in samples("status-pages") {
+        let page: Value = read(&sample);
+        assert_kept::<View>(&sample, &page["view"].to_string());
+        for decision in page["decisions"].as_array().unwrap() {
+            assert_kept::<Vec<Reason>>(&sample, &decision["because"].to_string());
+        }
     }
 }

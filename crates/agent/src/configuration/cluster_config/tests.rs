@@ -56,6 +56,12 @@ async fn kept_settings_and_certificates_are_used() {
             std::fs::create_dir_all(path).unwrap();
         }
         std::fs::copy(released.join("settings.json"), places.kept_path("settings.json")).unwrap();
+        // Later versions keep no certificates on the volume.
+        if !released.join("peer.json").exists() {
+            let known = load_copies(&places).await;
+            assert!(known.settings.is_some() && known.settings_refused.is_none());
+            continue;
+        }
         for kind in CertificateKind::ALL {
             let name = format!("{}.json", kind.name());
             let sample = released.join(&name);
