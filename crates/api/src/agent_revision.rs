@@ -19,9 +19,9 @@ impl AgentRevision {
     /// The revision of the first release. It is assumed for an agent whose revision is not known.
     pub const FIRST: Self = Self(0);
     /// The revision of the agent that is built from this source.
-    pub const CURRENT: Self = Self(3);
+    pub const CURRENT: Self = Self(4);
     /// The session proxy in the image of an earlier revision can report a lost transaction as committed.
-    pub const OLDEST_SAFE_PROXY: Self = Self(3);
+    pub const OLDEST_SAFE_PROXY: Self = Self(4);
 
     /// Whether an agent of this revision has the capability.
     pub fn supports(self, capability: Capability) -> bool {
@@ -151,6 +151,8 @@ capabilities! {
     ReplicationRoles: 3, Awaited, "apply `replication` of a PostgresRole", [];
     MajorUpgrade: 3, Reported, "upgrade to another major version", ["update.major"];
     Import: 3, Unaffected, "import from a running server", ["bootstrap.import"];
+    FaultyVolumes: 4, Awaited, "detect a faulty volume, and keep commits through it and through a restore of etcd",
+        ["failover.volumeTimeout"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -31,6 +31,7 @@ pub mod status;
 mod storage;
 mod tls;
 mod update;
+mod volume_fault;
 
 pub use backup::{Backup, BackupSource, BackupType, Repository, Retention, Schedule};
 pub use backup_status::{ArchiveGap, BackupStatus, GapCause, LastBackup, RepositoryStatus};
@@ -59,6 +60,7 @@ pub use status::{FixedField, Pinned, PostgresClusterStatus};
 pub use storage::{AutoGrow, Storage};
 pub use tls::{SecretReference, Tls, keys as tls_keys};
 pub use update::{RefusedImage, Update, UpdateStrategy};
+pub use volume_fault::{FaultyVolume, Remount, VolumeFault};
 
 /// The desired state of one PostgreSQL cluster: a primary, its standbys, and how they fail over.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]

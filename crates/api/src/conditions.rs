@@ -41,6 +41,8 @@ pub mod types {
     pub const PENDING_RESTART: &str = "PendingRestart";
     /// True while a member keeps diverged WAL, which is WAL that the leader's history lacks (§4 step 10).
     pub const DIVERGED_MEMBER: &str = "DivergedMember";
+    /// True while a member's volume hangs, fails or holds damaged data, and until that member reports otherwise. The reason is the fault. Absent without one.
+    pub const VOLUME_FAULTY: &str = "VolumeFaulty";
     /// With `storage.autoGrow`: true while a volume is 80 % full and does not grow.
     pub const STORAGE_LOW: &str = "StorageLow";
     /// True while the password in one of the cluster's Secrets fails, because the role was changed with SQL.
@@ -88,12 +90,18 @@ pub mod reasons {
     /// The record is unusable, or is missing although volumes exist. The operator rebuilds a missing record
     /// from the reports of all members. If it cannot, an administrator must restore the record (K15).
     pub const RECORD_LOST: &str = "RecordLost";
+    /// A member knows a newer record than the Lease holds, as after a restore of etcd.
+    pub const RECORD_OUTDATED: &str = "RecordOutdated";
     /// A lost record was restored from the reports of all members (§2).
     pub const RECORD_REBUILT: &str = "RecordRebuilt";
     /// The write Service (`<cluster>-pgwrite`) does not route to the primary of the current epoch yet.
     pub const ROUTE_PENDING: &str = "RoutePending";
     /// Commits wait, because too few standbys acknowledge WAL.
     pub const COMMITS_WAIT: &str = "CommitsWait";
+    /// A member's volume hangs, fails or holds damaged data.
+    pub const VOLUME_FAULTY: &str = "VolumeFaulty";
+    /// A pod is deleted after two minutes of I/O errors, so that its volume is mounted again.
+    pub const REMOUNTING: &str = "Remounting";
     /// Everything is as the spec says.
     pub const SETTLED: &str = "Settled";
     /// Members are being replaced one at a time.

@@ -53,6 +53,7 @@ pub use cluster::{AutoGrow, Monitoring, QuerySource};
 pub use cluster::{AzureIdentity, GcsIdentity, MemberAccount, S3Identity};
 pub use cluster::{CommonMetadata, ExternalTrafficPolicy, ServiceOptions};
 pub use cluster::{FailoverCode, ProblemCode, RefusalCode};
+pub use cluster::{FaultyVolume, Remount, VolumeFault};
 pub use cluster::{LogicalReplication, LogicalSlotStatus, SlotLoss};
 pub use cluster::{Pool, PoolRole, ReplayStatus};
 pub use cluster::{RestoreEnd, Restored, WalSwitch};

@@ -273,6 +273,8 @@ pub struct FailoverSettings {
     pub fence_ms: u64,
     /// With `WhenShort::Continue`: how long commits wait for missing standbys before going on without them.
     pub shrink_after_ms: u64,
+    /// How long a volume may complete no write before it counts as stalled. 0 means never.
+    pub volume_timeout_ms: u64,
 }
 
 impl Default for FailoverSettings {
@@ -281,6 +283,7 @@ impl Default for FailoverSettings {
             detection_ms: Duration::from_secs(2).as_millis(),
             fence_ms: Duration::from_secs(3).as_millis(),
             shrink_after_ms: Duration::from_secs(5).as_millis(),
+            volume_timeout_ms: crate::Failover::DEFAULT_VOLUME_TIMEOUT.as_millis(),
         }
     }
 }

@@ -26,6 +26,8 @@ pub enum RefusalCode {
 pub enum ProblemCode {
     /// The leader does not hear the member's agent.
     NotHeard,
+    /// The member's volume hangs, fails or holds damaged data.
+    VolumeFaulty,
     /// The member leads, and commits wait because too few standbys acknowledge WAL.
     CommitsWait,
     /// An operation keeps failing or is blocked, such as a start, a clone or a restore.

@@ -116,6 +116,14 @@ pub struct Failover {
         .message("failover.shrinkAfter: write a duration from 1s to 10m, such as 5s"))]
     pub shrink_after: Duration,
 
+    /// How long a member's volume may complete no write before it counts as stalled. A leader with a stalled
+    /// volume is replaced. 20s when left out; 0s means never.
+    // The schema has no default, or every cluster would set a field that older agents ignore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new(format!("self == '0s' || ({})", cel_between("10s", "24h")))
+        .message("failover.volumeTimeout: write a duration from 10s to 24h, such as 20s, or 0s for never"))]
+    pub volume_timeout: Option<Duration>,
+
     /// How long a member's pod may be unschedulable before the operator abandons the member's volume and
     /// clones the member on another node. When left out, there is no time limit. With or without a limit, the
     /// operator does not wait if the member's Node is gone or has the taint
@@ -132,12 +140,18 @@ pub struct Failover {
     pub priorities: BTreeMap<String, i32>,
 }
 
+impl Failover {
+    /// The value of `volumeTimeout` when it is left out.
+    pub const DEFAULT_VOLUME_TIMEOUT: Duration = Duration::from_secs(20);
+}
+
 impl Default for Failover {
     fn default() -> Self {
         Self {
             detection: default_detection(),
             fence: default_fence(),
             shrink_after: default_shrink_after(),
+            volume_timeout: None,
             replace_after: None,
             priorities: BTreeMap::new(),
         }

@@ -61,6 +61,15 @@ pub struct PostgresClusterStatus {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub members: Vec<MemberStatus>,
 
+    /// The members whose volumes are faulty. An entry stays while its member is not heard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub faulty_volumes: Vec<super::FaultyVolume>,
+
+    /// The last pod that the operator deleted because of I/O errors. It deletes at most one an hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_remount: Option<Box<super::Remount>>,
+
     /// The synchronous standbys, copied from the Lease. While they change, several sets are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
@@ -316,11 +325,16 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
-    /// The kind of problem, for programs: `NotHeard`, `CommitsWait`, `OperationFails`, `PostgresExits`, `NotReady`,
+    /// The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `CommitsWait`, `OperationFails`, `PostgresExits`, `NotReady`,
     /// `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", length(max = 64))]
     pub problem_code: Option<ProblemCode>,
+    /// What is wrong with the member's volume: `Stalled`, `IoError`, `WalDamaged` or `PagesDamaged`. Older
+    /// agents omit it, and newer ones may add values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>", length(max = 64))]
+    pub volume_fault: Option<super::VolumeFault>,
     /// How far the member has come in creating the first primary, for example in a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]

@@ -166,6 +166,8 @@ pub enum ObstacleCode {
     Tablespace,
     /// A volume lacks locks, hard links or room.
     Volume,
+    /// A member's volume hangs, fails or holds damaged data.
+    VolumeFaulty,
     /// A member is not prepared.
     Member,
     /// The container `next` does not run the new version.
@@ -201,6 +203,7 @@ impl ObstacleCode {
             Self::PauseTooLong => "PauseTooLong",
             Self::Tablespace => "Tablespace",
             Self::Volume => "Volume",
+            Self::VolumeFaulty => "VolumeFaulty",
             Self::Member => "Member",
             Self::WrongImage => "WrongImage",
             Self::LogicalReplication => "LogicalReplication",

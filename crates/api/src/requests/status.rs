@@ -88,6 +88,8 @@ pub enum RequestReason {
     IsLeader,
     /// The member may not become the leader.
     NotElectable,
+    /// The member's volume hangs, fails or holds damaged data.
+    VolumeFaulty,
     /// The request's epoch has ended.
     EpochOver,
     /// The request's epoch had not begun.
@@ -133,6 +135,7 @@ impl RequestReason {
             | Self::UnknownMember
             | Self::IsLeader
             | Self::NotElectable
+            | Self::VolumeFaulty
             | Self::EpochOver
             | Self::EpochAhead
             | Self::CreatedWithCluster

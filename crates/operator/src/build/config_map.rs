@@ -72,6 +72,11 @@ pub fn member_settings(
             detection_ms: spec.failover.detection.as_millis(),
             fence_ms: spec.failover.fence.as_millis(),
             shrink_after_ms: spec.failover.shrink_after.as_millis(),
+            volume_timeout_ms: spec
+                .failover
+                .volume_timeout
+                .unwrap_or(api::Failover::DEFAULT_VOLUME_TIMEOUT)
+                .as_millis(),
         },
         services: ServiceSettings {
             write: cluster.write_service(),
