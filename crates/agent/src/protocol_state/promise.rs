@@ -86,6 +86,8 @@ fn load_or_create(
 ) -> anyhow::Result<Promise> {
     layout.prepare().context("preparing the volume")?;
     if let Some(promise) = file.load()? {
+        // The last agent may have died between renaming the file and flushing its name.
+        postgres::files::durable::sync_directory(&layout.state_directory())?;
         // A different UID is not an error, because a cluster that was recreated on retained volumes has a new
         // UID. The record decides whether the recreated cluster may use this data (K15).
         if promise.cluster_uid != cluster_uid {
