@@ -138,9 +138,9 @@ impl Layout {
     }
 
     /// Whether there is a complete data directory. A new directory from `initdb` or a clone gets its final
-    /// path by one rename, so a partial directory never counts.
+    /// path by one rename, so a partial directory never counts. An I/O error does not mean that the data is gone.
     pub fn has_data(&self) -> bool {
-        self.data().join("PG_VERSION").exists()
+        self.data().join("PG_VERSION").try_exists().unwrap_or(true)
     }
 
     /// Creates the state directory, and sets the state and data directories to mode 0700. The pod's `fsGroup`
