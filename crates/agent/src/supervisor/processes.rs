@@ -67,7 +67,12 @@ impl ServerMark {
     }
 }
 
+/// Takes what the kernel knows, because a network file system that hangs would block the supervisor.
 fn identity(path: &Path) -> io::Result<(u64, u64)> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+    if let Ok(cached) = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO) {
+        return Ok((makedev(cached.stx_dev_major, cached.stx_dev_minor), cached.stx_ino));
+    }
     let metadata = fs::metadata(path)?;
     Ok((metadata.dev(), metadata.ino()))
 }
