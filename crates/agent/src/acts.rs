@@ -58,6 +58,7 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
             shadow::clone_unless_held(context, Box::pin(clone::replace_by_clone(context, &from, diverged)))
                 .await
         }
+        ServerAction::ReplaceDamaged { from } => Box::pin(clone::replace_damaged(context, &from)).await,
         ServerAction::Rewind { from } => rewind::rewind(context, &from).await,
         ServerAction::StartStandby => start::start_standby(context).await,
         ServerAction::StartPrimary { fence, names } => start::start_primary(context, &fence, &names).await,
@@ -93,6 +94,9 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         }
         ServerAction::Revert => outcome::revert(context).await,
         ServerAction::DiscardConversion => outcome::discard_conversion(context).await,
-        ServerAction::Adopt { system_identifier } => outcome::adopt(context, system_identifier).await,
+        ServerAction::Adopt { system_identifier } => {
+            context.server.faults.wal.forget();
+            outcome::adopt(context, system_identifier).await
+        }
     }
 }

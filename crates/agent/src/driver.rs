@@ -14,6 +14,7 @@ mod decision_log;
 mod image_change;
 mod observe;
 mod pod_termination;
+mod proof_note;
 mod publish;
 mod record_upkeep;
 mod start;
@@ -48,6 +49,7 @@ use crate::server::postmaster::Postmaster;
 use decision_log::DecisionLog;
 use image_change::ImageChange;
 use pod_termination::{PodTermination, Work};
+use proof_note::ProofNote;
 use record_upkeep::RecordUpkeep;
 use switchover_checkpoints::SwitchoverCheckpoints;
 use wakeups::Wakeups;
@@ -78,6 +80,7 @@ struct Driver {
 
     // For `decide`:
     memory: Memory,
+    proof_note: ProofNote,
     log: DecisionLog,
 
     // For `publish`:
@@ -125,6 +128,9 @@ impl Driver {
         let view = self.observe(&wanted, now);
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
+        if self.memory.is_proven() && matches!(&view.postgres, ha::Postgres::Standby(it) if it.streaming) {
+            self.proof_note.write(&self.context.server.postmaster);
+        }
         let announcement = self.publish(&wanted, &view, &decision, now);
         self.act(&wanted, &view, &decision, &announcement, now);
         let is_gone = self.context.server.postmaster.current_state().is_gone();

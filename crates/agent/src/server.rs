@@ -2,6 +2,7 @@
 
 mod act_counters;
 pub(crate) mod crash_loop;
+pub(crate) mod faults;
 pub(crate) mod local_server;
 pub(crate) mod measured_volume;
 pub(crate) mod planted_history;

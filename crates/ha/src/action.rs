@@ -179,6 +179,11 @@ pub enum ServerAction {
         /// True if the old directory may hold WAL that the leader lacks. Such WAL is saved beside the clone.
         diverged: bool,
     },
+    /// Replace a directory with damaged pages by a clone of the leader. The old copy stays until the new one is
+    /// complete. A failure is noted in the promise.
+    ReplaceDamaged {
+        from: Upstream,
+    },
     /// Start with `standby.signal` and without an upstream.
     StartStandby,
     /// Start as a primary with a closed gate.
@@ -202,6 +207,7 @@ pub enum ServerAction {
     },
     /// Promote this standby. The steps are (§4 steps 6 and 7):
     /// - store the new record on disk, close the gate, and set `synchronous_standby_names`;
+    /// - wait until replay has reached the elected position, which also ends a fault of the WAL behind it;
     /// - write timeline history files that make PostgreSQL choose `timeline`;
     /// - promote, then run a checkpoint.
     Promote {
@@ -304,7 +310,7 @@ impl ServerAction {
             Self::WipeUnrecorded => ServerActionKind::WipeUnrecorded,
             Self::Clone { .. } => ServerActionKind::Clone,
             Self::Rewind { .. } => ServerActionKind::Rewind,
-            Self::Reclone { .. } => ServerActionKind::Reclone,
+            Self::Reclone { .. } | Self::ReplaceDamaged { .. } => ServerActionKind::Reclone,
             Self::StartStandby => ServerActionKind::StartStandby,
             Self::StartPrimary { .. } => ServerActionKind::StartPrimary,
             Self::Follow { .. } => ServerActionKind::Follow,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::Record;
 use crate::types::{Boot, Epoch, Instant, Lsn, MemberId, MemberName, Position, Timeline};
 use crate::upgrade::UpgradeNews;
+use crate::volume::VolumeNews;
 
 /// How often an agent sends its announcement when nothing changes.
 pub const HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(200);
@@ -107,6 +108,7 @@ pub struct Announcement {
     pub terminating: bool,
     pub streams_from: Option<MemberId>,
     /// How far the sender has flushed WAL. For a shadow, this is the start of its spool's open segment.
+    /// Damaged WAL counts only as far as it is readable.
     pub flushed: Option<Lsn>,
     /// Peers may use the sender as the source of a rewind. The leader sets this once its control file shows
     /// the record's timeline and its epoch is committed.
@@ -149,6 +151,8 @@ pub struct Announcement {
     pub system_identifier: Option<u64>,
     #[serde(default, skip_serializing_if = "UpgradeNews::is_empty")]
     pub upgrade: UpgradeNews,
+    #[serde(default, skip_serializing_if = "VolumeNews::is_empty")]
+    pub volume: VolumeNews,
     /// For display only: whether PostgreSQL needs a restart to apply changed parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,

@@ -15,6 +15,7 @@ mod context;
 mod decoding;
 mod divergence;
 mod electorate_change;
+mod faulty_volume;
 mod fencing;
 mod forced_promotion;
 mod leader;
@@ -23,6 +24,7 @@ mod passive;
 mod recorded_leader;
 mod repair;
 mod shadow;
+mod shortened_log;
 mod standby;
 mod suspicion;
 mod switchover;
@@ -53,12 +55,14 @@ pub use switchover::{PROXY_QUIET_TIMEOUT, lags_for_switchover};
 
 /// Decides what to do now. Most decisions contain no action, only the reason for doing nothing.
 pub fn decide(memory: &mut Memory, view: &View, now: Instant) -> Decision {
-    let Some(staying) = switchover::without_leave_request_until_checkpointed(view) else {
-        return decide_on(memory, view, now);
-    };
-    let mut decision = decide_on(memory, &staying, now);
-    decision.because.push(Reason::Waiting { what: Awaited::Checkpoints });
-    Decision { writes_checkpoints: true, ..decision }
+    let staying = switchover::without_leave_request_until_checkpointed(view);
+    let mut decision = decide_on(memory, staying.as_ref().unwrap_or(view), now);
+    if staying.is_some() {
+        decision.because.push(Reason::Waiting { what: Awaited::Checkpoints });
+        decision.writes_checkpoints = true;
+    }
+    decision.volume = faulty_volume::news(memory, view, decision.volume.repair);
+    decision
 }
 
 fn decide_on(memory: &mut Memory, view: &View, now: Instant) -> Decision {
@@ -194,7 +198,7 @@ fn decide_by_role(ctx: &mut DecisionContext<'_>) {
     if view.settings.paused && view.settings.leaving.contains(&view.member.name) {
         ctx.because(Reason::Paused);
     }
-    if fencing::fence_unresponsive_server(ctx) {
+    if faulty_volume::makes_way(ctx) || fencing::fence_unresponsive_server(ctx) {
         return;
     }
     if ctx.is_passive() {
@@ -223,6 +227,7 @@ fn observe(ctx: &mut DecisionContext<'_>) {
         ctx.memory.epoch_seen = Some((record.epoch, now));
         ctx.memory.leader_alive_at = Some(now);
         ctx.memory.satisfied_since = None;
+        ctx.memory.could_win_since = None;
         ctx.memory.switchover_since = None;
         if ctx.memory.repair.is_some_and(|(epoch, _)| epoch != record.epoch) {
             ctx.memory.repair = None;
@@ -254,6 +259,7 @@ fn observe(ctx: &mut DecisionContext<'_>) {
                     boot: said.boot,
                     released: said.released.then_some(said.record_epoch),
                     older_life: said.older_life && ctx.holds(Rule::DoubtOlderLives),
+                    unproven: said.volume.unproven,
                 };
                 ctx.memory.reports.insert(said.member.clone(), reported);
             }
@@ -268,6 +274,7 @@ fn observe(ctx: &mut DecisionContext<'_>) {
             ctx.memory.heard_leading = ctx.memory.heard_leading.max(Some(peer.heard_at));
         }
     }
+    shortened_log::observe_proof(ctx);
     let oldest = if ctx.holds(Rule::FreshSeals) { record.epoch } else { Epoch(0) };
     ctx.memory.reports.retain(|_, known| known.report.sealed_below > oldest);
     let sealed = view.promise.sealed_below;

@@ -8,6 +8,7 @@ use crate::action::Action;
 use crate::announcement::Echo;
 use crate::types::{Epoch, Instant, Lsn, MemberId, MemberName, Position};
 use crate::upgrade::GiveUp;
+use crate::volume::{Fault, VolumeNews};
 use crate::wait_reasons::Awaited;
 
 /// Why a member refuses a forced promotion.
@@ -178,6 +179,10 @@ pub enum Reason {
     },
     /// This member removes what is left of an attempt at a major upgrade.
     UpgradeOver,
+    /// This member stops, abstains or is cloned anew, because of its own volume.
+    VolumeFaulty {
+        fault: Fault,
+    },
     Waiting {
         what: Awaited,
     },
@@ -235,6 +240,7 @@ impl Reason {
             | Self::StartingAsStandby
             | Self::Paused
             | Self::UpgradeOver
+            | Self::VolumeFaulty { .. }
             | Self::ForceRefused { .. }
             | Self::Forcing { .. }
             | Self::PostgresUnknown { .. }
@@ -271,6 +277,7 @@ impl Reason {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[must_use]
+#[allow(clippy::struct_excessive_bools, reason = "each is a result of its own")]
 pub struct Decision {
     /// The driver executes the actions in this order.
     pub actions: Vec<Action>,
@@ -300,4 +307,10 @@ pub struct Decision {
     /// For the next announcement: the requests for clones that this leader allows.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub allowed_clones: BTreeMap<MemberName, Echo>,
+    /// For the next announcement: this member no longer claims to lead, although its primary may still run.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stands_down: bool,
+    /// For the next announcement.
+    #[serde(skip_serializing_if = "VolumeNews::is_empty")]
+    pub volume: VolumeNews,
 }

@@ -28,6 +28,7 @@ pub mod settings;
 pub mod types;
 pub mod upgrade;
 pub mod view;
+pub mod volume;
 pub mod wait_reasons;
 
 pub use action::{Action, FenceToken, Purpose, RouteAction, ServerAction, ServerActionKind, StopMode, Swap};
@@ -53,4 +54,5 @@ pub use view::{
     Gate, Names, Peer, Postgres, Primary, RecordView, Role, Route, Spool, Standby, Stopped, Upstream, View,
     Walsender,
 };
+pub use volume::{Fault, PageDamage, VolumeNews, VolumeView};
 pub use wait_reasons::Awaited;

@@ -13,6 +13,7 @@ use crate::view::Names;
 
 /// One agent's memory. Every start of the agent begins with [`Memory::default`].
 #[derive(Debug, Clone, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Memory {
     pub(crate) rules: Rules,
     /// The fence token of this agent's newest successful swap, until an action consumes it.
@@ -68,6 +69,14 @@ pub struct Memory {
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
     /// Whether the gate has been seen open since PostgreSQL last became a primary.
     pub(crate) gate_opened: bool,
+    /// This agent has made PostgreSQL a primary, and has not ordered its gate to open since.
+    pub(crate) keeps_gate_closed: bool,
+    /// Whether this member's log is known to hold all WAL that the member ever acknowledged (§12).
+    pub(crate) is_proven: bool,
+    /// A position that the leader of this epoch has announced. Flushing up to it proves the log.
+    pub(crate) proof_target: Option<(Epoch, Lsn)>,
+    /// Since when this candidate could have won in the current epoch with the help of unproven seals.
+    pub(crate) could_win_since: Option<Instant>,
     /// The streams of this leader's standbys.
     pub(crate) standbys: BTreeMap<Incarnation, StreamHealth>,
     /// When this member first saw a switchover in the record, or first wanted to start a switchover.
@@ -131,6 +140,7 @@ pub(crate) enum Repair {
         /// The directory may hold WAL that the leader lacks.
         diverged: bool,
     },
+    ReplaceDamaged,
 }
 
 /// A peer's report of its seal and WAL position, with facts about the life that sent the report.
@@ -151,6 +161,7 @@ pub(crate) struct Reported {
     /// another node with an older copy of the WAL. If the new life's seal were enough, that copy could win
     /// the election, and commits that the old life has acknowledged would be lost (§2).
     pub(crate) older_life: bool,
+    pub(crate) unproven: bool,
 }
 
 impl Reported {
@@ -191,6 +202,12 @@ impl Memory {
         Self { began_upgrade, ..self }
     }
 
+    /// For model checkers, in which every other timeout has expired: the wait for all voters begins anew.
+    #[cfg(any(test, feature = "switchable-rules"))]
+    pub fn restart_wait_for_voters(&mut self) {
+        self.could_win_since = None;
+    }
+
     /// Restores the time at which the leader's lease began, as saved by the previous agent
     /// ([`Self::lease_from`]). Without this time, an agent that starts beside a running primary in
     /// asynchronous mode would consider the lease expired, and would stop PostgreSQL before renewing it.
@@ -220,6 +237,11 @@ impl Memory {
     /// memory, where a restarted agent finds it.
     pub fn lease_from(&self) -> Option<Instant> {
         self.lease_from.as_ref().map(|(_, at)| *at)
+    }
+
+    /// The driver keeps this for a restarted agent ([`crate::VolumeView::was_proven`]).
+    pub fn is_proven(&self) -> bool {
+        self.is_proven
     }
 
     /// Stores the record that a confirmed swap wrote. The driver calls this together with [`Self::won`]. The

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::record::{LeaderId, Record};
-use crate::types::{Boot, Epoch, Incarnation, MemberId, Timeline};
+use crate::types::{Boot, Epoch, Incarnation, MemberId, Position, Timeline};
+use crate::volume::PageDamage;
 
 /// The origin of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +64,14 @@ pub struct Promise {
     /// runs a primary (§2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
+    /// The timeline that this copy has written as a primary. Cleared when it follows a leader again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrote: Option<Timeline>,
+    /// Set if replay cannot get past a damaged record. This is where the WAL behind that record ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_wal_end: Option<Position>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page_damage: Option<PageDamage>,
 }
 
 impl Promise {
@@ -80,7 +89,16 @@ impl Promise {
             catching_up: None,
             last_record: None,
             led: None,
+            wrote: None,
+            damaged_wal_end: None,
+            page_damage: None,
         }
+    }
+
+    /// Forgets what was known of a copy that a clone has replaced.
+    pub fn forget_copy(&mut self) {
+        (self.rewinding, self.catching_up) = (false, None);
+        (self.wrote, self.damaged_wal_end, self.page_damage) = (None, None, None);
     }
 
     /// Notes that the converted copy of a major upgrade has become the data directory. Timelines begin anew,
@@ -89,6 +107,7 @@ impl Promise {
         self.system_identifier = Some(system_identifier);
         self.last_timeline = Timeline(1);
         self.planted.clear();
+        (self.wrote, self.damaged_wal_end) = (None, None);
     }
 
     /// Stores `record` if it supersedes `last_record`. If `record` names the current life (`me` and `boot`)

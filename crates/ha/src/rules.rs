@@ -125,6 +125,32 @@ pub enum Rule {
     AllConverted,
     /// Positions of another system count for nothing, and a copy of a former system takes no part (§11).
     OneSystem,
+    /// A switchover goes to no member with a faulty volume (§12).
+    FaultyIsNoSuccessor,
+    /// A leader whose volume hangs or fails kills its PostgreSQL (§12).
+    FaultyLeaderStops,
+    /// It does so only if standbys on steady volumes could take over (§12).
+    SteadySuccessors,
+    /// While its probes are late, a member starts no PostgreSQL and shrinks no electorate (§12).
+    LateVolumeWaits,
+    /// A later life of the leader starts as a standby, because its log may have become shorter (§12).
+    LaterLifeIsStandby,
+    /// A member's seals are unproven until it has caught up with a leader (§12).
+    UnprovenSeals,
+    /// A candidate that needs an unproven seal waits for the positions of all voters (§12).
+    AwaitAllVoters,
+    /// In asynchronous mode, a restarted leader waits for nobody (§12).
+    AsyncAwaitsNobody,
+    /// A copy that lacks WAL which it wrote itself is cloned anew (§12).
+    ShortWriterIsDamaged,
+    /// A forced promotion counts a damaged log only as far as it is readable (§12).
+    ForceCountsReadable,
+    /// A leader with damaged pages switches over (§12).
+    DamagedLeaderLeaves,
+    /// A standby with damaged pages is cloned anew (§12).
+    DamagedStandbyIsCloned,
+    /// A primary whose gate has never opened is not fenced for silence (§5).
+    ClosedGateNeedsNoFence,
 
     // The rules of the generic Lease election:
     /// The holder's deadline counts from when a request is sent, not from the response.
@@ -161,7 +187,7 @@ pub enum Rule {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rules {
     #[cfg(any(test, feature = "switchable-rules"))]
-    off: u64,
+    off: u128,
 }
 
 impl Rules {

@@ -6,7 +6,7 @@ use crate::decide::with_failover;
 use crate::decision::Decision;
 use crate::promise::{Bootstrap, Promise};
 use crate::types::{Epoch, Instant};
-use crate::view::{Gate, Postgres, RecordView, Role, View};
+use crate::view::{Gate, Postgres, Role, View};
 
 /// The report of this member's seal. `None` unless the member is sealed and the end of its WAL is known (I2).
 /// A passive member reports nothing, because it does not vote.
@@ -25,6 +25,8 @@ pub fn seal_report(view: &View) -> Option<SealReport> {
         Postgres::Stopped(stopped) if stopped.clean && promise.catching_up.is_none() => stopped.end?,
         _ => return None,
     };
+    // Commits behind a damaged record were acknowledged too, so a candidate without them must not count this seal.
+    let position = promise.damaged_wal_end.map_or(position, |end| end.max(position));
     Some(SealReport { sealed_below: promise.sealed_below, position })
 }
 
@@ -44,10 +46,7 @@ fn announced_system(promise: &Promise) -> Option<u64> {
 impl Announcement {
     /// Builds the announcement to send after `decision`. `address` is this pod's address.
     pub fn compose(view: &View, decision: &Decision, address: &str, sent_at: Instant) -> Self {
-        let known = match &view.record {
-            RecordView::Known { record, .. } => Some(&**record),
-            _ => view.promise.last_record.as_ref(),
-        };
+        let known = view.newest_record();
         let recorded_life = known.filter(|record| {
             record.names(&view.member)
                 && record.leader.as_ref().is_some_and(|leader| leader.boot == view.boot)
@@ -65,7 +64,11 @@ impl Announcement {
             Postgres::Standby(standby) => {
                 let condition =
                     if view.counts_as_serving(standby) { Condition::Standby } else { Condition::Starting };
-                (condition, Some(standby.timeline), standby.received.max(standby.replayed))
+                let received = match view.promise.damaged_wal_end {
+                    Some(_) => standby.end.map(|end| end.lsn),
+                    None => standby.received,
+                };
+                (condition, Some(standby.timeline), received.max(standby.replayed))
             }
             Postgres::Primary(primary) => {
                 let condition =
@@ -91,6 +94,7 @@ impl Announcement {
             record_generation: known.map_or(0, |record| record.generation),
             condition,
             leads: recorded_life
+                .filter(|_| !decision.stands_down)
                 .filter(|record| primary.is_some_and(|p| p.timeline == record.timeline))
                 .map(|record| record.epoch),
             promotes: None,
@@ -134,6 +138,7 @@ impl Announcement {
             allowed_clones: recorded_life.and(with_failover(view)).map(|_| decision.allowed_clones.clone()),
             system_identifier: announced_system(&view.promise),
             upgrade: view.upgrade.news(),
+            volume: decision.volume,
             // The protocol does not use the remaining fields. `with_server_details` fills them in.
             pending_restart: None,
             observed_generation: None,

@@ -98,6 +98,9 @@ pub struct Settings {
     pub forced: Option<Forced>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<RequestedSwitchover>,
+    /// Whether all agents know the rules for logs that became shorter (§12).
+    #[serde(default)]
+    pub compares_logs: bool,
 }
 
 impl Settings {
@@ -120,6 +123,7 @@ impl Settings {
             paused: false,
             forced: None,
             switchover: None,
+            compares_logs: true,
         }
     }
 

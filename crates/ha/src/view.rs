@@ -16,6 +16,7 @@ use crate::types::{
     Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version,
 };
 use crate::upgrade::UpgradeView;
+use crate::volume::VolumeView;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "state")]
@@ -82,7 +83,7 @@ pub struct Standby {
     pub received_at: Option<Instant>,
     pub replayed: Option<Lsn>,
     /// The end of the local WAL, or `None` if it has not been measured. The agent measures it by reading the
-    /// WAL files while the server is not streaming (§4 step 3).
+    /// WAL files while the server is not streaming (§4 step 3). If the WAL is damaged, this is the readable end.
     pub end: Option<Position>,
     /// A standby closes its gate just before its promotion (§4 step 6).
     #[serde(default)]
@@ -315,10 +316,24 @@ pub struct View {
     pub logical: Option<Logical>,
     #[serde(default, skip_serializing_if = "UpgradeView::is_empty")]
     pub upgrade: UpgradeView,
+    #[serde(default)]
+    pub volume: VolumeView,
 }
 
 impl View {
-    /// Whether this member's pod is terminating, or the operator or a user wants another member to lead.
+    /// The Lease's record, or this member's own copy if that is newer, as it is after a restore of etcd.
+    pub fn newest_record(&self) -> Option<&Record> {
+        let kept = self.promise.last_record.as_ref();
+        let RecordView::Known { record, .. } = &self.record else { return kept };
+        kept.filter(|kept| kept.cluster_uid == record.cluster_uid && record.is_older_than(kept))
+            .or(Some(record))
+    }
+
+    pub(crate) fn wants_to_leave_for_damage(&self) -> bool {
+        self.promise.page_damage.is_some() && !self.settings.paused
+    }
+
+    /// Whether this member's pod is terminating, or the operator, a user or damaged pages call for another member to lead.
     pub fn is_asked_to_leave(&self) -> bool {
         self.terminating || self.settings.is_leaving(&self.member.name) || crate::decide::is_request_due(self)
     }

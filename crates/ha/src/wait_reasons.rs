@@ -68,6 +68,10 @@ awaited! {
     NewImage = "programs of the recorded major version",
     RecordOfUpgrade = "the record that commits the upgrade",
     CloneAfterUpgrade = "a committed epoch of the new system",
+    AllVoters = "the positions of all voters",
+    Volume = "a successful probe of the volume",
+    RepairTurn = "its turn to be repaired",
+    Authority = "a confirmation, before anybody is served",
 }
 
 impl Awaited {
@@ -164,6 +168,14 @@ impl Awaited {
             }
             Self::CloneAfterUpgrade => {
                 "its data is from before the major upgrade, so it is cloned anew once another member runs as primary"
+            }
+            Self::AllVoters => {
+                "members have restarted, so the election waits a while for the others, which may have more WAL"
+            }
+            Self::Volume => "it starts PostgreSQL once its volume completes a write",
+            Self::RepairTurn => "it is cloned anew once the leader is intact and the other standbys stream",
+            Self::Authority => {
+                "it accepts clients once a standby or the Kubernetes API server confirms that it still leads"
             }
             Self::EndOfHold => {
                 "it can no longer follow the leader, and is cloned anew when it is no longer held; dump what you need before you end the hold"

@@ -4,6 +4,7 @@
 //! In a pod, the supervisor runs the start command. The tests are in `tests/servers/lifecycle.rs`.
 
 pub mod checkpoint;
+pub mod checksum_failures;
 pub mod commit_status;
 mod connection_probe;
 pub mod log_line;

@@ -5,6 +5,7 @@
 //! on real servers by `tests/servers/seal.rs`.
 
 pub mod archiver;
+pub mod damage;
 pub mod diverged_wal;
 pub mod timeline_history;
 pub mod wal_files;

@@ -89,7 +89,9 @@ impl ModelAction {
             ServerAction::Follow { upstream } => Self::Follow(ModelUpstream::of(upstream)?),
             ServerAction::Stop { mode } => Self::Stop { fast: *mode == ha::StopMode::Fast },
             ServerAction::Rewind { from } => Self::Rewind(ModelUpstream::of(from)?),
-            ServerAction::Reclone { from, .. } => Self::Reclone(ModelUpstream::of(from)?),
+            ServerAction::Reclone { from, .. } | ServerAction::ReplaceDamaged { from } => {
+                Self::Reclone(ModelUpstream::of(from)?)
+            }
             ServerAction::SetNames { names } => Self::SetNames(Quorum::of(names)),
             ServerAction::OpenGate => Self::OpenGate,
             ServerAction::StopForUpgrade { system_identifier } => {

@@ -49,6 +49,8 @@ pub struct Bound {
     pub when_short: WhenShort,
     /// The maximum total number of crashes, whether of PostgreSQL, an agent or a pod.
     pub crashes: u8,
+    /// Whether each crash is that of a pod whose volume also loses WAL (§12).
+    pub loses_wal: bool,
     /// The maximum number of commits.
     pub writes: u8,
     /// The maximum number of electorate changes. Changes made by an election do not count.
@@ -73,6 +75,7 @@ impl Bound {
             acks: 1,
             when_short: WhenShort::Continue,
             crashes: 1,
+            loses_wal: false,
             writes: 1,
             changes: 1,
             affordable: false,
@@ -89,7 +92,9 @@ impl Bound {
             Self { crashes: 0, changes: 0, ..new("tiny", 2, 2) },
             new("two", 2, 2),
             Self { affordable: true, ..new("two-three", 2, 3) },
+            Self { loses_wal: true, affordable: true, ..new("two-short", 2, 3) },
             Self { crashes: 0, changes: 0, ..new("three", 3, 2) },
+            Self { changes: 0, loses_wal: true, affordable: true, ..new("three-short", 3, 2) },
             Self { changes: 0, affordable: true, ..new("three-crash", 3, 2) },
             Self { crashes: 0, affordable: true, ..new("three-change", 3, 2) },
             new("three-both", 3, 2),

@@ -154,6 +154,7 @@ impl Decider {
             last,
             swapping: member.unanswered.is_some(),
             token: member.token,
+            unproven: member.unproven,
             to_rewind: member.to_rewind,
             upgrade: member.upgrade,
             attempts: self.attempts,

@@ -58,6 +58,12 @@ impl ModelState {
                 self.spent.crashes += 1;
                 self.clear_agent_memory(who);
             }
+            ModelStep::LosesWal(who, end) => {
+                self.apply_step(protocol, &ModelStep::PodDies(who));
+                let member = self.members.of_mut(who);
+                member.log = member.log.prefix(end);
+                (member.control, member.unproven) = (member.control.min(member.log.timeline()), true);
+            }
             ModelStep::PodDies(who) => {
                 self.spent.crashes += 1;
                 self.kill(who);
@@ -68,6 +74,17 @@ impl ModelState {
                     member.sealed = 0;
                 }
             }
+        }
+    }
+
+    pub(crate) fn note_proof(&mut self, who: MemberIndex) {
+        let member = self.members.of(who);
+        let has_caught_up =
+            member.stream.is_some_and(|it| it.open && it.flushed >= self.members.of(it.from).log.end());
+        if has_caught_up
+            || self.record_at(member.known).is_some_and(|known| known.names_life(who, member.boot))
+        {
+            self.members.of_mut(who).unproven = false;
         }
     }
 

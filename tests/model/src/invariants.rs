@@ -15,9 +15,19 @@ impl ModelState {
         self.broken.get_or_insert(rule);
     }
 
-    /// The members whose own log has `log` as a prefix.
+    /// The members whose own log has `log` as a prefix, or may have had it before it lost WAL.
     fn holders(&self, log: &ModelWal) -> MemberSet {
-        MemberIndex::ALL.into_iter().filter(|who| self.members.of(*who).log.holds(log)).collect()
+        MemberIndex::ALL
+            .into_iter()
+            .filter(|who| self.members.of(*who).log.holds(log) || self.members.of(*who).unproven)
+            .collect()
+    }
+
+    /// Whether a voter besides `who` has all that clients rely on. The loss of the last such copy is not covered.
+    pub(crate) fn has_other_holder(&self, who: MemberIndex) -> bool {
+        let electorates = || self.record().into_iter().flat_map(|record| &record.electorates);
+        let is_voter = |other| electorates().any(|it| it.leader == other || it.members.contains(other));
+        self.holders(&self.relied).iter().any(|other| other != who && is_voter(other))
     }
 
     /// The members whose seal is above `epoch`. Leaves out those whose log ends after `at_most`, if given.
@@ -45,7 +55,9 @@ impl ModelState {
         if prefix.end() > self.relied.end() {
             self.relied = prefix;
         }
-        if let Some(leader) = self.record().map(|record| record.leader).filter(|leader| *leader != who) {
+        if let Some(leader) = self.record().map(|record| record.leader).filter(|leader| *leader != who)
+            && !self.members.of(leader).unproven
+        {
             self.check_holds_relied_wal(leader);
         }
     }

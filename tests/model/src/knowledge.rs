@@ -3,6 +3,7 @@
 //! The agent's `Memory` is rebuilt for each decision, so that it need not be part of the model's state. To
 //! fill it with observations, the model calls `ha::decide` a few times with earlier timestamps and ignores
 //! the actions. The real decision follows an hour later in model time, when every timeout has expired.
+//! Only the wait for all voters never expires, because a longer log that comes too late is not covered (§12).
 //!
 //! Some parts of the memory cannot be rebuilt this way, so the model's state holds them:
 //!
@@ -79,6 +80,7 @@ pub struct OwnState {
     pub last: Option<Arc<ModelRecord>>,
     /// Whether the agent is waiting for the answer to a compare-and-swap.
     pub swapping: bool,
+    pub unproven: bool,
     pub token: Option<Token>,
     pub to_rewind: Option<u8>,
     pub upgrade: MemberUpgrade,
@@ -143,6 +145,7 @@ impl Knowledge {
     pub fn decide(&self, rules: Rules, settings: &Settings) -> Decision {
         let mut memory = self.memory(rules, settings);
         self.inject_token(&mut memory);
+        memory.restart_wait_for_voters();
         ha::decide(&mut memory, &self.view(settings, at(4), self.peers(at(4), false)), at(4))
     }
 
@@ -189,6 +192,7 @@ impl Knowledge {
             boot: small(announced.boot.0),
             released: announced.released.then(|| small(announced.record_epoch.0)),
             system,
+            unproven: announced.volume.unproven,
         });
         PeerState {
             boot: small(announced.boot.0),
@@ -301,6 +305,7 @@ impl Knowledge {
             spool: None,
             held: false,
             logical: None,
+            volume: ha::VolumeView { was_proven: !own.unproven, ..ha::VolumeView::default() },
             upgrade: own.upgrade.to_real(own.known.as_deref(), own.attempts),
         }
     }
@@ -402,6 +407,7 @@ impl PeerState {
             sealed_below: epoch(report.below),
             position: Position { timeline: timeline(report.timeline), lsn: lsn(report.end) },
         });
+        announced.volume.unproven = self.report.is_some_and(|report| report.unproven);
         announced.suspects = self.suspects.map(epoch);
         announced.released = self.released;
         announced.streams_from = self.streams_from.map(MemberIndex::id);

@@ -62,6 +62,24 @@ impl ModelMutation {
             switch: |r, _| r.switch_off(Rule::KeepElectorates),
         },
         Self {
+            name: "later-life-resumes",
+            what: "a later life of the leader resumes without an election (§12)",
+            bound: Some("two-short"),
+            switch: |r, _| r.switch_off(Rule::LaterLifeIsStandby),
+        },
+        Self {
+            name: "seals-always-proven",
+            what: "a restarted member trusts its own log (§12)",
+            bound: Some("two-short"),
+            switch: |r, _| r.switch_off(Rule::UnprovenSeals),
+        },
+        Self {
+            name: "no-wait-for-voters",
+            what: "unproven seals elect at once (§12)",
+            bound: Some("two-short"),
+            switch: |r, _| r.switch_off(Rule::AwaitAllVoters),
+        },
+        Self {
             name: "single-change",
             what: "an electorate is replaced, not widened and narrowed (I9)",
             bound: Some("two"),

@@ -88,6 +88,7 @@ pub struct ModelSealReport {
     pub released: Option<u8>,
     /// The system of the log, as announced.
     pub system: Option<u8>,
+    pub unproven: bool,
 }
 
 /// A fence token: the proof that an agent's compare-and-swap of the record succeeded.
@@ -118,6 +119,8 @@ pub struct ModelMember {
     pub clean: bool,
     /// Whether the server was in recovery when it last ran.
     pub was_standby: bool,
+    /// The log has lost WAL, and the member has neither caught up nor been elected since.
+    pub unproven: bool,
     pub server: ModelServer,
     pub stream: Option<ModelStream>,
     /// The record that the agent last read.

@@ -40,6 +40,8 @@ pub enum ModelStep {
     AgentDies(MemberIndex),
     /// A pod dies and starts again.
     PodDies(MemberIndex),
+    /// A pod dies, and its log ends at this position when it starts again.
+    LosesWal(MemberIndex, u8),
     Upgrade(MemberIndex, UpgradeEvent),
 }
 
@@ -48,6 +50,7 @@ impl ModelStep {
         match self {
             Self::Does(who, _)
             | Self::Upgrade(who, _)
+            | Self::LosesWal(who, _)
             | Self::Answer(who)
             | Self::Read(who)
             | Self::Connect(who)
@@ -106,7 +109,13 @@ impl ProtocolModel {
                 steps.extend(state.upgrade_events(who).map(|event| ModelStep::Upgrade(who, event)));
             }
             if state.spent.crashes < self.bound.crashes {
-                Self::crashes(state, who, steps);
+                if !self.bound.loses_wal {
+                    Self::crashes(state, who, steps);
+                } else if state.has_other_holder(who) {
+                    steps.extend(
+                        (1..state.members.of(who).log.end()).map(|end| ModelStep::LosesWal(who, end)),
+                    );
+                }
             }
         }
     }
@@ -221,6 +230,7 @@ impl ProtocolModel {
         // case too. Only the member that takes the step needs the check, because no other report can change.
         let (who, before) = (step.who(), self.decider.announcement(state, step.who()).report);
         next.apply_step(self, step);
+        next.note_proof(who);
         if self.bound.attempts > 0 {
             next.check_copies(state);
         }

@@ -120,6 +120,7 @@ impl World {
             // These actions need a stopped server, and do nothing otherwise.
             ServerAction::Rewind { .. }
             | ServerAction::Reclone { .. }
+            | ServerAction::ReplaceDamaged { .. }
             | ServerAction::WipeUnrecorded
             | ServerAction::StartStandby
             | ServerAction::StartPrimary { .. }
@@ -134,8 +135,8 @@ impl World {
                 }
                 self.begin_long(m, life, LongAct::Rewind, slow, action);
             }
-            ServerAction::Reclone { .. } => {
-                self.prepare_reclone(m);
+            ServerAction::Reclone { .. } | ServerAction::ReplaceDamaged { .. } => {
+                self.prepare_reclone(m, &action);
                 self.begin_long(m, life, LongAct::Clone, slow, action);
             }
             ServerAction::WipeUnrecorded => {
@@ -159,12 +160,14 @@ impl World {
         }
     }
 
-    fn prepare_reclone(&mut self, m: usize) {
+    fn prepare_reclone(&mut self, m: usize, action: &ServerAction) {
         self.end_receiver(m);
         if self.replay_of(m).is_some() {
             self.count(|counts| &mut counts.shadows_recloned);
         }
-        if self.stays_until_replaced(m) {
+        let is_kept =
+            matches!(action, ServerAction::ReplaceDamaged { .. }) && self.world_rules.keep_damaged_copy;
+        if is_kept || self.stays_until_replaced(m) {
             return;
         }
         if self.upgrades.is_some() {
@@ -222,6 +225,7 @@ impl World {
         let Some(record) = member.known_record().filter(leads).cloned() else { return false };
         member.promise.last_epoch = fence.epoch();
         member.promise.last_timeline = timeline;
+        member.promise.wrote = Some(timeline);
         member.promise.led.clone_from(&record.leader);
         member.promise.last_record = Some(record);
         true
@@ -262,11 +266,10 @@ impl World {
     /// Closes the gate and tells PostgreSQL to promote. This is the step after `begin_promotion`.
     pub(crate) fn tell_postgres_to_promote(&mut self, m: usize, life: u64, timeline: u32, names: Names) {
         let close = self.world_rules.close_gate;
-        let Some(member) = self.members.get_mut(m) else { return };
-        if member.agent_mut(life).is_none() {
+        if self.agent_mut(m, life).is_none() || !self.replays_to_elected_end(m, life) {
             return;
         }
-        if let Some(data) = &mut member.data {
+        if let Some(data) = self.data_mut(m) {
             // With an open gate, sessions opened on the standby could write after promotion (P21).
             data.gate_open = !close;
         }
@@ -329,6 +332,12 @@ impl World {
                     self.copy_done(m, from, false);
                 }
             }
+            ServerAction::ReplaceDamaged { from } => {
+                agent.busy = None;
+                // A successful copy ends the damage, and with it this note.
+                member.promise.page_damage.iter_mut().for_each(|damage| damage.clone_failed = true);
+                self.copy_done(m, from, false);
+            }
             ServerAction::Rewind { from } => {
                 agent.busy = None;
                 self.copy_done(m, from, true);
@@ -346,7 +355,7 @@ impl World {
                 if keeps {
                     // The standbys in `names` can acknowledge commits from now on. So the record that lists
                     // them must be stored in the promise first. On a full disk, the action fails (§2).
-                    if member.full_until > now {
+                    if !member.can_write(now) {
                         return;
                     }
                     if let Some(known) = known {
@@ -398,12 +407,12 @@ impl World {
                 agent.doing.remove(&short);
                 self.clear_planted(m);
                 let Some(member) = self.members.get_mut(m) else { return };
-                if member.full_until <= now
+                if member.can_write(now)
                     && member.promise.sealed_below <= upstream.epoch
                     && member.promise.last_epoch <= upstream.epoch
                     && member.standby().is_some_and(|standby| standby.promoting.is_none())
                 {
-                    member.promise.last_epoch = upstream.epoch;
+                    (member.promise.last_epoch, member.promise.wrote) = (upstream.epoch, None);
                     if let Some(known) = known {
                         member.keep_record(&known);
                     }

@@ -15,6 +15,7 @@ use ha::{
 use crate::api_server::Hidden;
 use crate::dice::{Dice, MS, SECOND};
 use crate::event::Event;
+use crate::faults::disks::driver::VolumeDriver;
 use crate::major_upgrade::driver::UpgradeDriver;
 use crate::member::{Agent, LongAct, Member, PostgresState, Sender, StandbyState};
 use crate::replay;
@@ -65,6 +66,7 @@ impl World {
             next_tick: now,
             receiver: None,
             upgrade: UpgradeDriver::default(),
+            volume: VolumeDriver::default(),
         });
         if let Some(member) = self.members.get_mut(m) {
             member.look_for_interrupted_conversion();
@@ -145,6 +147,7 @@ impl World {
             held: self.is_held(m),
             logical: self.logical_view(member),
             upgrade: self.upgrade_view(member).unwrap_or_default(),
+            volume: agent.volume.view,
         })
     }
 
@@ -164,6 +167,9 @@ impl World {
             return Postgres::Unknown { why: "not looked at yet".to_owned() };
         }
         match &pod.state {
+            PostgresState::Down if member.disk.hung_until.max(member.disk.failing_until) > self.now => {
+                Postgres::Unknown { why: "its files cannot be read".to_owned() }
+            }
             PostgresState::Down => Postgres::Stopped(Stopped {
                 // For a primary, use the timeline of its WAL, even if no checkpoint has written that timeline
                 // to the control file yet.
@@ -232,6 +238,7 @@ impl World {
             self.advance_member_slots(m);
         }
         self.drive_upgrade(m);
+        self.observe_volume(m, life);
         let Some(view) = self.view(m) else { return };
         let Some(agent) = self.agent_mut(m, life) else { return };
         let decision = ha::decide(&mut agent.memory, &view, clock);
@@ -253,6 +260,7 @@ impl World {
         if !decision.actions.is_empty() && decision.because.is_empty() {
             self.report_violation(format!("R1: pg-{m} does {:?} and does not say why", decision.actions));
         }
+        self.note_limits_of_decision(&view, &decision);
         for action in decision.actions.clone() {
             self.judge_ordered(m, &view, &action);
             self.order_action(m, life, action);
@@ -309,7 +317,13 @@ impl World {
             return;
         }
         agent.announced = now;
-        let said = Rc::new(Announcement::compose(view, &agent.decision, &format!("10.0.0.{m}"), clock));
+        let mut said = Announcement::compose(view, &agent.decision, &format!("10.0.0.{m}"), clock);
+        if let (RecordView::Known { record, .. }, false) =
+            (&view.record, self.world_rules.announce_newest_copy)
+        {
+            (said.record_epoch, said.record_generation) = (record.epoch, record.generation);
+        }
+        let said = Rc::new(said);
         if let Some(report) = &said.report {
             self.judge_reported(m, report);
         }

@@ -84,6 +84,9 @@ struct Arguments {
     /// Ask for major upgrades, with faults after their steps.
     #[arg(long, conflicts_with = "logical")]
     upgrades: bool,
+    /// Hurt one volume at a time, and restore etcd.
+    #[arg(long, conflicts_with_all = ["upgrades", "pools", "logical", "zones"])]
+    volumes: bool,
     /// Inject these kinds of faults much more often.
     #[arg(long, value_delimiter = ',', value_parser = FAULTS.map(|(name, ..)| name))]
     focus: Vec<String>,
@@ -109,6 +112,7 @@ impl Arguments {
             ("--zones", self.zones),
             ("--logical", self.logical),
             ("--upgrades", self.upgrades),
+            ("--volumes", self.volumes),
         ] {
             if given {
                 command.extend([" ", flag]);
@@ -146,12 +150,13 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         zones: arguments.zones,
         logical: arguments.logical,
         upgrades: arguments.upgrades,
+        volumes: arguments.volumes,
         focus: &[],
     };
     let (mut rules, mut world_rules) = (Rules::default(), WorldRules::default());
     for name in arguments.mutation.iter().rev() {
         let mutation = Mutation::named(name).with_context(|| {
-            let names: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name).collect();
+            let names: Vec<&str> = Mutation::all().map(|mutation| mutation.name).collect();
             format!("no mutation {name:?}; there are: {}", names.join(", "))
         })?;
         // The loop runs backwards, so that the first mutation on the command line decides `focus`.
@@ -161,6 +166,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         kind.zones |= mutation.zones;
         kind.logical |= mutation.logical;
         kind.upgrades |= mutation.upgrades;
+        kind.volumes |= mutation.volumes;
         mutation.switch_off(&mut rules, &mut world_rules);
     }
     if !arguments.focus.is_empty() {
@@ -218,6 +224,16 @@ fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: See
         sum(|outcome| outcome.forced),
         hours / (processor / 60.0)
     );
+    if kind.volumes {
+        let mut excused = std::collections::BTreeMap::new();
+        for limit in outcomes.iter().filter_map(|(_, outcome)| outcome.excused) {
+            *excused.entry(limit).or_insert(0) += 1;
+        }
+        println!(
+            "{} faults of volumes or etcd; excused seeds: {excused:?}",
+            sum(|outcome| outcome.hurt_volumes)
+        );
+    }
     if kind.logical {
         println!(
             "{} slots failed over, {} blocked, {} rows confirmed",
@@ -305,7 +321,7 @@ fn mutations(arguments: &Arguments) -> anyhow::Result<()> {
         (arguments.mutation.is_empty() || arguments.mutation.iter().any(|name| name == mutation.name))
             && (!arguments.safety || mutation.serves == Serves::Safety)
     };
-    let all: Vec<&'static Mutation> = Mutation::ALL.iter().filter(chosen).collect();
+    let all: Vec<&'static Mutation> = Mutation::all().filter(chosen).collect();
     let whole = arguments.mutation.is_empty() && !arguments.safety;
     anyhow::ensure!(!(arguments.write || arguments.check) || whole, "the table is one of all rules");
     let (rows, _) = parallel::all(

@@ -41,7 +41,7 @@ impl World {
         if rewinds {
             let Some(data) = &mut member.data else { return };
             data.rewind_to(&source);
-            data.torn = false;
+            (data.torn, data.readable_end, member.promise.wrote) = (false, None, None);
             member.promise.rewinding = false;
             let more = data.consistent_at > data.wal.end() || data.unstartable;
             member.promise.catching_up = more.then(|| source.wal.timeline());
@@ -50,8 +50,7 @@ impl World {
             member.data = Some(data);
             member.promise.system_identifier = system;
             member.promise.bootstrap = ha::Bootstrap::Member;
-            member.promise.rewinding = false;
-            member.promise.catching_up = None;
+            member.promise.forget_copy();
         }
         let end = member.data.as_ref().map_or(0, |data| data.wal.end());
         self.say(|| format!("pg-{m} now holds pg-{p}'s log up to {end}"));

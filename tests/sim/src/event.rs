@@ -240,6 +240,8 @@ pub enum Event {
     },
     /// The operator looks at the pools, and a user may change one.
     PoolTurn,
+    /// A volume may get a fault.
+    DiskTurn,
     /// All faults end.
     Calm,
     /// The consumer, the publisher and the slot sync workers each take a step.

@@ -1,5 +1,6 @@
 //! Lists all kinds of random faults, and implements the simple ones. The submodules implement the rest.
 
+pub mod disks;
 mod freeze;
 mod healing;
 mod major_upgrade;

@@ -9,6 +9,7 @@ mod authority;
 mod clients;
 mod electorate;
 mod forced_promotion;
+pub mod limits;
 mod logical;
 mod major_upgrade;
 pub(crate) mod pools;
@@ -31,6 +32,8 @@ pub struct Oracle {
     /// The ids of the WAL records that clients may rely on, from the beginning of the log.
     pub relied_on: Vec<u64>,
     pub acknowledged: u64,
+    /// The first case that this world has reached and that the protocol does not cover.
+    pub limit: Option<limits::Limit>,
     /// A second list of acknowledged commits, kept so that a bug in `relied_on` cannot hide a loss.
     notes: clients::ClientNotes,
     /// When the last commit was acknowledged.
@@ -214,7 +217,8 @@ impl World {
                 "{rule}: pg-{m} served at {end} what contradicts record {index} served before"
             ));
         }
-        if let Some(leader) = self.leader().filter(|leader| *leader != m) {
+        if let Some(leader) = self.leader().filter(|it| *it != m && !self.has_lost_wal_of(*it, self.newest()))
+        {
             self.must_hold_all(leader, rule);
         }
     }
@@ -395,7 +399,9 @@ impl World {
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {
             self.report_violation(format!("S6: pg-{m} is wiped while the record rests on it"));
-        } else if let Some(leader) = self.leader().filter(|_| needed && !gone) {
+        } else if let Some(leader) =
+            self.leader().filter(|it| needed && !gone && !self.has_lost_wal_of(*it, record))
+        {
             self.must_hold_all(leader, "S6");
         }
     }

@@ -66,6 +66,7 @@ impl World {
     /// Reads the record, bypassing the cache. If the record is missing, creates the empty Lease. If that
     /// Lease exists already, asks every member that has a volume for its copy of the record.
     pub(crate) fn restore_record_if_missing(&mut self, all: &mut Operators, copy: u64) {
+        self.delete_outdated_record(all);
         if self.api.hidden != Some(Hidden::Missing) {
             all.not_rebuilt = None;
             return;
@@ -91,6 +92,23 @@ impl World {
             }
         }
         self.later(ANSWER_TIMEOUT, Event::Rebuild(Rebuild::Judge { attempt }));
+    }
+
+    /// Deletes the Lease of a restored etcd, once a member with a newer copy answers. In the other worlds an old
+    /// record comes from a human, in a Lease with another UID, and stays.
+    fn delete_outdated_record(&mut self, all: &mut Operators) {
+        if self.disks.is_none() || self.api.newest.is_none() || self.api.hidden.is_some() {
+            return;
+        }
+        let has_newer = |member: &crate::member::Member| {
+            member.agent().is_some()
+                && member.promise.last_record.as_ref().is_some_and(|kept| self.api.record.is_older_than(kept))
+        };
+        let answers = |m| self.members.get(m).is_some_and(has_newer) && self.message_delay(all, m).is_some();
+        if self.world_rules.delete_outdated_record && (0..self.member_count()).any(answers) {
+            self.say(|| "the outdated RECORD is deleted".to_owned());
+            (self.api.hidden, self.api.place) = (Some(Hidden::Missing), None);
+        }
     }
 
     /// The delay of a message between the operator and this member, or `None` if the message is lost. A

@@ -14,6 +14,7 @@ use ha::{
 };
 
 use crate::api_server::Hidden;
+use crate::faults::disks::{Disk, driver::VolumeDriver};
 use crate::logical::slots::{Decoding, Slot};
 use crate::major_upgrade::directories::Conversion;
 use crate::major_upgrade::driver::UpgradeDriver;
@@ -59,6 +60,10 @@ pub struct Data {
     pub restartpoint: usize,
     /// `pg_upgrade` has renamed the control file.
     pub disabled: bool,
+    /// Set if a damaged record follows this position.
+    pub readable_end: Option<usize>,
+    /// The log has lost records whose changes are in the data files.
+    pub has_newer_pages: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -236,6 +241,7 @@ pub struct Agent {
     pub next_tick: u64,
     pub receiver: Option<Receiver>,
     pub upgrade: UpgradeDriver,
+    pub volume: VolumeDriver,
 }
 
 impl Agent {
@@ -296,6 +302,7 @@ pub struct Member {
     pub unanswered_until: u64,
     /// The disk is full until this time.
     pub full_until: u64,
+    pub disk: Disk,
     /// When the member last resumed from a freeze.
     pub thawed: u64,
     /// The settings that have reached this member.
@@ -334,7 +341,7 @@ impl Member {
     }
 
     pub fn replayed(&self, now: u64) -> usize {
-        let flushed = self.data.as_ref().map_or(0, |data| data.wal.flushed);
+        let flushed = self.data.as_ref().map_or(0, |data| data.readable_end.unwrap_or(data.wal.flushed));
         match self.standby().and_then(|standby| standby.stall) {
             Some((until, at)) if now < until => at.min(flushed),
             _ => flushed,

@@ -3,6 +3,7 @@
 //! Most mutations make an invariant fail in the simulation. The others switch off a rule that duplicates
 //! another rule's protection, or that only reduces downtime or the number of elections.
 
+mod volumes;
 mod world_rules;
 
 use ha::{Rule, Rules};
@@ -50,6 +51,8 @@ pub struct Mutation {
     pub logical: bool,
     /// The mutation is tested in worlds with major upgrades.
     pub upgrades: bool,
+    /// The mutation is tested in worlds with faulty volumes.
+    pub volumes: bool,
     /// With the rule off, the cluster only stalls (L1), because other rules prevent data loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
@@ -66,6 +69,7 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
         zones: false,
         logical: false,
         upgrades: false,
+        volumes: false,
         stands_still: false,
         switch,
     }
@@ -91,6 +95,7 @@ impl Mutation {
             zones: self.zones,
             logical: self.logical,
             upgrades: self.upgrades,
+            volumes: self.volumes,
             focus: self.focus,
         }
     }
@@ -127,7 +132,7 @@ impl Mutation {
         Self { upgrades: true, ..self }
     }
 
-    pub const ALL: &'static [Self] = &[
+    const GENERAL: &'static [Self] = &[
         safety("newest-electorate-only", "an election satisfies only the newest electorate (I4)", |r, _| {
             r.switch_off(Rule::AllElectorates);
         }),
@@ -570,7 +575,11 @@ impl Mutation {
         .serving(Serves::Progress(Cost::Gaps)),
     ];
 
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        Self::GENERAL.iter().chain(volumes::MUTATIONS)
+    }
+
     pub fn named(name: &str) -> Option<&'static Self> {
-        Self::ALL.iter().find(|mutation| mutation.name == name)
+        Self::all().find(|mutation| mutation.name == name)
     }
 }

@@ -226,6 +226,9 @@ impl World {
         };
         let Some(data) = &mut member.data else { return };
         data.wal.flushed = data.wal.end();
+        let is_detached = member.standby().is_some_and(|it| it.conn.is_none() && it.upstream.is_none());
+        let damaged = is_detached.then(|| self.measure_damaged_log(m, hurried)).flatten();
+        let Some(member) = self.members.get_mut(m) else { return };
         let replayed = member.replayed(now);
         let Some(data) = &mut member.data else { return };
         let consistent = data.wal.end() >= data.consistent_at;
@@ -235,7 +238,9 @@ impl World {
         }
         let Some(data) = &mut member.data else { return };
         let (mut end, read) = (data.wal.position(), replayed >= data.wal.end());
-        if !rules.measure_end {
+        if let Some(found) = damaged {
+            end = found;
+        } else if !rules.measure_end {
             // Deliberate bug: report the replay position as the end of the WAL, even if replay lags (P8).
             end = data.wal.position_of(replayed);
         } else if !read {

@@ -42,10 +42,11 @@ impl World {
         let (Some(upstream), None) = (standby.upstream.clone(), standby.conn) else { return };
         let incarnation = member.promise.incarnation;
         let (epoch, passive) = (upstream.epoch, member.role().is_passive());
-        let paused = standby.is_paused();
+        let paused =
+            standby.is_paused() || member.data.as_ref().is_some_and(|data| data.readable_end.is_some());
         let retry = self.dice.millis(100, 250);
         self.later(retry, Event::Connect { m, pg });
-        // Only the startup process launches a walreceiver, and it does not do so while replay is paused.
+        // Only the startup process launches a walreceiver, and it does not do so while replay stands.
         if paused {
             return;
         }

@@ -11,6 +11,7 @@ use crate::dice::{Dice, SECOND};
 use crate::event::Event;
 use crate::faults;
 use crate::invariants::asynchronous::max_lag;
+use crate::invariants::limits::Limit;
 use crate::logical::LogicalCounts;
 use crate::major_upgrade::UpgradeCounts;
 use crate::member::Member;
@@ -39,6 +40,9 @@ const FOCUSED: u64 = 200;
 pub struct SeedOutcome {
     /// The first violated invariant.
     pub violation: Option<String>,
+    /// An invariant was violated in this case, which the protocol does not cover.
+    pub excused: Option<Limit>,
+    pub hurt_volumes: u64,
     /// Simulated nanoseconds.
     pub simulated: u64,
     pub events: u64,
@@ -82,6 +86,8 @@ pub struct SeedKind {
     pub logical: bool,
     /// Whether a user asks for major upgrades.
     pub upgrades: bool,
+    /// Whether volumes hang, fail, go back in time or get damaged, and etcd is restored.
+    pub volumes: bool,
     /// Faults that are made much more frequent. If any are listed, an even seed gets only these faults.
     pub focus: &'static [&'static str],
 }
@@ -96,6 +102,7 @@ impl Default for SeedKind {
             zones: false,
             logical: false,
             upgrades: false,
+            volumes: false,
             focus: &[],
         }
     }
@@ -176,6 +183,9 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
     if kind.upgrades {
         world.start_upgrades();
     }
+    if kind.volumes {
+        world.start_disks();
+    }
     if kind.proxies {
         world.proxy_wait = proxy_wait(&mut world.dice);
     }
@@ -221,9 +231,13 @@ fn run_to_end(world: &mut World) -> SeedOutcome {
     }
     if is_settled {
         zones::lose_each_zone(world);
+        faults::disks::drills::run_drill(world);
     }
+    let excused = world.oracle.limit.filter(|_| world.violation.take().is_some());
     SeedOutcome {
         violation: world.violation.take(),
+        excused,
+        hurt_volumes: world.disks.as_ref().map_or(0, |disks| disks.hurt),
         simulated: world.now,
         events: world.events,
         acknowledged: world.oracle.acknowledged,
@@ -295,11 +309,12 @@ fn leader_has_last_copy(world: &World) -> bool {
 /// every standby that has a usable copy.
 pub(crate) fn check_recovered(world: &mut World) {
     if let Some(stall) = find_stall(world) {
+        world.note_limits_of_recovery();
         world.report_violation(stall);
     }
 }
 
-fn find_stall(world: &World) -> Option<String> {
+pub(crate) fn find_stall(world: &World) -> Option<String> {
     let Some(leader) = world.leader() else {
         return Some("L1: nobody is recorded as leader".to_owned());
     };

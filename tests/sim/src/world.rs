@@ -10,6 +10,7 @@ use crate::api_server::ApiServer;
 use crate::dice::{Dice, MS, SECOND, seconds};
 use crate::event::{Event, Queue};
 use crate::faults::FAULTS;
+use crate::faults::disks::{Disk, Disks};
 use crate::faults::triggered::{Moment, Trigger};
 use crate::invariants::Oracle;
 use crate::logical::Outside;
@@ -85,6 +86,8 @@ pub struct World {
     pub outside: Option<Outside>,
     /// `None` in a world without major upgrades.
     pub upgrades: Option<Upgrades>,
+    /// `None` in a world without faulty volumes.
+    pub disks: Option<Disks>,
     pub seed: u64,
     pub fault_count: u64,
     /// The sequence numbers of faults to skip. Used to shrink a failing run to the faults that cause it.
@@ -216,6 +219,7 @@ impl World {
             pools: None,
             outside: None,
             upgrades: None,
+            disks: None,
             seed,
             fault_count: 0,
             skip: BTreeSet::new(),
@@ -260,6 +264,7 @@ impl World {
                 pg_frozen: 0,
                 unanswered_until: 0,
                 full_until: 0,
+                disk: Disk::default(),
                 thawed: 0,
                 settings,
                 settings_version: 0,
@@ -402,7 +407,7 @@ impl World {
     pub fn step(&mut self) -> bool {
         let Some((at, event)) = self.queue.pop() else { return false };
         self.now = self.now.max(at);
-        let frozen = self.frozen_until(&event);
+        let frozen = self.frozen_until(&event).max(self.hung_until(&event));
         if frozen > self.now {
             self.queue.push(frozen, event);
             return true;
@@ -478,6 +483,7 @@ impl World {
             Event::LogicalTurn => self.run_logical_turn(),
             Event::UpgradeTurn => self.run_upgrade_turn(),
             Event::UpgradeFault { m } => self.interrupt_upgrade(m),
+            Event::DiskTurn => self.run_disk_turn(),
             Event::Calm => self.calm_down(),
         }
     }

@@ -72,6 +72,7 @@ impl World {
             pg_frozen: member.pg_frozen,
             unanswered_until: 0,
             full_until: 0,
+            disk: member.disk,
             thawed: member.thawed,
             settings: member.settings.clone(),
             settings_version: member.settings_version,

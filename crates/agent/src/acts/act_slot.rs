@@ -268,6 +268,7 @@ fn urgency(actions: &[ServerAction]) -> u8 {
         | ServerAction::Clone { .. }
         | ServerAction::Rewind { .. }
         | ServerAction::Reclone { .. }
+        | ServerAction::ReplaceDamaged { .. }
         | ServerAction::StartStandby
         | ServerAction::StartPrimary { .. }
         | ServerAction::Follow { .. }

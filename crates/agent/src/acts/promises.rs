@@ -16,10 +16,21 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
             promise.catching_up = None;
             promise.last_epoch = promise.last_epoch.max(record.epoch);
             promise.last_timeline = record.timeline;
+            promise.wrote = Some(record.timeline);
             promise.led.clone_from(&record.leader);
             promise.last_record = Some(record);
         })
         .await?;
+    Ok(())
+}
+
+/// Call this when a winner has all WAL up to its elected position. Damage behind that, which a human has given
+/// up, is no longer part of the log.
+pub(super) async fn give_up_damaged_wal(context: &Context) -> anyhow::Result<()> {
+    context.server.faults.wal.forget();
+    if context.promise.get().damaged_wal_end.is_some() {
+        context.promise.update(|promise| promise.damaged_wal_end = None).await?;
+    }
     Ok(())
 }
 
@@ -72,6 +83,7 @@ pub(super) async fn promise_to_receive(context: &Context, upstream: &Upstream) -
 fn keep_followed_record(promise: &mut Promise, record: &Record, me: &MemberId, boot: Boot) {
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
+    promise.wrote = None;
     // If a user restored an old Lease, the promise may hold a newer record. `keep` does not overwrite that.
     promise.keep(record, me, boot);
 }

@@ -85,7 +85,8 @@ impl Driver {
     }
 
     fn start_upkeep(&mut self, view: &View, is_rewind_source: bool, now: Instant) {
-        if self.act_slot.running_act().is_some() {
+        // Upkeep reads files on the loop's thread, which a hung volume would block.
+        if self.act_slot.running_act().is_some() || view.volume.is_late {
             return;
         }
         let run = self.context.server.facts.get().run;

@@ -1,7 +1,9 @@
 //! The loop's first step: collects what the watches, the probe and the running work show into a view.
 
+use std::time::Duration;
+
 use api::MemberSettings;
-use ha::{Instant, Postgres, RecordView, ServerActionKind, View};
+use ha::{Instant, Postgres, RecordView, ServerActionKind, View, VolumeView};
 
 use super::Driver;
 use super::view::{self, LoopState};
@@ -13,8 +15,12 @@ impl Driver {
         self.member_pods.watch_exactly(&wanted.members.keys().cloned().collect());
         self.member_pods.update_peer_addresses();
         self.routes.watch_write_slices(&wanted.services);
+        let (postgres, timeout) =
+            (self.corrected_postgres(), Duration::from_millis(wanted.failover.volume_timeout_ms));
+        let volume = self.context.server.faults.observe(&postgres, timeout, now);
         let loop_state = LoopState {
-            postgres: self.corrected_postgres(),
+            volume: VolumeView { was_proven: self.proof_note.was_found, ..volume },
+            postgres,
             route: self.routes.route(),
             swapping: self.swap.is_some(),
             promoting: self.act_slot.may_be_promoting(self.probe.get().probed_at),

@@ -109,6 +109,8 @@ impl Driver {
         }
         let activity = Activity {
             of_shadow: shadow.as_ref().and_then(|shadow| shadow.problem.as_ref()),
+            volume_silence: context.server.faults.probes.history().silence(now),
+            size_field: context.config.size_field(),
             is_initialising: self.act_slot.busy_with() == Some(ServerActionKind::Initialise),
             progress: context.act_progress.text(),
             failing: obstacle

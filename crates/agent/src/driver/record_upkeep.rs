@@ -35,7 +35,9 @@ impl RecordUpkeep {
     ) {
         set_read_interval(context, view, decision, now);
         self.keep_record(context, view);
-        self.renew_lease(context, view, swapping, now);
+        if !decision.stands_down {
+            self.renew_lease(context, view, swapping, now);
+        }
     }
 
     /// Copies the newest record into the promise, because the operator rebuilds a lost record from the

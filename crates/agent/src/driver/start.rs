@@ -17,6 +17,7 @@ use super::Driver;
 use super::decision_log::DecisionLog;
 use super::image_change::ImageChange;
 use super::pod_termination::PodTermination;
+use super::proof_note::ProofNote;
 use super::record_upkeep::RecordUpkeep;
 use super::switchover_checkpoints::SwitchoverCheckpoints;
 use super::wakeups::Wakeups;
@@ -57,7 +58,7 @@ use crate::server::crash_loop::CrashLoop;
 use crate::server::local_server::LocalServer;
 use crate::server::postgres_probe::PostgresProbe;
 use crate::server::postmaster::Postmaster;
-use crate::server::{postmaster_watchdog, receiver_watchdog};
+use crate::server::{faults, postmaster_watchdog, receiver_watchdog};
 
 /// The timeout of an API call adapts between these limits, depending on how fast the API server answers.
 const MIN_CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,6 +88,7 @@ impl Driver {
         tokio::spawn(context.record.clone().read_periodically());
         let probe = PostgresProbe::start(Arc::clone(server));
         volume_monitor::start(Arc::clone(server), context.findings.clone());
+        faults::start(server).context("starting the probes of the volume")?;
         let user_queries = UserQueries {
             server: Arc::clone(server),
             cluster_config: context.cluster_config.clone(),
@@ -109,6 +111,7 @@ impl Driver {
         receiver_watchdog::start(Arc::clone(server), event_sender.clone());
         Ok(Self {
             memory: Memory::default().resumed(lease_from),
+            proof_note: ProofNote::read(config.places.tls.join("proven"), &server.postmaster),
             log: DecisionLog::begin(config.decision_log.as_deref(), lease_from),
             wakeups: Wakeups::subscribe(&context, &probe, &member_pods, lease_watch.subscribe()),
             probe,

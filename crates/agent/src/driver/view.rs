@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
-use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View};
+use api::{Capability, DurabilityMode, MemberSettings, PoolRole, WhenShort};
+use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View, VolumeView};
 
 use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
@@ -19,6 +19,7 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 #[expect(clippy::struct_excessive_bools, reason = "each is a field of the view")]
 pub(super) struct LoopState {
     pub(super) postgres: Postgres,
+    pub(super) volume: VolumeView,
     /// Where the Service `pgwrite` points.
     pub(super) route: Route,
     pub(super) swapping: bool,
@@ -53,6 +54,7 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
             Some(PoolRole::Reporting) => Role::Reporting,
             Some(PoolRole::Delayed) => Role::Shadow,
         },
+        volume: loop_state.volume,
         spool,
         held,
         upgrade: observe_upgrade(context, wanted),
@@ -94,6 +96,7 @@ fn protocol_settings(wanted: &MemberSettings) -> Settings {
         electable: members().filter(|(_, plan)| plan.electable).map(|(name, _)| name).collect(),
         leaving: wanted.handover_away.iter().map(|name| MemberName(name.clone())).collect(),
         paused: wanted.paused,
+        compares_logs: wanted.oldest_agent.supports(Capability::FaultyVolumes),
         switchover: wanted.switchover.as_ref().map(|request| ha::RequestedSwitchover {
             epoch: ha::Epoch(request.epoch),
             to: request.to.clone().map(MemberName),

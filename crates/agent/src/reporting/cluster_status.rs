@@ -76,7 +76,7 @@ pub(crate) fn leader_status(
                 } else {
                     Some("the leader does not hear its agent".to_owned())
                 },
-                volume_fault: None,
+                volume_fault: peer.and_then(super::member_problem::volume_fault::for_status),
                 progress: None,
                 // A silent shadow stays held, but nobody can tell what a dump of it would show.
                 replay: findings

@@ -1,6 +1,6 @@
 //! Writes the members' problems to the status while there is no leader to do so. These are the fields
-//! `problem`, `progress`, `parametersRefused`, `recovering`, `outgrown` and `restoreBytes` of each member,
-//! with their codes (K19).
+//! `problem`, `volumeFault`, `progress`, `parametersRefused`, `recovering`, `outgrown` and `restoreBytes` of
+//! each member, with their codes (K19).
 //!
 //! One member writes for all: the one with the lowest name among those that were heard recently. The rest of
 //! the status stays as the last leader wrote it.
@@ -27,6 +27,7 @@ pub(crate) struct ReportedProblem {
     /// Why the member does not serve.
     problem: Option<String>,
     problem_code: Option<ProblemCode>,
+    volume_fault: Option<api::VolumeFault>,
     progress: Option<String>,
     parameters_refused: Option<String>,
     parameters_refused_code: Option<api::RefusalCode>,
@@ -40,6 +41,7 @@ impl ReportedProblem {
         Self {
             problem: notes.problem.clone(),
             problem_code: notes.problem_code,
+            volume_fault: super::member_problem::volume_fault::for_status(announced),
             progress: notes.progress.clone(),
             parameters_refused: cluster_status::refusal(announced),
             parameters_refused_code: notes.parameters_refused_code,
@@ -52,6 +54,7 @@ impl ReportedProblem {
     fn write_to(self, member: &mut MemberStatus) {
         member.problem = self.problem;
         member.problem_code = self.problem_code;
+        member.volume_fault = self.volume_fault;
         member.progress = self.progress;
         member.parameters_refused = self.parameters_refused;
         member.parameters_refused_code = self.parameters_refused_code;

@@ -12,6 +12,7 @@
 //! each update is a write to the API server (K19).
 
 pub(super) mod commit_stall;
+pub(super) mod volume_fault;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

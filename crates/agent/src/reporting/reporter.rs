@@ -14,7 +14,7 @@ use super::http::{Findings, StatusHandle};
 use super::init_progress::InitProgress;
 use super::long_recovery::LongRecovery;
 use super::member_problem::commit_stall::CommitStall;
-use super::member_problem::{Failing, LastingProblem, Problem, Symptoms};
+use super::member_problem::{Failing, LastingProblem, Problem, Symptoms, volume_fault};
 use crate::acts::act_slot::EndedAct;
 use crate::acts::shadow::report::ShadowReport;
 use crate::backups::archive_state::Archiving;
@@ -42,6 +42,10 @@ pub(crate) struct Activity<'a> {
     pub(crate) failing: Option<(Failing, &'a str)>,
     /// What keeps a shadow from receiving or replaying.
     pub(crate) of_shadow: Option<&'a Problem>,
+    /// For how long the volume has completed no write.
+    pub(crate) volume_silence: std::time::Duration,
+    /// The field of the spec that sets the size of this member's volume.
+    pub(crate) size_field: String,
 }
 
 impl Reporter {
@@ -125,7 +129,7 @@ impl Reporter {
         activity: Activity<'_>,
         now: Instant,
     ) -> MemberNotes {
-        let Activity { is_initialising, progress, failing, of_shadow } = activity;
+        let Activity { is_initialising, progress, failing, of_shadow, volume_silence, size_field } = activity;
         let readiness = self.status.readiness();
         let (volume, collations) = (findings.volume.as_deref(), findings.collations.as_deref());
         let seen = Symptoms {
@@ -139,10 +143,13 @@ impl Reporter {
         };
         self.status.metrics().observe_commit_stall(self.commit_stall.observe(&view.postgres, now));
         let is_underway = !readiness.is_ready() && failing.is_none();
+        let (problem, fault) =
+            (self.commit_stall.add_to(self.problem.observe(seen, now)), decision.volume.fault);
+        self.status.metrics().observe_volume_fault(fault);
         let notes = MemberNotes {
             progress: self.init_progress.observe(progress.filter(|_| is_initialising), now),
             recovering: self.long_recovery.observe(&view.postgres, is_underway, now),
-            ..findings.notes(self.commit_stall.add_to(self.problem.observe(seen, now)))
+            ..findings.notes(volume_fault::add_to(problem, view, fault, volume_silence, &size_field))
         };
         self.status.set_problem(&notes);
         notes

@@ -94,7 +94,8 @@ pub(crate) fn known_epoch(view: &View) -> Epoch {
 }
 
 /// Returns the targets of `pgread`, sorted by name. They are the standbys that stream with a lag of at most
-/// `maxLag`. The leader is a target too if the spec sets `includeMaster`.
+/// `maxLag`. The leader is a target too if the spec sets `includeMaster`. Members with a faulty volume
+/// are left out, unless no other is left.
 pub(crate) fn readers(
     leading: &ServingLeader<'_>,
     view: &View,
@@ -133,6 +134,13 @@ pub(crate) fn readers(
                 zone: None,
             });
         }
+    }
+    let is_faulty = |reader: &EndpointTarget| match view.peers.get(&MemberName(reader.pod.clone())) {
+        Some(peer) => peer.announcement.volume.fault.is_some(),
+        None => view.volume.fault.is_some() || view.promise.page_damage.is_some(),
+    };
+    if !readers.iter().all(is_faulty) {
+        readers.retain(|reader| !is_faulty(reader));
     }
     readers
 }

@@ -13,6 +13,7 @@ use postgres::wal::SegmentSize;
 use tokio::sync::Notify;
 
 use super::act_counters::ActCounters;
+use super::faults::VolumeFaults;
 use super::measured_volume::MeasuredVolume;
 use super::postmaster::Postmaster;
 use super::server_facts::SharedServerFacts;
@@ -30,6 +31,7 @@ pub(crate) struct LocalServer {
     pub(crate) postmaster: Postmaster,
     pub(crate) facts: SharedServerFacts,
     pub(crate) volume: MeasuredVolume,
+    pub(crate) faults: VolumeFaults,
     pub(crate) acts: ActCounters,
     /// Notify this to probe PostgreSQL at once.
     pub(crate) probe_now: Notify,
@@ -64,6 +66,7 @@ impl LocalServer {
             layout,
             postmaster,
             facts,
+            faults: VolumeFaults::default(),
             acts: ActCounters::default(),
             probe_now: Notify::new(),
             known_segment_size: OnceLock::new(),
@@ -96,11 +99,14 @@ impl LocalServer {
         }
         let wanted =
             self.cluster_config.settings().ok().and_then(|s| u16::try_from(s.version).ok()).map(Major);
+        // The usual case must not touch the volume, which may hang.
+        if let Some(binaries) = known.as_ref().filter(|known| wanted.is_none_or(|it| it == known.major())) {
+            return Ok(binaries.clone());
+        }
         let has_data = self.layout.has_data();
         // While there is no data, the spec's version may change and make the cached binaries wrong.
         let chosen = has_data || self.config.pg_bin.is_some();
-        let fits = |known: &&Binaries| chosen || wanted.is_none_or(|wanted| wanted == known.major());
-        if let Some(binaries) = known.as_ref().filter(fits) {
+        if let Some(binaries) = known.as_ref().filter(|_| chosen) {
             return Ok(binaries.clone());
         }
         let found = if let Some(directory) = &self.config.pg_bin {

@@ -30,6 +30,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// a probe shows that enough standbys have flushed the primary's first WAL record.
 const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
 const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
+const HUNG_AFTER: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the last result stays valid while a running server does not answer. The server may be merely
 /// busy. The limit is shorter than the default of `failover.fence` (3 s).
@@ -94,6 +95,12 @@ async fn probe_repeatedly(server: Arc<LocalServer>, results: watch::Sender<Probe
             }
             PostmasterState::Ending { .. } => {
                 Postgres::Unknown { why: "processes of PostgreSQL are still ending".to_owned() }
+            }
+            // Reading a hung volume would block the whole agent.
+            PostmasterState::Gone { .. }
+                if server.faults.probes.history().silence(probed_at) > HUNG_AFTER =>
+            {
+                Postgres::Unknown { why: "its volume does not answer".to_owned() }
             }
             PostmasterState::Gone { .. } => stopped_server::read(&server).await,
         };
@@ -190,6 +197,7 @@ async fn probe_running_server(
         Observation::Unknown { why } => Postgres::Unknown { why },
         Observation::Standby(seen) => {
             rejecting.forget();
+            server.faults.wal.observe(run, &seen);
             match replay_state(server, prober, &seen).await {
                 Ok(replay) => server.facts.update(|facts| {
                     if facts.run == run {
@@ -240,9 +248,12 @@ impl OldestWal {
     /// Returns where this primary's WAL begins. A standby that needs older WAL has to be cloned again.
     async fn find(&mut self, server: &LocalServer, flushed: Lsn) -> Option<Lsn> {
         let (run, now) = (server.facts.get().run, clock::now());
-        if self.run != run || self.probed_at.is_none_or(|at| now.since(at) >= OLDEST_WAL_INTERVAL) {
+        let is_due = self.probed_at.is_none_or(|at| now.since(at) >= OLDEST_WAL_INTERVAL);
+        if self.run != run || (is_due && !server.faults.probes.history().is_late(now)) {
             (self.run, self.probed_at) = (run, Some(now));
-            self.begins = wal_begins(server, flushed).await.unwrap_or_else(|error| {
+            // A slow volume must not hide the state of a server that answers.
+            let found = async { tokio::time::timeout(PROBE_TIMEOUT, wal_begins(server, flushed)).await? };
+            self.begins = found.await.unwrap_or_else(|error| {
                 tracing::debug!(error = format!("{error:#}"), "the oldest WAL file could not be found");
                 None
             });

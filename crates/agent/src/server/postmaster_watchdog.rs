@@ -72,8 +72,13 @@ pub(crate) fn start(server: Arc<LocalServer>, event_sender: EventSender) {
                 settings
                     .map_or(LIMITS.max_unanswered, |wanted| Duration::from_millis(wanted.failover.fence_ms))
             };
+            // A hung volume has its own timeout, which causes no failover if all volumes hang.
+            let is_excused = || {
+                server.cluster_config.settings().is_ok_and(|wanted| wanted.failover.volume_timeout_ms > 0)
+                    && server.faults.probes.history().is_late(clock::now())
+            };
             let hang = tokio::select! {
-                hang = wait_for_hang(&server.layout, pid, LIMITS, fence) => Some(hang),
+                hang = wait_for_hang(&server.layout, pid, LIMITS, fence, is_excused) => Some(hang),
                 () = wait_until_replaced(&mut processes, pid) => None,
             };
             if let Some(hang) = hang {
@@ -111,6 +116,7 @@ async fn wait_for_hang(
     pid: u32,
     limits: WatchdogLimits,
     fence: impl Fn() -> Duration,
+    is_excused: impl Fn() -> bool,
 ) -> Hang {
     let mut health = PostmasterHealth::new(limits);
     let mut running_probe: Option<RunningProbe> = None;
@@ -124,6 +130,9 @@ async fn wait_for_hang(
             // the postmaster hangs. Open a new connection.
             running_probe = None;
             due = now;
+        }
+        if is_excused() {
+            (running_probe, health.silent_since) = (None, None);
         }
         if let Some(hang) = health.hang_beyond_limit(now, fence()) {
             return hang;
@@ -354,7 +363,7 @@ mod tests {
         }
 
         async fn detect(&self, limits: WatchdogLimits, fence: Duration, within: Duration) -> Option<Hang> {
-            let detection = wait_for_hang(&self.layout, self.process.id(), limits, || fence);
+            let detection = wait_for_hang(&self.layout, self.process.id(), limits, || fence, || false);
             tokio::time::timeout(within, detection).await.ok()
         }
     }

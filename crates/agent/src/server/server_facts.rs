@@ -64,7 +64,7 @@ pub(crate) struct ServerFacts {
     pub(crate) is_streaming: bool,
     /// The process id of a walreceiver that had outlived its own timeout at the last probe.
     pub(crate) silent_receiver: Option<i32>,
-    /// `None` after a promotion, and for a server that an earlier agent process has started.
+    /// `None` if an earlier agent process has made the server a primary, or if it rejected connections then.
     pub(crate) restart: Option<session::verdict::Restart>,
     /// See [`wire::proxy::Lineage::began_cleanly_in`].
     pub(crate) began_cleanly_in: Option<ha::Epoch>,

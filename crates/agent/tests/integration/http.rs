@@ -32,6 +32,7 @@ fn view() -> View {
         rewound_wal_end: None,
         upgrade: ha::UpgradeView::default(),
         checkpoints_pending: false,
+        volume: ha::VolumeView::default(),
         role: ha::Role::Regular,
         spool: None,
         held: false,

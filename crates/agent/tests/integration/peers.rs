@@ -66,6 +66,7 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         node: None,
         zone: None,
         older_life: false,
+        volume: ha::VolumeNews::default(),
         passive: false,
         ready_slots: [].into(),
         wants_clone_since: None,

@@ -18,3 +18,13 @@ pub(super) fn start_without_authority(ctx: &mut DecisionContext<'_>) {
     let names = names_for(newest);
     ctx.order(ServerAction::StartPrimary { fence: read.won(version.clone()), names });
 }
+
+/// Makes a candidate with an unproven log wait for all peers in asynchronous mode too, if
+/// `Rule::AsyncAwaitsNobody` is switched off.
+pub(super) fn awaits_peers_with_lease(ctx: &DecisionContext<'_>, votes: usize) -> bool {
+    !ctx.holds(crate::Rule::AsyncAwaitsNobody)
+        && ctx.record().has_lease()
+        && !ctx.memory.is_proven
+        && votes <= ctx.electable_peers().count()
+        && ctx.memory.sealed_since.is_some_and(|(_, at)| ctx.now.since(at).as_secs() < 30)
+}

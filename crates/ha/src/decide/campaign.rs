@@ -23,9 +23,10 @@ use crate::wait_reasons::Awaited;
 
 use super::asynchronous;
 use super::context::DecisionContext;
+use super::faulty_volume::own_fault;
 use super::new_term::{new_electorate, next_term};
 use super::votes::{Vote, collect_votes, is_voter};
-use super::{forced_promotion, suspicion, switchover};
+use super::{forced_promotion, shortened_log, suspicion, switchover};
 
 /// How long a candidate delays its swap for each better candidate, so that the best one wins.
 const RANK_DELAY: Duration = Duration::from_millis(300);
@@ -89,6 +90,10 @@ pub(super) fn run_campaign(
         ctx.because(Reason::NotElectable);
         return true;
     }
+    if let Some(fault) = own_fault(ctx.view, ctx.memory.rules).filter(|fault| fault.disables() && !forced) {
+        ctx.because(Reason::VolumeFaulty { fault });
+        return true;
+    }
     if ctx.view.terminating || ctx.snapshot.version.is_none() {
         return true;
     }
@@ -127,6 +132,13 @@ fn votes_elect(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, posi
     ctx.satisfies_electorates(&counted, leader_counts, &doubtful)
 }
 
+/// Whether a candidate that `votes` elect would lose without the unproven ones.
+fn needs_unproven(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, position: Position) -> bool {
+    let mut proven = votes.clone();
+    proven.retain(|_, vote| !vote.unproven);
+    shortened_log::needs_proofs(ctx) && !ctx.record().has_lease() && !votes_elect(ctx, &proven, position)
+}
+
 fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, forced: bool) {
     let epoch = ctx.epoch();
     // In asynchronous mode, check again that the leader's lease has expired: the leader may have renewed it
@@ -135,13 +147,21 @@ fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, 
         return;
     }
     let votes = collect_votes(ctx);
-    if !votes_elect(ctx, &votes, end) {
-        ctx.memory.satisfied_since = None;
+    let is_elected = votes_elect(ctx, &votes, end) || shortened_log::has_outwaited_bar(ctx, end);
+    let is_unproven = is_elected && needs_unproven(ctx, &votes, end);
+    if !is_elected {
         ctx.because(Reason::ElectorateNotSatisfied { epoch: epoch.next(), reports: votes.len() });
+    }
+    if !is_elected || (is_unproven && shortened_log::awaits_voters(ctx, &votes, end)) {
+        ctx.memory.satisfied_since = None;
         if forced && forced_promotion::others_had_time(ctx) {
             let next = next_term(ctx, standby, &votes, end);
             forced_promotion::swap_to_win(ctx, next, &votes, end);
         }
+        return;
+    }
+    #[cfg(any(test, feature = "switchable-rules"))]
+    if super::broken_rules::awaits_peers_with_lease(ctx, votes.len()) {
         return;
     }
     let since = match ctx.memory.satisfied_since {
@@ -151,8 +171,8 @@ fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, 
             ctx.now
         }
     };
-    let delay =
-        delay_for_better_candidates(ctx, standby, &votes, end) + switchover::delay_for_only_successor(ctx);
+    let delay = delay_for_better_candidates(ctx, standby, &votes, end, is_unproven)
+        + switchover::delay_for_only_successor(ctx);
     if ctx.now.since(since) < delay {
         ctx.wake_at(since.after(delay));
         return;
@@ -160,11 +180,14 @@ fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, 
     swap_to_win(ctx, standby, &votes, end);
 }
 
+/// With `prefers_leader`, the recorded leader goes first among equals, because before PostgreSQL 17 only it has
+/// the logical slots.
 fn delay_for_better_candidates(
     ctx: &mut DecisionContext<'_>,
     standby: &Standby,
     votes: &BTreeMap<MemberId, Vote>,
     end: Position,
+    prefers_leader: bool,
 ) -> Duration {
     let settings = &ctx.view.settings;
     let wanted = ctx.record().handover.as_ref().and_then(|handover| handover.to.clone());
@@ -175,10 +198,19 @@ fn delay_for_better_candidates(
         .map(|said| said.member.name.clone())
         .chain((!ctx.view.counts_as_serving(standby) || standby.has_backlog()).then(|| ctx.me().name.clone()))
         .collect();
+    let damaged: BTreeSet<&MemberName> = ctx
+        .fresh_peers()
+        .filter(|said| said.volume.fault.is_some())
+        .map(|said| &said.member.name)
+        .chain(ctx.view.promise.page_damage.map(|_| &ctx.me().name))
+        .collect();
+    let record = ctx.record();
     let standing = |member: &MemberId, position: Position| {
         let name = &member.name;
         (
             Reverse(position),
+            damaged.contains(name),
+            !(prefers_leader && record.names(member)),
             slow.contains(name),
             settings.is_leaving(name),
             wanted.as_ref().is_some_and(|to| to != name),
@@ -188,13 +220,12 @@ fn delay_for_better_candidates(
         )
     };
     let mine = standing(ctx.me(), end);
-    let leader = ctx.record().leader.as_ref().map(LeaderId::member);
     let mut better: Vec<_> = ctx
         .fresh_peers()
         .filter(|said| {
             !said.terminating
-                && !said.released
-                && leader.as_ref() != Some(&said.member)
+                && !said.volume.is_disabled()
+                && (prefers_leader || !(said.released || record.names(&said.member)))
                 && ctx.may_lead(&said.member.name)
                 && is_voter(ctx, &said.member)
         })

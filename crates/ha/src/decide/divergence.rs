@@ -42,6 +42,11 @@ pub(super) fn common_end(record: &Record, end: Position) -> Option<Position> {
     })
 }
 
+/// Where the leader's log leaves an earlier `timeline`, if it passes through that.
+pub(super) fn fork_from(record: &Record, timeline: Timeline) -> Option<Position> {
+    timeline_path(record, log_of_leader(record)).skip(1).find(|part| part.timeline == timeline)
+}
+
 /// Whether the history no longer reaches back to this timeline.
 pub(super) fn is_forgotten(record: &Record, timeline: Timeline) -> bool {
     timeline_path(record, log_of_leader(record)).all(|part| timeline < part.timeline)

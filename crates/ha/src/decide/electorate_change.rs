@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::action::Purpose;
-use crate::announcement::Condition;
+use crate::announcement::{Announcement, Condition};
 use crate::decision::Reason;
 use crate::electorate::Electorate;
 use crate::memory::StreamHealth;
@@ -21,10 +21,12 @@ use crate::rules::Rule;
 use crate::settings::{DurabilityMode, WhenShort};
 use crate::types::{Lsn, MemberId};
 use crate::view::{Gate, Primary};
+use crate::volume::RepairTurn;
 use crate::wait_reasons::Awaited;
 
 use super::asynchronous;
 use super::context::{DecisionContext, names_for};
+use super::faulty_volume;
 use super::zones::acks_across_zones;
 
 const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
@@ -133,6 +135,10 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     }
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
+        // The standbys may only seem slow. Without them, nobody could replace a leader whose volume hangs.
+        if faulty_volume::is_late(ctx) && !wanted.members.is_superset(&newest.members) {
+            return;
+        }
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
             // Start no new change until the names of the previous one are in effect. Without this, a change
             // from electorate A to B could be undone while PostgreSQL is still about to load B's names. The
@@ -181,9 +187,8 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     for member in &newest.members {
         let said = ctx.fresh_peers().find(|said| said.member.name == member.name);
         let replaced = said.is_some_and(|said| said.member.incarnation != member.incarnation);
-        let going = said.is_some_and(|said| said.terminating)
-            || settings.is_leaving(&member.name)
-            || !ctx.may_lead(&member.name);
+        let going =
+            said.is_some_and(is_going) || settings.is_leaving(&member.name) || !ctx.may_lead(&member.name);
         let healthy_at = ctx.memory.standbys.get(&member.incarnation).map(|track| track.healthy_at);
         // If this agent has never seen the standby, its absence starts when the agent first saw the epoch.
         let healthy_at = healthy_at.or(ctx.memory.epoch_seen.map(|(_, at)| at)).unwrap_or(now);
@@ -201,7 +206,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
             && !newest.members.contains(member)
             && ctx.may_lead(&member.name)
             && !settings.is_leaving(&member.name)
-            && !said.terminating
+            && !is_going(said)
             // A starting standby without a timeline can neither report its WAL position nor be elected.
             && (said.condition != Condition::Starting || said.timeline.is_some())
             && said.sealed_below <= ctx.epoch();
@@ -236,6 +241,10 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     }
     let acks = wanted_acks(ctx, primary, &members, newest.acks);
     Electorate::new(me, members, acks)
+}
+
+fn is_going(said: &Announcement) -> bool {
+    said.terminating || said.volume.is_disabled() || said.volume.repair == Some(RepairTurn::Taken)
 }
 
 /// Only streaming standbys raise the number for the sake of zones, or a winner under `whenShort: block` would

@@ -13,7 +13,7 @@ use crate::action::{ServerAction, StopMode};
 use crate::decision::Reason;
 use crate::rules::Rule;
 use crate::types::{Incarnation, Instant};
-use crate::view::{Names, Postgres, Primary};
+use crate::view::{Gate, Names, Postgres, Primary};
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -114,11 +114,25 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
     let authority = confirmed.unwrap_or(started);
     let silence = now.since(authority);
     if silence >= ctx.view.settings.fence {
+        let is_closed = ctx.memory.keeps_gate_closed && primary.is_none_or(|it| it.gate == Gate::Closed);
+        if is_closed && ctx.holds(Rule::ClosedGateNeedsNoFence) {
+            // It serves nobody, and a stop would break the clone that it may be waiting for. If it hears nobody,
+            // its peers may still hear it, and must not wait for it.
+            ctx.out.stands_down = ctx.active_peers().next().is_none();
+            return false;
+        }
         stop_without_authority(ctx, primary, silence);
         return true;
     }
     ctx.wake_at(authority.after(ctx.view.settings.fence));
     false
+}
+
+/// Whether a leader that [`fence_without_authority`] has just spared may open its gate.
+pub(super) fn has_authority(ctx: &DecisionContext<'_>) -> bool {
+    ctx.record().has_lease()
+        || !ctx.holds(Rule::Fencing)
+        || ctx.memory.authority_at.is_some_and(|at| ctx.now.since(at) < ctx.view.settings.fence)
 }
 
 /// Returns the time from which the standbys' confirmations give this leader authority, or `None` if too few

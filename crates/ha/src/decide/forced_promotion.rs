@@ -26,6 +26,7 @@ use crate::rules::Rule;
 use crate::settings::Forced;
 use crate::types::{Lsn, MemberId, Position};
 use crate::view::Standby;
+use crate::volume::Fault;
 
 use super::context::DecisionContext;
 use super::new_term::new_electorate;
@@ -88,11 +89,15 @@ fn refusal(ctx: &DecisionContext<'_>, standby: &Standby) -> Option<Refusal> {
     });
     ctx.fresh_peers()
         .filter(|said| ctx.may_lead(&said.member.name) && !said.terminating)
+        .filter(|said| !matches!(said.volume.fault, Some(Fault::Stalled | Fault::IoError)))
         // A standby that admits no clients announces `Starting`, but with its position.
         .filter(|said| matches!(said.condition, Condition::Standby | Condition::Starting))
         .filter_map(|said| {
             let told = said.timeline.zip(said.flushed).map(|(timeline, lsn)| Position { timeline, lsn });
-            let position = said.report.as_ref().map(|report| report.position).or(told)?;
+            let is_damaged =
+                said.volume.fault == Some(Fault::WalDamaged) && ctx.holds(Rule::ForceCountsReadable);
+            let position =
+                said.report.as_ref().filter(|_| !is_damaged).map(|report| report.position).or(told)?;
             Some((said.member.clone(), position))
         })
         .max_by_key(|(_, position)| *position)
@@ -140,7 +145,14 @@ fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>,
     let leader = ctx.memory.leader_flushed.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     let recorded = ctx.record().written;
     let others = votes.iter().filter(|(member, _)| *member != ctx.me()).map(|(_, vote)| vote.position.lsn);
-    leader.into_iter().chain(recorded).chain(others).max().map(|furthest| furthest.0.saturating_sub(kept.0))
+    let unreadable = ctx.view.promise.damaged_wal_end.map(|end| end.lsn);
+    leader
+        .into_iter()
+        .chain(recorded)
+        .chain(unreadable)
+        .chain(others)
+        .max()
+        .map(|furthest| furthest.0.saturating_sub(kept.0))
 }
 
 /// Raises the epoch to void a request for a forced promotion. A leader calls this while it still serves. A

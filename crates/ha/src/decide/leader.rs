@@ -155,6 +155,11 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
             ctx.wait_for(Awaited::HaltedDecoding);
             return;
         }
+        if !fencing::has_authority(ctx) {
+            ctx.wait_for(Awaited::Authority);
+            return;
+        }
+        ctx.memory.keeps_gate_closed = false;
         ctx.order(ServerAction::OpenGate);
         if ctx.view.logical.is_some() {
             return;

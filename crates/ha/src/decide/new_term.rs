@@ -112,7 +112,7 @@ fn live_standbys(
     let settings = &ctx.view.settings;
     ctx.fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
-        .filter(|said| ctx.may_lead(&said.member.name))
+        .filter(|said| ctx.may_lead(&said.member.name) && !said.volume.is_disabled())
         // Keep only the peers whose WAL is a prefix of the new leader's. Any other peer needs a rewind
         // first, and a rewind normally waits until the epoch is committed. So that peer could not help to
         // commit the epoch (I12).

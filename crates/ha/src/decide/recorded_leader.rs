@@ -7,7 +7,8 @@
 //! standby has taken over. Then the leader raises the epoch in the record, and this swap gives it the token.
 //!
 //! The member may do this only if it is sure that none of its older lives still leads. Suppose that its pod
-//! was replaced by one on another node. Then PostgreSQL may still be running on the old node.
+//! was replaced by one on another node. Then PostgreSQL may still be running on the old node. And a later
+//! life must be sure that its volume has lost no WAL (`shortened_log.rs`).
 //!
 //! A member that may not start as a primary starts as a standby. To lead again, it must win an election and
 //! be promoted to a new timeline.
@@ -29,8 +30,10 @@ use super::asynchronous;
 use super::broken_rules::start_without_authority;
 use super::campaign;
 use super::context::{DecisionContext, names_for};
+use super::faulty_volume;
 use super::leader;
-use super::standby::RESTART_INTERVAL;
+use super::shortened_log;
+use super::standby::order_start;
 use super::suspicion::PROMOTION_TIMEOUT;
 use super::switchover;
 
@@ -105,7 +108,9 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         && !view.promise.rewinding
         && view.promise.bootstrap != Bootstrap::Empty;
     if holds_token(ctx) && completed && !view.terminating {
-        if asynchronous::lease_is_over(ctx) {
+        if faulty_volume::is_late(ctx) {
+            ctx.wait_for(Awaited::Volume);
+        } else if asynchronous::lease_is_over(ctx) {
             // The swap's response came so late that the lease from that swap has expired. Swap again.
             raise_epoch(ctx);
         } else {
@@ -136,7 +141,8 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         (stopped.clean && stopped.end.is_some() && ctx.names_this_life()) || record.is_in_epoch_of_upgrade();
     let restarting = !leaving && is_planned;
     ctx.out.released = ctx.excludes_older_lives() && !restarting;
-    if leaving && stopped.clean && stopped.end.is_some() && ctx.excludes_older_lives() {
+    let may_resume = ctx.excludes_older_lives() && shortened_log::may_resume(ctx, stopped);
+    if leaving && stopped.clean && stopped.end.is_some() && may_resume {
         ctx.because(Reason::HandingOver);
         if view.promise.sealed_below <= record.epoch {
             ctx.order(ServerAction::Seal { below: record.epoch.next() });
@@ -158,14 +164,13 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     }
     // Every start as a primary needs a new epoch, so a server that keeps failing would use up one epoch per
     // attempt. After a failed start, the server therefore starts as a standby, which needs no new epoch.
-    if !completed || !ctx.excludes_older_lives() || ctx.memory.start_failed {
+    if !completed || !may_resume || ctx.memory.start_failed {
         if view.promise.rewinding {
             ctx.wait_for(Awaited::HumanForHalfRewound);
         } else {
-            // The promotion or the last start failed, or an older process may still run. The member must win
-            // an election as a standby.
-            ctx.because(Reason::StartingAsStandby);
-            ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby);
+            // The promotion or the last start failed, an older process may still run, or WAL may be missing.
+            // The member must win an election as a standby.
+            order_start(ctx);
         }
         return;
     }
@@ -194,6 +199,10 @@ fn time_for_election(ctx: &DecisionContext<'_>) -> Duration {
 
 /// Raises the epoch on the same timeline. Safe because this member's WAL has every acknowledged commit (§4).
 fn raise_epoch(ctx: &mut DecisionContext<'_>) {
+    if faulty_volume::is_late(ctx) {
+        ctx.wait_for(Awaited::Volume);
+        return;
+    }
     let sealed = ctx.fresh_peers().map(|said| said.sealed_below).max().unwrap_or_default();
     let epoch = ctx.epoch().next().max(ctx.view.promise.sealed_below).max(sealed);
     ctx.because(Reason::RaisingEpoch { to: epoch });
@@ -213,6 +222,7 @@ fn start_primary(ctx: &mut DecisionContext<'_>) {
     let Some(newest) = ctx.record().current_electorate() else { return };
     ctx.memory.acting = Some((ctx.epoch(), ctx.now));
     ctx.memory.authority_at = Some(ctx.now);
+    ctx.memory.keeps_gate_closed = true;
     ctx.memory.starting_primary = Some(ctx.epoch());
     let names = names_for(newest);
     ctx.because(Reason::Promoting { epoch: ctx.epoch() });
@@ -296,6 +306,7 @@ fn promote(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     }
     let (Some(fence), Some(newest)) = (ctx.memory.won.take(), record.current_electorate()) else { return };
     ctx.memory.acting = Some((record.epoch, ctx.now));
+    ctx.memory.keeps_gate_closed = true;
     ctx.memory.authority_at = Some(ctx.now);
     let names = names_for(newest);
     ctx.because(Reason::Promoting { epoch: record.epoch });

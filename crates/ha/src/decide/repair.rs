@@ -46,6 +46,12 @@ pub(super) fn repair_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) -
             };
             order_reclone(ctx, from, diverged);
         }
+        Some((_, Repair::ReplaceDamaged)) => {
+            ctx.memory.repair = None;
+            let Some(from) = clone_source(ctx) else { return false };
+            ctx.because(Reason::Copying { leader: from.member.clone() });
+            ctx.order(ServerAction::ReplaceDamaged { from });
+        }
         _ => return false,
     }
     true
@@ -175,10 +181,9 @@ pub(super) fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
 
 /// Plans the clone of [`replace_copy`] for when PostgreSQL is stopped. Returns false if it is not due yet.
 pub(super) fn plan_clone(ctx: &mut DecisionContext<'_>, diverged: bool) -> bool {
-    let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
     let since = *ctx.memory.cannot_follow_since.get_or_insert(ctx.now);
     let due = since.after(ctx.view.settings.shrink_after * 3);
-    if counted && ctx.now < due {
+    if is_counted(ctx) && ctx.now < due {
         ctx.wake_at(due);
         ctx.wait_for(Awaited::LeaderWithoutMe);
     } else if clone_source(ctx).is_some() {
@@ -186,6 +191,10 @@ pub(super) fn plan_clone(ctx: &mut DecisionContext<'_>, diverged: bool) -> bool 
         return true;
     }
     false
+}
+
+pub(super) fn is_counted(ctx: &DecisionContext<'_>) -> bool {
+    ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()))
 }
 
 /// Whether this member may rewind before the epoch is committed (before the record has a `fence_xid`).
@@ -255,7 +264,7 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 ///
 /// Suppose that an election begins during the clone. That is safe, because this member reports no log
 /// position until its new copy is consistent (S6).
-fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
+pub(super) fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {
         return None;
     }

@@ -15,7 +15,7 @@ use crate::wait_reasons::Awaited;
 use super::context::DecisionContext;
 use super::divergence::{Relation, relation};
 use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
-use super::{campaign, repair};
+use super::{campaign, faulty_volume, repair};
 
 pub(super) const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// How long members outside the electorate wait at most for a new leader to open its gate.
@@ -121,10 +121,19 @@ pub(super) fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Sto
     if waits_for_gate_of_leader(ctx) {
         return;
     }
-    ctx.because(Reason::StartingAsStandby);
-    if ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby) {
+    if order_start(ctx) {
         repair::count_start(ctx);
     }
+}
+
+/// Returns whether a start as a standby was ordered.
+pub(super) fn order_start(ctx: &mut DecisionContext<'_>) -> bool {
+    if faulty_volume::is_late(ctx) {
+        ctx.wait_for(Awaited::Volume);
+        return false;
+    }
+    ctx.because(Reason::StartingAsStandby);
+    ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby)
 }
 
 /// Until this time, members postpone work that does not help the new leader to open its gate.
@@ -176,7 +185,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     }
     let record = ctx.record();
     let Some(leader) = record.leader.as_ref() else { return };
-    if repair::needs_removed_wal(ctx, standby) {
+    if faulty_volume::repairs_wal(ctx, standby) || repair::needs_removed_wal(ctx, standby) {
         return;
     }
     let serving = serving_leader(ctx);
@@ -192,6 +201,8 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
             ctx.because(Reason::Following { leader: leader.member(), epoch: record.epoch });
             if let Some(upstream) = moved {
                 ctx.order(ServerAction::Follow { upstream });
+            } else {
+                faulty_volume::repair_pages(ctx);
             }
             return;
         }

@@ -22,6 +22,7 @@ use crate::action::{Purpose, RouteAction, ServerAction, StopMode};
 use crate::announcement::Announcement;
 use crate::decision::Reason;
 use crate::record::{Handover, Record, SwitchedOver};
+use crate::rules::Rule;
 use crate::types::{Lsn, MemberId, MemberName};
 use crate::view::{Gate, Postgres, Primary, RecordView, View};
 use crate::wait_reasons::Awaited;
@@ -58,21 +59,23 @@ pub(super) fn without_leave_request_until_checkpointed(view: &View) -> Option<Vi
         staying.settings.leaving.remove(&view.member.name);
         staying.settings.switchover = None;
         staying.upgrade.offer = None;
+        staying.promise.page_damage = None;
         staying
     })
 }
 
-/// Whether a user asks this leader for a switchover, and a successor is close enough for the checkpoints to
+/// Whether a user or damaged pages call for a switchover, and a successor is close enough for the checkpoints to
 /// begin. They would be of no use hours before the stop.
 pub(crate) fn is_request_due(view: &View) -> bool {
     let (RecordView::Known { record, .. }, Postgres::Primary(primary)) = (&view.record, &view.postgres)
     else {
         return false;
     };
-    let Some(request) = view.settings.switchover_in(record.epoch) else { return false };
+    let request = view.settings.switchover_in(record.epoch);
+    let is_wanted = |name| view.wants_to_leave_for_damage() || request.is_some_and(|it| it.allows(name));
     let peers = view.peers.values().map(|peer| &peer.announcement).filter(|said| has_all_slots(view, said));
-    peers.map(|said| &said.member).any(|member| {
-        request.allows(&member.name) && lag(primary, member).is_some_and(|lag| lag <= MAX_LAG_FOR_CHECKPOINTS)
+    peers.filter(|said| said.volume.fault.is_none()).map(|said| &said.member).any(|member| {
+        is_wanted(&member.name) && lag(primary, member).is_some_and(|lag| lag <= MAX_LAG_FOR_CHECKPOINTS)
     })
 }
 
@@ -109,6 +112,9 @@ fn best_standby<'a>(
         (newest.members.contains(&said.member) || ctx.record().has_lease())
             && only.is_none_or(|only| *only == said.member.name)
             && !said.terminating
+            && (said.volume.fault.is_none()
+                || (ctx.view.terminating && !said.volume.is_disabled())
+                || !ctx.holds(Rule::FaultyIsNoSuccessor))
             && !settings.is_leaving(&said.member.name)
             && ctx.may_lead(&said.member.name)
             && said.sealed_below <= ctx.epoch()
@@ -120,7 +126,14 @@ fn best_standby<'a>(
     });
     able.min_by_key(|&said| {
         let (name, lacks_slot) = (&said.member.name, !has_all_slots(ctx.view, said));
-        (lacks_slot, has_backlog(&said.member), Reverse(settings.priority(name)), name.ordinal(), name)
+        (
+            said.volume.fault.is_some(),
+            lacks_slot,
+            has_backlog(&said.member),
+            Reverse(settings.priority(name)),
+            name.ordinal(),
+            name,
+        )
     })
 }
 
@@ -183,7 +196,11 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
     let view = ctx.view;
     let terminating = view.terminating;
     let announced = ctx.record().handover.is_some();
-    let must_leave = terminating || view.settings.is_leaving(&ctx.me().name);
+    // Damage may wait for a successor for hours, like a user's request.
+    let leaves_for_damage = view.wants_to_leave_for_damage()
+        && ctx.holds(Rule::DamagedLeaderLeaves)
+        && find_successor(ctx, primary, None).is_some();
+    let must_leave = terminating || view.settings.is_leaving(&ctx.me().name) || leaves_for_damage;
     if !(must_leave || announced) {
         // A user's request may wait for hours, and that time must not count towards `SWITCHOVER_TIMEOUT`.
         ctx.memory.switchover_since = None;

@@ -7,6 +7,7 @@ use crate::self_report::{older_life_may_lead, seal_report};
 use crate::types::{Epoch, MemberId, Position};
 
 use super::context::DecisionContext;
+use super::shortened_log::is_unproven;
 
 /// The seal and the end of the log that one member has reported.
 #[derive(Clone, Copy)]
@@ -18,6 +19,8 @@ pub(super) struct Vote {
     pub(super) recorded_life: bool,
     /// An older life of the member may still lead.
     pub(super) older_life: bool,
+    /// The log may have lost WAL that the member once acknowledged.
+    pub(super) unproven: bool,
 }
 
 /// Whether any electorate names `member`. In asynchronous mode (`has_lease`) every member is a voter.
@@ -42,6 +45,7 @@ pub(super) fn collect_votes(ctx: &DecisionContext<'_>) -> BTreeMap<MemberId, Vot
                 sealed_below: known.report.sealed_below,
                 recorded_life: known.of_recorded_life(ctx.record()),
                 older_life: known.older_life,
+                unproven: known.unproven,
             };
             (member.clone(), vote)
         })
@@ -54,6 +58,7 @@ pub(super) fn collect_votes(ctx: &DecisionContext<'_>) -> BTreeMap<MemberId, Vot
                 sealed_below: report.sealed_below,
                 recorded_life: ctx.record().names(ctx.me()) && ctx.excludes_older_lives(),
                 older_life: older_life_may_lead(ctx.view) && ctx.holds(Rule::DoubtOlderLives),
+                unproven: is_unproven(ctx.memory, ctx.view),
             },
         );
     }

@@ -104,6 +104,21 @@ impl WalReader {
         }
     }
 
+    /// Whether a readable record follows `position`, on its timeline or a later one.
+    pub(crate) async fn continues_at(
+        &self,
+        position: Position,
+        timeout: Duration,
+    ) -> Result<bool, WalReadError> {
+        let later = self.later_timelines(position).map_err(WalReadError::Files)?;
+        for timeline in [position.timeline].into_iter().chain(later) {
+            if self.record_at_or_after(Position { timeline, ..position }, timeout).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Starts reading at `from` and finds the first record at or after `position`. Also returns whether
     /// `pg_waldump` has validated that record against an earlier one.
     async fn first_record(

@@ -13,7 +13,7 @@ use ha::{Lsn, Timeline};
 use tokio::time::Instant;
 
 use crate::command::stall::{Sample, Stalled, poll_interval, run_unless_stalled};
-use crate::server::session::{Session, SqlError, column, lsn_column};
+use crate::server::session::{Session, SqlError, lsn_column};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Promoted {
@@ -98,14 +98,6 @@ pub async fn written_timeline(session: &Session) -> Result<Timeline, SqlError> {
 pub(crate) fn timeline_of_wal_file(what: &'static str, file: String) -> Result<Timeline, SqlError> {
     let digits = file.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
     digits.map(Timeline).ok_or(SqlError::Answer { what, value: file })
-}
-
-/// Whether everything up to `end` is replayed. Always true for a primary.
-pub async fn has_replayed(session: &Session, end: Lsn) -> Result<bool, SqlError> {
-    const WHAT: &str = "read the replay position";
-    let row = session.row(WHAT, "SELECT pg_last_wal_replay_lsn()::text, pg_is_in_recovery()", &[]).await?;
-    let in_recovery: bool = column(WHAT, &row, 1)?;
-    Ok(!in_recovery || lsn_column(WHAT, &row, 0)?.is_some_and(|replayed| replayed >= end))
 }
 
 pub async fn in_recovery(session: &Session) -> Result<bool, SqlError> {

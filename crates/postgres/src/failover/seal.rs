@@ -169,7 +169,8 @@ pub async fn has_no_walreceiver(
 /// Finds the end of local WAL on a sealed standby, even if replay has not reached it yet (§4 steps 3c and
 /// 3d). Fails if the end is still unknown and replay has made no progress for the time `patience`.
 ///
-/// The caller must stop the stream first, and must flush the promise file before reporting the end.
+/// The caller must stop the stream first, and must flush the promise file before reporting the end. A
+/// damaged record passes for the end too, so the caller must then ask [`crate::wal::damage::examine`].
 pub async fn find_end_of_wal(
     layout: &Layout,
     session: &Session,
@@ -195,11 +196,11 @@ pub async fn find_end_of_wal(
         }
         if let (None, Some(replayed)) = (&what, seen.replayed) {
             let position = Position { timeline: seen.timeline, lsn: replayed };
-            match find_unreplayed(reader, position, seen.received, deadline).await? {
-                Some(Unreplayed::Record(_)) if began.elapsed() >= MAX_REPLAY_WAIT => {
+            if reader.continues_at(position, deadline.remaining().max(Duration::from_millis(500))).await? {
+                if began.elapsed() >= MAX_REPLAY_WAIT {
                     return end_of_backlog(reader, position, seen.received).await;
                 }
-                left => what = left.map(|left| left.to_string()),
+                what = Some(format!("the record at {position} is not replayed"));
             }
             // `position` is the end only if replay has not moved and there is still no stream (§4 step 3d).
             if what.is_none() {
@@ -249,51 +250,13 @@ async fn end_of_backlog(
     Ok(end_after(reader, replayed, BACKLOG_READ_PATIENCE).await?)
 }
 
-/// WAL that is not replayed yet.
-enum Unreplayed {
-    /// At least one readable record.
-    Record(Position),
-    /// Received bytes that may be a complete record, although `pg_waldump` finds none.
-    Bytes { received: Lsn, replayed: Lsn },
-}
-
-impl std::fmt::Display for Unreplayed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Record(at) => write!(f, "the record at {at} is not replayed"),
-            Self::Bytes { received, replayed } => {
-                write!(f, "received up to {received}, replayed up to {replayed}")
-            }
-        }
-    }
-}
-
-/// Finds WAL after `position` that is not replayed; `None` if `position` is the end of WAL.
-async fn find_unreplayed(
-    reader: &WalReader,
-    position: Position,
-    received: Option<Lsn>,
-    deadline: Deadline,
-) -> Result<Option<Unreplayed>, SealError> {
-    let timeout = deadline.remaining().max(Duration::from_millis(500));
-    if let Some(record) = reader.record_at_or_after(position, timeout).await? {
-        return Ok(Some(Unreplayed::Record(Position { lsn: record.start, ..position })));
-    }
-    for timeline in reader.later_timelines(position).map_err(WalReadError::Files)? {
-        let later = Position { timeline, lsn: position.lsn };
-        if let Some(record) = reader.record_at_or_after(later, timeout).await? {
-            return Ok(Some(Unreplayed::Record(Position { lsn: record.start, ..later })));
-        }
-    }
-    match received {
-        Some(received)
-            if received > position.lsn
-                && !reader.is_partial_record(position.timeline, position.lsn, received) =>
-        {
-            Ok(Some(Unreplayed::Bytes { received, replayed: position.lsn }))
-        }
-        _ => Ok(None),
-    }
+/// How far a standby has flushed WAL in this run, and how far it has replayed it.
+pub async fn received_and_replayed(session: &Session) -> Result<(Option<Lsn>, Option<Lsn>), SqlError> {
+    const WHAT: &str = "read the receive position";
+    let row = session
+        .row(WHAT, "SELECT pg_last_wal_receive_lsn()::text, pg_last_wal_replay_lsn()::text", &[])
+        .await?;
+    Ok((lsn_column(WHAT, &row, 0)?, lsn_column(WHAT, &row, 1)?))
 }
 
 struct WalState {
@@ -359,7 +322,7 @@ async fn confirm_pause(session: &Session, deadline: Deadline) -> Result<bool, Se
     }
 }
 
-async fn resume_replay(session: &Session) -> Result<(), SealError> {
+pub async fn resume_replay(session: &Session) -> Result<(), SealError> {
     session.rows("resume replay", "SELECT pg_wal_replay_resume()", &[]).await?;
     Ok(())
 }

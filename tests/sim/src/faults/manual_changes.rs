@@ -114,12 +114,12 @@ impl World {
                     .is_some_and(|(old, _)| old.is_older_than(now) && (old.epoch == now.epoch) == same_epoch)
             })
             .collect();
-        // Restore only if every member has seen the newest record. A member that has not seen it could not
-        // tell that the restored record is old, and no protocol is safe in that case.
-        let seen = self
-            .members
-            .iter()
-            .all(|member| member.promise.last_record.as_ref().is_some_and(|known| !known.is_older_than(now)));
+        // A member that has not seen the newest record depends on its peers to tell that the restored one is
+        // old. Only worlds with faulty volumes have that case, because only they are judged with its limit.
+        let seen = self.disks.is_some()
+            || self.members.iter().all(|member| {
+                member.promise.last_record.as_ref().is_some_and(|known| !known.is_older_than(now))
+            });
         let Some(i) = old.get(self.dice.index(old.len())).copied().filter(|_| seen) else { return };
         if self.api.newest.is_some() {
             return;

@@ -53,6 +53,10 @@ impl World {
         // Find the old leader's log by the incarnation of its volume. A zombie (an old server that still
         // runs) can have the same incarnation. If so, use the log that shares most with the winner's log.
         let same = self.members.iter().filter(|member| member.promise.incarnation == leader.incarnation);
+        // That log no longer shows what the leader wrote, and the leader itself may lead again after a while.
+        if same.clone().any(|member| self.is_shortened(member)) {
+            return;
+        }
         let logs = same.filter_map(|member| Some(&member.data.as_ref()?.wal));
         let Some((held, all)) = logs.map(|log| (winner.wal.common(log), log.flushed)).max() else { return };
         let lacks = written.0.saturating_sub(held as u64);

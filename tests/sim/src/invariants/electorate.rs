@@ -28,7 +28,7 @@ impl World {
     }
 
     /// How many of `members` have flushed the WAL record `rec` at position `at`. A member whose volume is
-    /// lost cannot be checked, and is assumed to have flushed it.
+    /// lost or has lost WAL cannot be checked, and is assumed to have flushed it.
     pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: SimWalRecord) -> usize {
         let has = |member: &Member| {
             member.data.as_ref().is_some_and(|data| {
@@ -37,7 +37,9 @@ impl World {
         };
         let real = || self.members.iter().filter(|member| !member.zombie);
         let living: BTreeSet<Incarnation> = real().map(|member| member.promise.incarnation).collect();
-        let holders = real().filter(|member| members.contains(&member.promise.incarnation) && has(member));
+        let holders = real().filter(|member| {
+            members.contains(&member.promise.incarnation) && (has(member) || self.is_shortened(member))
+        });
         holders.count() + members.difference(&living).count()
     }
 

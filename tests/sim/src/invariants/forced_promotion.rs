@@ -40,7 +40,7 @@ impl World {
         // Only a human who exchanges the volumes again can then give the cluster a leader, which is not modeled.
         self.lost_leader |= asked.0 != member.name;
         let kept = member.data.as_ref().map_or(0, |data| {
-            let ids = data.wal.records.iter().map(|rec| rec.id);
+            let ids = data.wal.records.iter().take(data.readable_end.unwrap_or(usize::MAX)).map(|rec| rec.id);
             self.oracle.relied_on.iter().copied().zip(ids).take_while(|(a, b)| a == b).count()
         });
         if !self.oracle.asked.remove(&asked) {

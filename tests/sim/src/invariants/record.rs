@@ -105,7 +105,10 @@ impl World {
         if matches!(swap.purpose, Purpose::Win | Purpose::Force) {
             self.note_fork(m, new);
         }
+        self.note_limits_of_term(m, swap.purpose, &old);
         match swap.purpose {
+            // The swap was under way while the volume went back.
+            Purpose::Win | Purpose::LeadOn if self.has_lost_wal_of(m, new) => {}
             Purpose::Win => {
                 self.oracle.elections += 1;
                 self.judge_win(m, &old, new);

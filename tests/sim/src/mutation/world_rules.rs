@@ -84,6 +84,18 @@ pub struct WorldRules {
     pub block_lost_slots: bool,
     /// A closed gate keeps subscriptions from connecting (§10).
     pub gate_subscriptions: bool,
+    /// A standby checks the record at which its replay stands (§12).
+    pub check_standing_replay: bool,
+    /// A standby with damaged WAL seals with the true end of its log (§12).
+    pub seal_true_end: bool,
+    /// A promotion waits until replay has reached the elected position (§12).
+    pub replay_before_promotion: bool,
+    /// A copy with damaged pages stays until its clone is complete (§12).
+    pub keep_damaged_copy: bool,
+    /// A member announces its newest copy of the record, even if the Lease is older (§12).
+    pub announce_newest_copy: bool,
+    /// The operator deletes the Lease of a restored etcd, and rebuilds it (§12).
+    pub delete_outdated_record: bool,
 }
 
 impl Default for WorldRules {
@@ -126,6 +138,12 @@ impl Default for WorldRules {
             halt_for_clones: true,
             block_lost_slots: true,
             gate_subscriptions: true,
+            check_standing_replay: true,
+            seal_true_end: true,
+            replay_before_promotion: true,
+            keep_damaged_copy: true,
+            announce_newest_copy: true,
+            delete_outdated_record: true,
         }
     }
 }

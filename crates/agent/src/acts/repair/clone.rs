@@ -78,6 +78,24 @@ pub(crate) async fn replace_by_clone(
     install_copy(context, &record, identifier).await
 }
 
+/// Replaces a copy with damaged pages. All its other pages are good, so it stays unless the clone succeeds.
+pub(crate) async fn replace_damaged(context: &Context, from: &Upstream) -> anyhow::Result<()> {
+    ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
+    let record = ensure_replaceable(context, from).await?;
+    finish_interrupted_removal(&context.server.layout).await?;
+    if let Err(error) = copy_leader(context, from).await {
+        let unfinished = context.server.layout.unfinished_data();
+        tokio::task::spawn_blocking(move || postgres::files::durable::remove_tree(&unfinished)).await??;
+        let note =
+            |promise: &mut Promise| promise.page_damage.iter_mut().for_each(|it| it.clone_failed = true);
+        context.promise.update(note).await?;
+        return Err(error);
+    }
+    let identifier = check_system_identifier(context, &record).await?;
+    remove_present_directory(context, false).await?;
+    install_copy(context, &record, identifier).await
+}
+
 /// Reads the record again and checks that the leader's data may replace this member's.
 async fn ensure_replaceable(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_may_be_copied(context, from).await?;
@@ -185,6 +203,7 @@ async fn install_copy(context: &Context, record: &Record, identifier: u64) -> an
         continuity::after_switch(context).await?;
     }
     install_clone(&context.server.layout).await?;
+    context.server.faults.wal.forget();
     let (me, boot, record) = (context.member(), context.server.postmaster.boot(), record.clone());
     context.promise.update(move |promise| promise_cloned(promise, &record, identifier, &me, boot)).await?;
     Ok(())
@@ -199,8 +218,7 @@ fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &
     // Copying can take hours, so the promise may hold a newer record by now. `keep` retains the newer one.
     promise.keep(record, me, boot);
     promise.planted = Vec::new();
-    promise.rewinding = false;
-    promise.catching_up = None;
+    promise.forget_copy();
 }
 
 #[cfg(test)]

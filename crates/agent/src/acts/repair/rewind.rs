@@ -38,6 +38,7 @@ pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     command::rewind::finish_recovery(&binaries, &context.server.layout, STALL_TIMEOUT).await?;
     save_diverged_wal(context, &binaries, &record).await?;
     context.promise.update(|promise| promise.rewinding = true).await?;
+    context.server.faults.wal.forget();
     let incarnation = context.promise.get().incarnation;
     let upstream = context.upstream(from)?;
     let note = |done, total| context.act_progress.note("rewinding", done, total);

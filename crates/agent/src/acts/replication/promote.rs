@@ -4,6 +4,7 @@
 //! - A fresh read of the record still names this member as leader.
 //! - The record is stored in the promise.
 //! - The gate is closed, and `synchronous_standby_names` is in effect.
+//! - Replay has reached the elected position.
 //! - PostgreSQL can choose only the timeline in the record (I11).
 //!
 //! An interrupted promotion is never repeated under the same record, because a server that restarts during a
@@ -16,16 +17,19 @@ use anyhow::{Context as _, ensure};
 use ha::{FenceToken, Gate, Incarnation, Instant, Names, Position, Timeline};
 use postgres::Session;
 use postgres::catalog::roles::member_roles;
+use postgres::command::stall::poll_interval;
 use postgres::command::waldump::WalReader;
-use postgres::failover::promote::PromoteError;
+use postgres::failover::promote::{PromoteError, fence_xid};
+use postgres::failover::seal::{received_and_replayed, resume_replay};
 use postgres::replication::slots::slots;
 use postgres::settings::{GateState, ServerSettings};
+use session::verdict::Restart;
 
 use super::rejecting_standby;
 use super::subscriptions::set_outgoing_gate;
 use crate::acts::collations::check_new_image;
 use crate::acts::context::Context;
-use crate::acts::promises::keep_won_record;
+use crate::acts::promises::{give_up_damaged_wal, keep_won_record};
 use crate::acts::record_checks::{ensure_still_won, known_won_record};
 use crate::clock;
 use crate::server::planted_history::{forget_planted_history, plant_history};
@@ -66,6 +70,10 @@ pub(crate) async fn promote(
     // Probe PostgreSQL now. Once the main loop sees the closed gate, it points the write Service at this pod.
     context.server.probe_now.notify_one();
     let closed = clock::now();
+    wait_for_replay(context, &session, end).await?;
+    give_up_damaged_wal(context).await?;
+    // Once recovery has ended, a background worker can commit with the id of a lost transaction.
+    let next_xid = fence_xid(&session).await?;
     set_outgoing_gate(context, GateState::Closed).await?;
     plant_history(&context.server, end, timeline).await?;
     // Check this last, because another member may have won while a slow disk delayed the steps above.
@@ -77,24 +85,16 @@ pub(crate) async fn promote(
     let prepared = clock::now();
     let promoting = async {
         postgres::failover::promote::request_promotion(&session).await?;
-        let (promoted, replayed, provisioned, prepared_members) = tokio::join!(
+        let (promoted, provisioned, prepared_members) = tokio::join!(
             postgres::failover::promote::wait_until_promoted(
                 &session,
                 timeline,
                 context.sample_server_work("promoting", STALL_TIMEOUT)
             ),
-            postgres::failover::promote::has_replayed(&session, end.lsn),
             crate::acts::bootstrap::provision::is_provisioned(context, &session),
             find_prepared_members(&session, &settings.hba.members),
         );
-        // `is_provisioned` and `find_prepared_members` ran during the promotion. Their results are valid only
-        // if all WAL had already been replayed. Otherwise discard them; later acts check again.
-        let (provisioned, prepared_members) = if replayed.unwrap_or(false) {
-            (provisioned.unwrap_or_default(), prepared_members.unwrap_or_default())
-        } else {
-            Default::default()
-        };
-        Ok((promoted?, provisioned, prepared_members))
+        Ok((promoted?, provisioned.unwrap_or_default(), prepared_members.unwrap_or_default()))
     };
     let (promoted, provisioned, prepared_members) = match Box::pin(promoting).await {
         // PostgreSQL has not begun to promote.
@@ -112,6 +112,7 @@ pub(crate) async fn promote(
         facts.first_record = Some(promoted.first_record);
         facts.fence_xid = Some(promoted.fence_xid);
         facts.began_cleanly_in = is_clean.then(|| fence.epoch());
+        facts.restart = Some(Restart { epoch: fence.epoch().0, next_xid });
         facts.names = names;
         facts.provisioned = provisioned;
         facts.prepared = prepared_members;
@@ -131,6 +132,24 @@ pub(crate) async fn promote(
         "promoted"
     );
     Ok(())
+}
+
+/// PostgreSQL takes a damaged record for the end of WAL, and would begin the new timeline there without an error.
+async fn wait_for_replay(context: &Context, session: &Session, end: Position) -> anyhow::Result<()> {
+    let (began, mut from) = (clock::now(), None);
+    loop {
+        let replayed = received_and_replayed(session).await?.1.context("the server is not in recovery")?;
+        if replayed >= end.lsn {
+            return Ok(());
+        }
+        ensure!(!context.server.faults.wal.is_suspect(), "the WAL at {replayed} cannot be read");
+        let from = *from.get_or_insert(replayed.0);
+        context.act_progress.note("replaying", replayed.0.saturating_sub(from), Some(end.lsn.0 - from));
+        let stood = clock::now().since(context.act_progress.advanced_at().unwrap_or(began));
+        ensure!(stood < STALL_TIMEOUT, "replay stands at {replayed}, before the end of the WAL at {end}");
+        resume_replay(session).await?;
+        tokio::time::sleep(poll_interval(clock::now().since(began), Duration::from_millis(2))).await;
+    }
 }
 
 /// Closes the gate and sets `synchronous_standby_names` with one reload, before any client can commit. The

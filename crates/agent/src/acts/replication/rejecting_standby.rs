@@ -21,9 +21,10 @@ use postgres::settings::GateState;
 use super::standby_names;
 use super::subscriptions::set_outgoing_gate;
 use crate::acts::context::Context;
-use crate::acts::promises::{keep_won_record, promise_seal};
+use crate::acts::promises::{give_up_damaged_wal, keep_won_record, promise_seal};
 use crate::acts::record_checks::{ensure_still_won, known_won_record};
 use crate::acts::start::launch_standby;
+use crate::server::faults::wal::verify_end;
 use crate::server::planted_history::{forget_planted_history, plant_history};
 
 const WAL_READ_STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -59,6 +60,7 @@ pub(super) async fn find_end_of_log(context: &Context) -> anyhow::Result<Positio
     let end = find_end_of_files(&context.server.layout, &reader, &control, WAL_READ_STALL_TIMEOUT).await?;
     let end = end.context("this copy was never consistent, so the end of its WAL is not known")?;
     ensure!(!has_walreceiver(&context.server.layout, &context.config.cluster)?, "a walreceiver runs");
+    Box::pin(verify_end(&context.server, None, end)).await?;
     context.server.facts.update(|facts| facts.end = Some(end));
     Ok(end)
 }
@@ -79,6 +81,9 @@ pub(super) async fn promote(
         has_processed_requests(&context.server.layout, RESPONSE_TIMEOUT).await,
         "the postmaster does not confirm the pg_hba.conf that keeps clients out"
     );
+    // Its replay cannot be watched, so read the whole backlog instead.
+    ensure!(Box::pin(find_end_of_log(context)).await? == end, "the WAL can no longer be read up to {end}");
+    give_up_damaged_wal(context).await?;
     set_outgoing_gate(context, GateState::Closed).await?;
     plant_history(&context.server, end, fence.timeline()).await?;
     ensure_still_won(context, fence).await?;

@@ -17,6 +17,7 @@ use postgres::settings::GateState;
 use super::rejecting_standby;
 use crate::acts::context::Context;
 use crate::acts::promises::promise_seal;
+use crate::server::faults::wal::verify_end;
 use crate::server::stopped_server;
 
 /// If the stream takes longer than this to stop, PostgreSQL is restarted. A replay conflict can keep the
@@ -77,8 +78,11 @@ async fn measure_end_of_log(
     let data = context.server.layout.data();
     let reader = WalReader::new(&binaries, &data, context.server.segment_size().await?);
     let (layout, cluster) = (&context.server.layout, &context.config.cluster);
-    Ok(find_end_of_wal(layout, &session, connection, &reader, cluster, suspects(context), STALL_TIMEOUT)
-        .await?)
+    let end =
+        find_end_of_wal(layout, &session, connection, &reader, cluster, suspects(context), STALL_TIMEOUT)
+            .await?;
+    Box::pin(verify_end(&context.server, Some(&session), end)).await?;
+    Ok(end)
 }
 
 async fn stop_stream(context: &Context) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! Inspects the server for problems that the user should know about: changed settings, lowered durability
-//! (P15), passwords that differ from the Secrets, and saved diverged WAL (§4 step 10).
+//! Inspects the server for problems that the user should know about: damaged pages, changed settings, lowered
+//! durability (P15), passwords that differ from the Secrets, and saved diverged WAL (§4 step 10).
 //!
 //! The agent keeps the settings that the protocol relies on in `postgresql.auto.conf`. Up to PostgreSQL 16, a
 //! superuser can change that file with `ALTER SYSTEM`. The agent then restores the file and reloads
@@ -23,6 +23,7 @@ use crate::acts::context::Context;
 use crate::acts::replication::subscriptions::describe_lowered_durability;
 use crate::acts::shadow::is_shadow;
 use crate::reporting::findings::list_diverged_wal;
+use crate::server::faults::pages::look_for_damage;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The protocol relies on these values, so they are also checked in the running server.
@@ -34,6 +35,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let facts = context.server.facts.get();
     let session = context.server.session().await?;
     let is_standby = in_recovery(&session).await?;
+    look_for_damage(&context.server, &session).await?;
     let mut foreign_settings = Vec::new();
     // Skip the check of `postgresql.auto.conf` until its expected content is known. An agent that has just
     // restarted does not yet know a standby's upstream or a primary's `synchronous_standby_names`.

@@ -126,6 +126,7 @@ pub struct AgentMetrics {
     streaming: Gauge,
     lag: Gauge,
     commit_stall: Gauge,
+    volume_fault: Family<[(&'static str, String); 1], Gauge>,
     peers: Gauge,
     lowered: Gauge,
     foreign: Gauge,
@@ -161,6 +162,7 @@ impl Default for AgentMetrics {
                 "lag_bytes",
                 "a standby: received and not replayed; a leader: its slowest streaming standby",
             ),
+            volume_fault: metrics.gauge("volume_fault", "1 while the volume has this fault"),
             commit_stall: metrics.gauge(
                 "commit_stall_seconds",
                 "the leader: for how long too few standbys have acknowledged WAL, so that commits wait",
@@ -305,6 +307,14 @@ impl AgentMetrics {
                 self.replay_delay.get_or_create(&PoolLabels { pool: pool.to_owned() }).set(delay);
             }
             None => self.replay_delay.clear(),
+        }
+    }
+
+    pub fn observe_volume_fault(&self, found: Option<ha::Fault>) {
+        for fault in ha::Fault::ALL {
+            self.volume_fault
+                .get_or_create(&[("fault", format!("{fault:?}"))])
+                .set((found == Some(fault)).into());
         }
     }
 

@@ -1,0 +1,72 @@
+//! Probes the volume on a thread of its own, because a hung volume can block all of the runtime's.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ha::volume::{PROBE_INTERVAL, ProbeHistory, ProbeOutcome};
+use ha::{Instant, Lsn, Postgres, VolumeView};
+use rustix::io::Errno;
+
+use crate::clock;
+use crate::server::local_server::LocalServer;
+
+/// The history, and the flush position that PostgreSQL last showed.
+#[derive(Debug)]
+pub(crate) struct Probes(Mutex<(ProbeHistory, Option<Lsn>)>);
+
+impl Default for Probes {
+    fn default() -> Self {
+        Self(Mutex::new((ProbeHistory::new(clock::now()), None)))
+    }
+}
+
+impl Probes {
+    pub(super) fn judge(&self, postgres: &Postgres, timeout: Duration, now: Instant) -> VolumeView {
+        let flushed = match postgres {
+            Postgres::Primary(primary) => Some(primary.flushed),
+            Postgres::Standby(standby) => standby.received,
+            _ => None,
+        };
+        let (history, known) = &mut *self.lock();
+        if flushed.is_some() && std::mem::replace(known, flushed) != flushed {
+            history.note_wal_flush(now);
+        }
+        history.judge(timeout, now)
+    }
+
+    pub(crate) fn history(&self) -> ProbeHistory {
+        self.lock().0.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (ProbeHistory, Option<Lsn>)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) fn start(server: Arc<LocalServer>) -> io::Result<()> {
+    let path = server.layout.state_directory().join("probe");
+    let run = move || {
+        loop {
+            let began = clock::now();
+            server.faults.probes.lock().0.begin_probe(began);
+            let outcome = match write_block(&path, began).err().as_ref().and_then(Errno::from_io_error) {
+                Some(Errno::IO | Errno::ROFS) => ProbeOutcome::IoError,
+                _ => ProbeOutcome::Answered,
+            };
+            server.faults.probes.lock().0.end_probe(outcome, clock::now());
+            std::thread::sleep(clock::until(began.after(PROBE_INTERVAL)));
+        }
+    };
+    std::thread::Builder::new().name("volume-probe".to_owned()).spawn(run).map(drop)
+}
+
+/// The content changes, because some file systems skip a write of the same bytes.
+fn write_block(path: &Path, now: Instant) -> io::Result<()> {
+    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    file.write_all_at(&now.0.to_le_bytes().repeat(512), 0)?;
+    file.sync_data()
+}

@@ -1,0 +1,132 @@
+//! Keeps a volume that has lost WAL between two lives from losing commits that other members hold (§12).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::announcement::Condition;
+use crate::memory::Memory;
+use crate::promise::Bootstrap;
+use crate::rules::Rule;
+use crate::settings::WhenShort;
+use crate::types::{MemberId, Position};
+use crate::view::{Postgres, Stopped, View};
+use crate::wait_reasons::Awaited;
+
+use super::context::DecisionContext;
+use super::divergence::fork_from;
+use super::votes::Vote;
+
+const WAIT_FOR_VOTERS: Duration = Duration::from_secs(30);
+const WAIT_FOR_RUNNING_VOTERS: Duration = Duration::from_secs(120);
+
+/// Whether the recorded leader may start as a primary without an election, as far as its own log is concerned.
+pub(super) fn may_resume(ctx: &DecisionContext<'_>, stopped: &Stopped) -> bool {
+    let (promise, record) = (&ctx.view.promise, ctx.record());
+    // Every later start raises the epoch, so an older state of the volume has no such seal.
+    let is_sealed_stop = stopped.end.is_some() && promise.sealed_below > record.epoch;
+    let has_never_served = promise.bootstrap == Bootstrap::Unrecorded && record.fence_xid.is_none();
+    ctx.names_this_life()
+        || is_sealed_stop
+        || has_never_served
+        || ctx.electable_peers().next().is_none()
+        || record.is_in_epoch_of_upgrade()
+        || !(ctx.view.settings.compares_logs && ctx.holds(Rule::LaterLifeIsStandby))
+}
+
+/// Notes when this member's log is proven to hold all that it ever acknowledged.
+pub(super) fn observe_proof(ctx: &mut DecisionContext<'_>) {
+    ctx.memory.is_proven |= ctx.names_this_life() || ctx.view.volume.was_proven;
+    let Postgres::Standby(standby) = &ctx.view.postgres else { return };
+    if ctx.memory.is_proven || !standby.streaming {
+        return;
+    }
+    let epoch = ctx.epoch();
+    if ctx.memory.proof_target.is_none_or(|(of, _)| of != epoch) {
+        ctx.memory.proof_target = ctx.memory.leader_flushed.filter(|(of, _)| *of == epoch);
+    }
+    let follows = standby.upstream.as_ref().is_some_and(|upstream| upstream.epoch == epoch);
+    let reached = standby.received.max(standby.replayed);
+    ctx.memory.is_proven = follows && ctx.memory.proof_target.is_some_and(|(_, at)| reached >= Some(at));
+}
+
+/// A stopped server reports only a sealed stop, which is a proof of its own.
+pub(super) fn is_unproven(memory: &Memory, view: &View) -> bool {
+    !memory.is_proven
+        && matches!(view.postgres, Postgres::Standby(_))
+        && memory.rules.hold(Rule::UnprovenSeals)
+}
+
+/// Whether an election treats unproven seals differently from others.
+pub(super) fn needs_proofs(ctx: &DecisionContext<'_>) -> bool {
+    ctx.view.settings.compares_logs && !ctx.record().is_in_epoch_of_upgrade()
+}
+
+/// Whether a candidate that needs an unproven seal still waits for a voter whose log may end after `end`.
+pub(super) fn awaits_voters(
+    ctx: &mut DecisionContext<'_>,
+    votes: &BTreeMap<MemberId, Vote>,
+    end: Position,
+) -> bool {
+    let record = ctx.record();
+    let since = *ctx.memory.could_win_since.get_or_insert(ctx.now);
+    let voters = record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
+    let patience = voters
+        .filter(|voter| votes.get(voter).is_none_or(|vote| vote.position > end))
+        .filter_map(|voter| patience_for(ctx, voter))
+        .max();
+    let Some(patience) = patience.filter(|_| ctx.holds(Rule::AwaitAllVoters)) else { return false };
+    let could_serve_nobody = ctx.view.settings.when_short == WhenShort::Block
+        && ctx.electable_peers().next().is_some()
+        && !ctx.fresh_peers().any(|said| ctx.may_lead(&said.member.name));
+    if could_serve_nobody {
+        // The first peer to return gets the whole time to start its server.
+        ctx.memory.could_win_since = None;
+    } else if ctx.now.since(since) >= patience {
+        return false;
+    }
+    ctx.wake_at(since.after(patience));
+    ctx.wait_for(Awaited::AllVoters);
+    true
+}
+
+/// `None` for a voter that could not take over, whatever its log holds.
+fn patience_for(ctx: &DecisionContext<'_>, voter: &MemberId) -> Option<Duration> {
+    if voter.name == ctx.me().name {
+        return None;
+    }
+    let Some(said) = ctx.fresh_peers().find(|said| said.member.name == voter.name) else {
+        return Some(WAIT_FOR_VOTERS);
+    };
+    let is_usable = said.member == *voter
+        && said.is_of(ctx.record())
+        && said.condition != Condition::Empty
+        && !(said.passive || said.volume.unusable || said.volume.is_disabled());
+    let runs = matches!(said.condition, Condition::Starting | Condition::Standby);
+    is_usable.then_some(if runs { WAIT_FOR_RUNNING_VOTERS } else { WAIT_FOR_VOTERS })
+}
+
+/// Asynchronous mode: whether a leader that `maxLag` bars has given the others enough time to take over.
+pub(super) fn has_outwaited_bar(ctx: &mut DecisionContext<'_>, end: Position) -> bool {
+    let record = ctx.record();
+    let could_resume =
+        record.names(ctx.me()) && ctx.excludes_older_lives() && end.timeline == record.timeline;
+    let Some((millis, (_, since))) =
+        record.lease_millis.zip(ctx.memory.sealed_since).filter(|_| could_resume)
+    else {
+        return false;
+    };
+    let due = since.after(Duration::from_millis(millis.saturating_mul(2)));
+    ctx.wake_at(due);
+    ctx.now >= due
+}
+
+/// Whether the leader has WAL that this member wrote as a primary and no longer has. The member's pages may then
+/// be newer than its log.
+pub(super) fn lacks_own_wal(view: &View) -> bool {
+    let (Postgres::Standby(standby), Some(record)) = (&view.postgres, view.newest_record()) else {
+        return false;
+    };
+    let fork = view.promise.wrote.and_then(|timeline| fork_from(record, timeline));
+    view.promise.system_identifier == record.system_identifier
+        && standby.end.zip(fork).is_some_and(|(end, fork)| end < fork)
+}

@@ -1,0 +1,125 @@
+//! The cases that the protocol does not cover, as `docs/failover.md` lists them (§12).
+//!
+//! No fault is withheld for their sake. A world that has reached a limit is excused from then on, and is counted.
+
+use ha::{Action, Decision, Promise, Purpose, Record, RecordView, View};
+
+use crate::dice::SECOND;
+use crate::member::Member;
+use crate::world::World;
+
+/// A candidate's wait for all voters, on the fastest clock.
+const SHORTEST_WAIT: u64 = 27 * SECOND;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Limit {
+    /// No voter that may lead has the commits on an intact volume.
+    NoIntactVoter,
+    /// The voters that have the commits did not take over before the wait for them ended.
+    VoterTooLate,
+    /// A seal was rolled back while its election, or the primary that it deposes, still ran.
+    SealRolledBack,
+    /// The only electable member resumes on a shortened log.
+    OnlyElectable,
+    /// After a restore of etcd, a member acts that neither knows nor hears of a newer record.
+    StaleMember,
+}
+
+impl World {
+    fn reach(&mut self, limit: Limit) {
+        if self.oracle.limit.is_none() && self.violation.is_none() {
+            self.say(|| format!("LIMIT {limit:?}"));
+            self.oracle.limit = Some(limit);
+        }
+    }
+
+    pub(crate) fn is_shortened(&self, member: &Member) -> bool {
+        let shortened = self.disks.as_ref().and_then(|disks| disks.shortened);
+        !member.zombie && shortened.is_some_and(|(volume, _)| volume == member.volume)
+    }
+
+    /// Whether `m` has lost WAL since the life that `record` names. Its log then says nothing about that life.
+    pub(super) fn has_lost_wal_of(&self, m: usize, record: &Record) -> bool {
+        let boot = record.leader.as_ref().map(|leader| leader.boot);
+        self.members.get(m).is_some_and(|member| self.is_shortened(member) && member.boot() != boot)
+    }
+
+    /// Call this before the promise of `m` goes back to `older`.
+    pub(crate) fn judge_rolled_back(&mut self, m: usize, older: &Promise) {
+        let Some(below) = self.members.get(m).map(|it| it.promise.sealed_below.max(it.promise.last_epoch))
+        else {
+            return;
+        };
+        let is_deposed = |member: &Member| {
+            member.primary().is_some() && member.known_record().is_none_or(|it| it.epoch < below)
+        };
+        let is_open = below > self.newest().epoch || self.members.iter().any(is_deposed);
+        if older.sealed_below.max(older.last_epoch) < below && is_open {
+            self.reach(Limit::SealRolledBack);
+        }
+        self.oracle.seals.remove(&older.incarnation);
+    }
+
+    /// Call this before a swap of `m` that begins a term is judged.
+    pub(super) fn note_limits_of_term(&mut self, m: usize, purpose: Purpose, old: &Record) {
+        let Some((_, shortened_at)) = self.disks.as_ref().and_then(|disks| disks.shortened) else { return };
+        let Some(winner) = self.members.get(m) else { return };
+        let is_alone = winner.settings.electable.iter().all(|name| *name == winner.name);
+        if purpose == Purpose::LeadOn && is_alone && self.has_lost_wal_of(m, old) {
+            self.reach(Limit::OnlyElectable);
+        } else if purpose == Purpose::Win && !self.holds_all(winner) {
+            if !self.has_intact_voter(old) {
+                self.reach(Limit::NoIntactVoter);
+            } else if self.now - shortened_at >= SHORTEST_WAIT {
+                self.reach(Limit::VoterTooLate);
+            }
+        }
+    }
+
+    /// Call this if the cluster has not recovered.
+    pub(crate) fn note_limits_of_recovery(&mut self) {
+        if self.disks.is_some() && !self.has_intact_voter(self.newest()) {
+            self.reach(Limit::NoIntactVoter);
+        }
+    }
+
+    fn holds_all(&self, member: &Member) -> bool {
+        let relied_on = &self.oracle.relied_on;
+        let last = |data: &crate::member::Data| data.wal.at(relied_on.len()).map(|record| record.id);
+        member.data.as_ref().is_some_and(|data| last(data) == relied_on.last().copied())
+    }
+
+    fn has_intact_voter(&self, record: &Record) -> bool {
+        self.members.iter().any(|member| {
+            let (id, promise) = (member.id(), &member.promise);
+            record.electorates.iter().any(|it| it.leader == id || it.members.contains(&id))
+                && !(member.zombie || promise.rewinding || promise.catching_up.is_some())
+                && member.data.as_ref().is_some_and(|data| data.readable_end.is_none())
+                && promise.bootstrap == ha::Bootstrap::Member
+                && self.holds_all(member)
+        })
+    }
+
+    pub(crate) fn note_limits_of_decision(&mut self, view: &View, decision: &Decision) {
+        let RecordView::Known { record, .. } = &view.record else { return };
+        if self.disks.is_none() || self.api.newest.as_ref().is_none_or(|newest| !record.is_older_than(newest))
+        {
+            return;
+        }
+        let knows_newer =
+            |promise: &Promise| promise.last_record.as_ref().is_some_and(|kept| record.is_older_than(kept));
+        let is_heard = |member: &&Member| {
+            view.peers.get(&member.name).is_some_and(|peer| {
+                member.boot() == Some(peer.announcement.boot)
+                    && member.world_time(peer.announcement.sent_at) > self.api.restored_at
+            })
+        };
+        let acts = matches!(view.postgres, ha::Postgres::Primary(_))
+            || decision.actions.iter().any(|action| matches!(action, Action::Swap(_)));
+        let is_warned = knows_newer(&view.promise)
+            || self.members.iter().filter(is_heard).any(|it| knows_newer(&it.promise));
+        if acts && !is_warned {
+            self.reach(Limit::StaleMember);
+        }
+    }
+}
