@@ -1,5 +1,6 @@
 //! Tests of members whose files, volume or processes fail.
 
 pub(crate) mod damaged_files;
+pub(crate) mod disks;
 pub(crate) mod full_volumes;
 pub(crate) mod stuck_receiver;

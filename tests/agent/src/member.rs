@@ -218,6 +218,15 @@ impl LocalMember {
         String::from_utf8_lossy(&bytes).replace('\0', "\n")
     }
 
+    /// Signals every process of PostgreSQL.
+    pub fn signal_postgres(&self, signal: Signal) {
+        let is_server =
+            |pid: &i32| fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|it| it == self.layout.data());
+        for pid in self.processes().into_iter().filter(is_server).filter_map(Pid::from_raw) {
+            let _ = kill_process(pid, signal);
+        }
+    }
+
     /// Kills only the agent. Its supervisor starts another one.
     pub fn kill_agent(&self) {
         let is_agent = |pid: &i32| {

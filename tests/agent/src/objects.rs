@@ -170,6 +170,7 @@ pub fn put_settings(
         "durability": {"whenShort": if settings.block { "block" } else { "continue" }},
         "postgres": postgres,
         "init": {"sql": [{"configMap": {"name": INIT_SQL, "key": "once"}}]},
+        "oldestAgent": api::AgentRevision::CURRENT,
         "failover": {"detectionMs": settings.detection.as_millis(), "fenceMs": 60_000, "shrinkAfterMs": 1500},
         "services": {"write": names::write_service(CLUSTER), "read": names::read_service(CLUSTER),
             "readMaxLagBytes": 16 << 20},

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Trial};
 use postgres::Binaries;
 
-use crate::faults::{damaged_files, full_volumes, stuck_receiver};
+use crate::faults::{damaged_files, disks, full_volumes, stuck_receiver};
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
@@ -31,6 +31,7 @@ pub(crate) fn main() -> ExitCode {
         major_upgrade::trials(),
         import::trials(),
         full_volumes::trials(),
+        disks::trials(),
         pools::trials(),
         logical_slots::trials(),
         backups::trials(),

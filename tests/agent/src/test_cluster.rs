@@ -158,7 +158,7 @@ impl TestCluster {
 
     /// Call this before the members start, and [`Self::apply_settings`] no more.
     pub(crate) fn enable_logical_replication(&self) {
-        self.change_settings(&json!({"logicalReplication": true, "oldestAgent": 3}));
+        self.change_settings(&json!({"logicalReplication": true}));
     }
 
     /// Replaces the members' settings, as the operator does.

@@ -108,7 +108,7 @@ pub(super) fn request_import(cluster: &TestCluster, source: &SourceServer, user:
 /// Does what the operator does with `spec.bootstrap`.
 pub(super) fn apply_bootstrap(cluster: &TestCluster, bootstrap: &Value) {
     cluster.change_settings(bootstrap);
-    cluster.change_settings(&json!({"oldestAgent": 3, "postgres": {"hba": [PLAIN_SOURCE.hba]}}));
+    cluster.change_settings(&json!({"postgres": {"hba": [PLAIN_SOURCE.hba]}}));
     let init = cluster.settings().init;
     let secret = [("user", init.owner.as_str()), ("password", NEW_PASSWORD), ("dbname", &init.database)];
     objects::put_secret(&cluster.api, &names::app_secret(CLUSTER), &secret);

@@ -42,7 +42,7 @@ pub(super) struct UpgradingCluster {
 impl UpgradingCluster {
     pub(super) async fn new(binaries: &Binaries, members: u8) -> Self {
         let cluster = TestCluster::with_members(NETWORK, binaries, members).await;
-        cluster.change_settings(&json!({"oldestAgent": 3, "failover": {"detectionMs": 10_000}}));
+        cluster.change_settings(&json!({"failover": {"detectionMs": 10_000}}));
         Self {
             next: RefCell::default(),
             cluster: cluster.into(),
