@@ -1046,6 +1046,16 @@ spec:
                     x-kubernetes-validations:
                     - message: 'failover.shrinkAfter: write a duration from 1s to 10m, such as 5s'
                       rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('1s') && duration(self) <= duration('10m')
+                  volumeTimeout:
+                    description: |-
+                      How long a member's volume may complete no write before it counts as stalled. A leader with a stalled
+                      volume is replaced. 20s when left out; 0s means never.
+                    maxLength: 32
+                    minLength: 2
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'failover.volumeTimeout: write a duration from 10s to 24h, such as 20s, or 0s for never'
+                      rule: self == '0s' || (self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('10s') && duration(self) <= duration('24h'))
                 type: object
                 x-kubernetes-validations:
                 - message: 'failover.shrinkAfter: must be longer than failover.detection, else the primary gives up standbys before an election could end'
@@ -4103,6 +4113,30 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              faultyVolumes:
+                description: The members whose volumes are faulty. An entry stays while its member is not heard.
+                items:
+                  description: The last fault that a member has reported.
+                  properties:
+                    fault:
+                      description: As in `members[].volumeFault`.
+                      maxLength: 64
+                      type: string
+                    member:
+                      description: Name of the pod.
+                      maxLength: 63
+                      type: string
+                    since:
+                      description: When the operator first saw this fault.
+                      format: date-time
+                      type: string
+                  required:
+                  - fault
+                  - member
+                  - since
+                  type: object
+                maxItems: 64
+                type: array
               import:
                 description: The progress and the result of `bootstrap.import`. Written by the member that imports.
                 properties:
@@ -4369,6 +4403,26 @@ spec:
                 - message
                 - podUid
                 type: object
+              lastRemount:
+                description: The last pod that the operator deleted because of I/O errors. It deletes at most one an hour.
+                properties:
+                  at:
+                    description: When the operator decided to delete it.
+                    format: date-time
+                    type: string
+                  member:
+                    description: Name of the pod.
+                    maxLength: 63
+                    type: string
+                  podUid:
+                    description: UID of the pod.
+                    maxLength: 64
+                    type: string
+                required:
+                - at
+                - member
+                - podUid
+                type: object
               logicalSlots:
                 description: |-
                   With `spec.logicalReplication`: the logical slots, those that need attention first. Written by the leader's
@@ -4498,7 +4552,7 @@ spec:
                       type: string
                     problemCode:
                       description: |-
-                        The kind of problem, for programs: `NotHeard`, `CommitsWait`, `OperationFails`, `PostgresExits`, `NotReady`,
+                        The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `CommitsWait`, `OperationFails`, `PostgresExits`, `NotReady`,
                         `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
                       maxLength: 64
                       type: string
@@ -4549,6 +4603,12 @@ spec:
                       type: integer
                     version:
                       description: Version of PostgreSQL.
+                      maxLength: 64
+                      type: string
+                    volumeFault:
+                      description: |-
+                        What is wrong with the member's volume: `Stalled`, `IoError`, `WalDamaged` or `PagesDamaged`. Older
+                        agents omit it, and newer ones may add values.
                       maxLength: 64
                       type: string
                     zone:

@@ -23,7 +23,7 @@ fn condition(mut cluster: PostgresCluster, agents: u32, report: &Value) -> Strin
 #[test]
 fn revision_2_is_reported_and_changes_nothing_else() {
     for spec in [PROXY, ""] {
-        let [old, new] = [2, 3].map(|agents| {
+        let [old, new] = [2, 4].map(|agents| {
             let objects = if spec.is_empty() { running(agents) } else { with_proxies(agents) };
             let (cluster, mut status) = reconcile(&with_spec(spec), &objects);
             assert_eq!(cluster.choices.agent_image, OLD_IMAGE);
@@ -41,12 +41,12 @@ fn revision_2_is_reported_and_changes_nothing_else() {
 
 #[test]
 fn each_kind_of_old_proxy_gets_its_remedy() {
-    let sidecar = json!({"oldest": 3, "oldestSidecar": 2, "outdatedSidecars": ["shop-1"]});
+    let sidecar = json!({"oldest": 4, "oldestSidecar": 3, "outdatedSidecars": ["shop-1"]});
     for (cluster, agents, report, words, absent) in [
         (&with_spec(PROXY), 2, Value::Null, [RESTARTED_AT, "does not report side-cars"], OLD_IMAGE),
         (&restarted(PROXY), 2, Value::Null, ["are replaced when", "side-cars"], RESTARTED_AT),
-        (&with_spec(PROXY), 3, json!({"oldest": 2}), ["pg-pgproxy", "are replaced when"], "side-car"),
-        (&with_spec(PROXY), 3, sidecar, ["shop-1", OLD_IMAGE], "pg-pgproxy"),
+        (&with_spec(PROXY), 4, json!({"oldest": 3}), ["pg-pgproxy", "are replaced when"], "side-car"),
+        (&with_spec(PROXY), 4, sidecar, ["shop-1", OLD_IMAGE], "pg-pgproxy"),
         (&with_spec(""), 2, Value::Null, ["pg-pgproxy", "five minutes"], RESTARTED_AT),
     ] {
         let said = condition(cluster.clone(), agents, &report);
@@ -58,11 +58,11 @@ fn each_kind_of_old_proxy_gets_its_remedy() {
 #[test]
 fn only_the_leaders_report_clears_the_condition() {
     for (agents, report, expected) in [
-        (3, Value::Null, "Unknown RevisionUnknown"),
+        (4, Value::Null, "Unknown RevisionUnknown"),
         (0, Value::Null, "Unknown RevisionUnknown"),
-        (3, json!({"oldestSidecar": 3}), "Unknown RevisionUnknown"),
-        (3, json!({"oldest": 3}), "False ProxiesUpToDate"),
-        (3, json!({"oldest": 3, "oldestSidecar": 4}), "False ProxiesUpToDate"),
+        (4, json!({"oldestSidecar": 4}), "Unknown RevisionUnknown"),
+        (4, json!({"oldest": 4}), "False ProxiesUpToDate"),
+        (4, json!({"oldest": 4, "oldestSidecar": 5}), "False ProxiesUpToDate"),
     ] {
         let said = condition(with_spec(PROXY), agents, &report);
         assert!(said.starts_with(expected), "{report}: {said}");
