@@ -24,6 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, Published, SliceState, Slices};
 use kubernetes::labels::{RoleLabel, set_role};
 use kubernetes::pods::PodFacts;
+use kubernetes::rollback::RollbackDetector;
 use kubernetes::watch::Lookup;
 use kubernetes::{Calls, FieldManager};
 use tokio::task::JoinHandle;
@@ -64,6 +65,7 @@ pub(crate) struct RoutePublisher {
     readers: DebouncedSlice,
     leaderless_status: LeaderlessStatus,
     written: WrittenInEpoch,
+    lease: RollbackDetector,
     failovers: FailoverObserver,
     stored_failover: StoredFailover,
     /// The notes that each member, including this one, reports about itself for the cluster's status.
@@ -131,6 +133,7 @@ impl RoutePublisher {
             readers: DebouncedSlice::default(),
             leaderless_status: LeaderlessStatus::default(),
             written: WrittenInEpoch::default(),
+            lease: RollbackDetector::default(),
             failovers: FailoverObserver::default(),
             stored_failover: StoredFailover::default(),
             notes: BTreeMap::new(),
@@ -235,6 +238,13 @@ impl RoutePublisher {
         }
         if self.running.is_some() || now < self.not_before {
             return;
+        }
+        // A restore of etcd takes the status back, too. Slices and labels are compared with their watches.
+        if let ha::RecordView::Known { lease_uid, version, .. } = &view.record
+            && self.lease.has_gone_back(lease_uid, &version.0)
+        {
+            self.written = WrittenInEpoch::default();
+            self.leaderless_status.reset();
         }
         match action {
             None => {}

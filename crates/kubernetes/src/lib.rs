@@ -20,6 +20,7 @@ pub mod leader_election;
 pub mod nodes;
 pub mod pods;
 pub mod record;
+pub mod rollback;
 pub mod stall;
 pub mod status;
 pub mod warnings;

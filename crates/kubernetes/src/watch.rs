@@ -39,7 +39,7 @@ pub enum Lookup<K> {
 pub struct WatchState<K> {
     /// The objects by name; `None` until the first list is complete.
     pub objects: Option<Arc<BTreeMap<String, Arc<K>>>>,
-    /// The last error, unless a request has succeeded since.
+    /// The last error, unless a watch has begun since.
     pub problem: Option<Arc<str>>,
 }
 
@@ -113,35 +113,25 @@ async fn run_watch<K: Object>(
         match outcome {
             Ok(next) => {
                 version = Some(next);
-                pause = MIN_BACKOFF;
+                if following {
+                    pause = MIN_BACKOFF;
+                }
                 // Avoid a busy loop if the server ends each watch immediately.
                 if following && started.elapsed() < MIN_BACKOFF {
                     tokio::time::sleep(MIN_BACKOFF).await;
                 }
             }
-            Err(failure) => {
+            // The next turn lists again, because a restore of etcd may have taken the versions back.
+            Err(why) => {
                 sender.send_if_modified(|seen| {
-                    let changed = seen.problem.as_deref() != Some(&failure.why);
-                    seen.problem = Some(failure.why.as_str().into());
+                    let changed = seen.problem.as_deref() != Some(&why);
+                    seen.problem = Some(why.as_str().into());
                     changed
                 });
-                version = failure.resume;
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(MAX_BACKOFF);
             }
         }
-    }
-}
-
-struct WatchFailure {
-    why: String,
-    /// The resourceVersion from which to continue; `None` to list all objects again.
-    resume: Option<String>,
-}
-
-impl WatchFailure {
-    fn new(why: &(impl ToString + ?Sized), resume: Option<String>) -> Self {
-        Self { why: why.to_string(), resume }
     }
 }
 
@@ -151,23 +141,17 @@ async fn list_objects<K: Object>(
     field_selector: &str,
     timeout: Duration,
     sender: &watch::Sender<WatchState<K>>,
-) -> Result<String, WatchFailure> {
+) -> Result<String, String> {
     let params = ListParams::default().fields(field_selector);
-    let list = bounded("list", timeout, api.list(&params))
-        .await
-        .map_err(|error| WatchFailure::new(&error.message(), None))?;
+    let list = bounded("list", timeout, api.list(&params)).await.map_err(|error| error.message())?;
     let version = list.metadata.resource_version.clone();
     let objects: BTreeMap<_, _> = list
         .items
         .into_iter()
         .filter_map(|object| Some((object.meta().name.clone()?, Arc::new(object))))
         .collect();
-    sender.send_modify(|seen| {
-        *seen = WatchState { objects: Some(Arc::new(objects)), problem: None };
-    });
-    version
-        .filter(|version| !version.is_empty())
-        .ok_or_else(|| WatchFailure::new("a list without a version", None))
+    sender.send_modify(|seen| seen.objects = Some(Arc::new(objects)));
+    version.filter(|version| !version.is_empty()).ok_or_else(|| "a list without a version".to_owned())
 }
 
 /// Applies events until the server ends the watch, and returns the resourceVersion to resume from.
@@ -177,24 +161,19 @@ async fn receive_events<K: Object>(
     period: Duration,
     mut version: String,
     sender: &watch::Sender<WatchState<K>>,
-) -> Result<String, WatchFailure> {
+) -> Result<String, String> {
     let params = WatchParams::default().timeout(u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1));
     let params = params.fields(field_selector);
     let limit = period + GRACE;
-    let stream = bounded("watch", limit, api.watch(&params, &version))
-        .await
-        .map_err(|error| WatchFailure::new(&error.message(), Some(version.clone())))?;
+    let stream =
+        bounded("watch", limit, api.watch(&params, &version)).await.map_err(|error| error.message())?;
     clear_problem(sender);
     let mut stream = stream.into_stream().boxed();
     loop {
         let event = match tokio::time::timeout(limit, stream.next()).await {
-            Err(_) => return Err(WatchFailure::new("the watch fell silent", Some(version))),
+            Err(_) => return Err("the watch fell silent".to_owned()),
             Ok(None) => return Ok(version),
-            Ok(Some(Err(error))) => {
-                // 410: the server no longer has the events since this version.
-                let gone = matches!(&error, kube::Error::Api(status) if status.code == 410);
-                return Err(WatchFailure::new(&error, (!gone).then_some(version)));
-            }
+            Ok(Some(Err(error))) => return Err(error.to_string()),
             Ok(Some(Ok(event))) => event,
         };
         let (object, present) = match event {
@@ -205,10 +184,7 @@ async fn receive_events<K: Object>(
                 clear_problem(sender);
                 continue;
             }
-            WatchEvent::Error(status) => {
-                let resume = (status.code != 410).then_some(version);
-                return Err(WatchFailure::new(&status.message, resume));
-            }
+            WatchEvent::Error(status) => return Err(status.message),
         };
         if let Some(newer) = &object.meta().resource_version {
             version.clone_from(newer);
@@ -325,6 +301,25 @@ mod tests {
         });
         let watch = Watch::<ConfigMap>::start(client, "shop", "pg", Duration::from_secs(5));
         until(&watch, has_value("new")).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn versions_may_have_gone_back_after_an_error() {
+        let is_restored = AtomicBool::new(false);
+        let (client, log) = api_server(move |request| {
+            if is_watch(request) {
+                is_restored.store(true, Ordering::Relaxed);
+                MockResponse::status(503, "ServiceUnavailable")
+            } else if is_restored.load(Ordering::Relaxed) {
+                list(2, &[map(2, "restored")])
+            } else {
+                list(9, &[map(9, "newest")])
+            }
+        });
+        let watch = Watch::<ConfigMap>::named(client, "shop", "pg");
+        until(&watch, has_value("restored")).await;
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(log.lock().unwrap().len() < 40, "a successful list does not end the backoff");
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,6 +17,7 @@ use kubernetes::{
     Calls,
     client::{Clients, Origin},
     events::EventRecorder,
+    rollback::wait_for_rollback,
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -61,6 +62,7 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
     let ttl = Duration::from_secs(args.lease_seconds);
     let leadership = ReplicaLeadership::join_election(&clients, namespace, &args.identity, ttl)?;
     let stop = CancellationToken::new();
+    let calls = Calls::new(clients.calls.clone(), REQUEST_TIMEOUT);
     let terms = async {
         loop {
             tracing::info!(identity = args.identity, namespace, "waiting for the leadership");
@@ -72,6 +74,12 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
             tokio::select! {
                 biased;
                 () = lead.lost() => {}
+                () = Box::pin(wait_for_rollback(&calls, namespace, leadership::LEASE)) => {
+                    tracing::warn!("the operator's Lease has gone back, as after a restore of etcd; reading all objects again");
+                    metrics.set_leading(false);
+                    metrics.forget_clusters();
+                    continue;
+                }
                 ended = Box::pin(run_controllers(&args, &defaults, &clients, &metrics, &stop)) => return ended,
             }
             metrics.set_leading(false);

@@ -189,7 +189,10 @@ impl RecordClient {
             let next = match read {
                 RecordRead::Known(snapshot) => {
                     let changed_at = match &state.view {
-                        RecordView::Known { version, changed_at, .. } if version == snapshot.version() => {
+                        // After a restore of etcd, a version can come again with another record.
+                        RecordView::Known { version, changed_at, record, .. }
+                            if version == snapshot.version() && **record == *snapshot.record() =>
+                        {
                             *changed_at
                         }
                         // In asynchronous mode, the leader's lease is timed from `changed_at`. Do not use

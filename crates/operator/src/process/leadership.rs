@@ -9,7 +9,7 @@ use std::{
 use elector::{Elector, Lead, Settings};
 use kubernetes::client::Clients;
 
-const LEASE: &str = "matriarch-operator";
+pub(super) const LEASE: &str = "matriarch-operator";
 
 /// This replica's part in the election.
 #[derive(Debug)]
