@@ -147,10 +147,13 @@ async fn has_node(world: &OperatorWorld, pod: &Pod) -> bool {
 }
 
 /// Derives a pod's address from a hash of its UID, so that pods get different addresses.
+///
+/// The operator connects to its members, and EndpointSlices refuse loopback addresses. So these are multicast
+/// addresses, for which the kernel refuses a TCP connection at once, without sending a packet.
 pub fn address(uid: &str) -> Ipv4Addr {
     let bits =
         uid.bytes().fold(0xcbf2_9ce4_u32, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    Ipv4Addr::from(0x0a00_0000 | (bits & 0x00ff_ffff))
+    Ipv4Addr::from(0xef00_0000 | (bits & 0x00ff_ffff))
 }
 
 fn member(name: &str) -> MemberId {

@@ -77,7 +77,7 @@ async fn members_choose_a_primary_before_the_operator_does_anything() {
 async fn k3_a_slice_is_emptied_when_its_pod_gets_another_address() {
     let (world, _operator) = routed_cluster("recycled", 1).await;
     // After a restart of its node, a pod has the same UID but a new address.
-    let other = json!({"podIP": "10.99.0.1", "podIPs": [{"ip": "10.99.0.1"}]});
+    let other = json!({"podIP": "239.99.0.1", "podIPs": [{"ip": "239.99.0.1"}]});
     world.merge_status(&world::POD, "pg-0", &other).await.unwrap();
     wait_until_emptied(&world).await;
 }
