@@ -31,7 +31,10 @@ use crate::{
         certificates::{Certificates, rotation::RotationProgress},
         config_map, metadata,
         objects::DesiredObjects,
-        plan::{ClusterPlan, actions::HeldMember},
+        plan::{
+            ClusterPlan,
+            actions::{HeldMember, PodDeletion},
+        },
         routes,
     },
     dereference::{ObservedCluster, objects::ObservedObjects, pool_id::PoolId},
@@ -99,8 +102,7 @@ pub struct Changes {
     /// Whether the members' objects were all written.
     is_complete: bool,
     pub record_created: bool,
-    /// The pod that was deleted, and why.
-    pub deleted_pod: Option<(String, String)>,
+    pub deleted_pod: Option<PodDeletion>,
     /// The member that keeps its volume against the plan, because the leader has not confirmed the record.
     pub unconfirmed: Option<HeldMember>,
     /// The names of the Services from which a selector was removed.
@@ -462,7 +464,7 @@ async fn delete_pod(
     let Some(pod) = pod else { return Ok(()) };
     let deleted = calls.delete(pod, Deletion::UNCHANGED).await;
     let is_deleted = deleted.map_err(ApplyError::failed_to("delete a pod"))? == Deleted::Accepted;
-    changes.deleted_pod = is_deleted.then(|| (deletion.pod.clone(), deletion.why.clone()));
+    changes.deleted_pod = is_deleted.then(|| deletion.clone());
     Ok(())
 }
 

@@ -36,6 +36,7 @@ mod references;
 pub mod replay;
 mod restore_source;
 pub mod template_memory;
+pub mod volume_faults;
 pub mod volume_note;
 
 use choices::Choices;

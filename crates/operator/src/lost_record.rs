@@ -28,6 +28,8 @@ use crate::{
     ownership::is_owned_by,
 };
 
+pub mod outdated;
+
 /// How long the operator waits before it asks all members again.
 pub const RETRY: Duration = Duration::from_secs(2);
 
@@ -95,11 +97,6 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
         PoolId::of_pod(&name, pod).map(|_| MemberName(pod.to_owned()))
     };
     let claims = observed.claims.iter().filter_map(|claim| claim.metadata.name.as_deref());
-    let running = observed.pods.iter().filter(|pod| is_ours(cluster, observed, pod)).filter_map(PodFacts::of);
-    let address = |pod: PodFacts| {
-        let address = pod.addresses.first().filter(|_| !pod.finished).copied();
-        address.map(|address| (MemberName(pod.name), address))
-    };
     let identity = observed.data_identity().or_else(|| cluster.uid()).unwrap_or_default();
     let spares = cluster.spec.pools.iter().filter(|pool| pool.role == PoolRole::Spare);
     let mut electable: Vec<_> = spares.map(|pool| (names::pool(&name, &pool.name), pool.instances)).collect();
@@ -111,7 +108,16 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
         })
     };
     let (members, former) = claims.filter_map(member).partition(is_member);
-    Some(Inquiry { members, former, addresses: running.filter_map(address).collect(), identity })
+    Some(Inquiry { members, former, addresses: addresses(cluster, observed), identity })
+}
+
+fn addresses(cluster: &PostgresCluster, observed: &ObservedObjects) -> BTreeMap<MemberName, IpAddr> {
+    let running = observed.pods.iter().filter(|pod| is_ours(cluster, observed, pod)).filter_map(PodFacts::of);
+    let address = |pod: PodFacts| {
+        let address = pod.addresses.first().filter(|_| !pod.finished).copied();
+        address.map(|address| (MemberName(pod.name), address))
+    };
+    running.filter_map(address).collect()
 }
 
 /// Whether a pod belongs to this cluster. Compares owner UIDs, since a cluster's name can be reused.
@@ -207,7 +213,7 @@ async fn ask_members(client: &MemberClient, inquiry: &Inquiry, cluster: &str, na
     let names: BTreeSet<&MemberName> = volumes.chain(inquiry.addresses.keys()).collect();
     let replies = names.into_iter().map(|name| async move {
         let reply = match inquiry.addresses.get(name) {
-            Some(address) => ask_member(client, cluster, namespace, name, *address).await,
+            Some(address) => ask_member(client, cluster, namespace, name, *address, Question::LostRecord).await,
             None => Err(NoCopyReason::NoPod),
         };
         if let Err(silence) = &reply {
@@ -224,9 +230,10 @@ async fn ask_member(
     namespace: &str,
     name: &MemberName,
     address: IpAddr,
+    question: Question,
 ) -> Result<Kept, NoCopyReason> {
     let host = names::member_host(cluster, namespace, &name.0);
     let at = SocketAddr::new(address, names::ports::PEER);
-    let kept = client.ask(&host, at, Question::LostRecord).await?.kept.ok_or(NoCopyReason::NoCopy)?;
+    let kept = client.ask(&host, at, question).await?.kept.ok_or(NoCopyReason::NoCopy)?;
     if kept.member.name == *name { Ok(kept) } else { Err(NoCopyReason::OtherMember) }
 }

@@ -1,4 +1,4 @@
-//! Reconciles one PostgresCluster. `reconcile_cluster` is the whole flow: three checks, then five steps.
+//! Reconciles one PostgresCluster. `reconcile_cluster` is the whole flow: four checks, then five steps.
 //!
 //! Each reconciliation reads everything afresh, regardless of which event triggered it. No decision depends
 //! on in-memory state, so another operator process can continue at any point.
@@ -45,6 +45,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// - an object of another owner that has the name of a pool,
 /// - the PostgresCluster or PostgresBackup that a refused restore names,
 /// - the maintenance window or the dry run that a major upgrade waits for,
+/// - a member that did not say in time which record it knows,
 /// - the user's certificate in `spec.tls`,
 /// - a storage driver that may leave a request for a larger volume unanswered, or
 /// - the ConfigMaps and Secrets named by a pod template that was rolled back.
@@ -68,7 +69,11 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
 
     let calls = context.calls();
     let observed = dereference(calls, cluster, context.defaults.allow_host_access).await;
-    let observed = observed.map_err(Error::Dereference)?;
+    let mut observed = observed.map_err(Error::Dereference)?;
+    let ask_again = match Box::pin(checks::check_record_age(&mut observed, context)).await {
+        ControlFlow::Continue(ask_again) => ask_again,
+        ControlFlow::Break(action) => return Ok(action),
+    };
     let validation = validate(&observed, &context.defaults);
     let desired = build(&observed, &validation, &context.operator_pods);
     let applied = Box::pin(apply(&context.applier, &observed, desired.as_ref())).await;
@@ -79,11 +84,15 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
     };
     report_status(calls, &context.events, &results, &applied).await.map_err(Error::Status)?;
 
-    schedule_next(&results, applied)
+    schedule_next(&results, applied, ask_again)
 }
 
 /// Decides when to reconcile the cluster again, unless a watch event arrives first.
-fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Action, Error> {
+fn schedule_next(
+    results: &StatusInputs<'_>,
+    applied: ApplyOutcome,
+    ask_again: bool,
+) -> Result<Action, Error> {
     if let Some(error) = applied.error {
         return Err(Error::Apply(error));
     }
@@ -96,6 +105,8 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
         || applied.rotation != RotationProgress::default()
         || !applied.changes.removed_selectors.is_empty()
         || results.leader_answers.is_some()
+        || results.observed.facts.outdated_record.is_some()
+        || results.observed.facts.faults.all.iter().any(|it| it.fault == api::VolumeFault::IoError)
         || results.is_proxy_unsettled()
         || replay.iter().any(|refusal| matches!(refusal, ReplayRefusal::Future { .. }))
         || !results.observed.facts.missing_in_any_pool().is_empty();
@@ -112,6 +123,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
         || results.halted.is_some()
         || results.observed.facts.unready_side_cars().next().is_some()
         || results.observed.facts.upgrade.is_some()
+        || ask_again
         || names_certificate
         || is_origin_refused
         || results.has_outgrown_member();

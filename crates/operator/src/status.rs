@@ -38,12 +38,14 @@ mod node_shared;
 mod pools;
 mod proxy;
 mod proxy_outdated;
+mod ready;
 mod requests;
 mod restore;
 mod restore_drill;
 mod restore_skipped;
 mod storage_low;
 mod summary;
+mod volume_fault;
 mod zone_loss;
 
 pub use inputs::StatusInputs;
@@ -102,6 +104,7 @@ pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str
         types::STALLED,
         types::DEGRADED,
         types::QUORUM_AVAILABLE,
+        types::VOLUME_FAULTY,
         types::NODE_SHARED,
         types::SURVIVES_ZONE_LOSS,
         types::LOGICAL_SLOTS_PROTECTED,
@@ -144,6 +147,8 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
             .map(|identifier| identifier.to_string())
             .or(before.system_identifier)
             .filter(|_| !facts.uninitialised),
+        faulty_volumes: facts.faults.all.clone(),
+        last_remount: volume_fault::new_remount(inputs).or(before.last_remount),
         correctable: inputs.correctable.clone(),
         requests: inputs.requests.clone(),
         upgrade: inputs.upgrade.clone(),
@@ -193,7 +198,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
     if inputs.is_stopping() || inputs.upgrade_pause().is_some() {
         return Phase::Updating;
     }
-    let Some(record) = objects.known_record() else {
+    let Some(record) = objects.known_record().filter(|_| facts.outdated_record.is_none()) else {
         return match inputs.routed_member() {
             _ if objects.is_new_cluster() => Phase::Initialising,
             Some(_) => Phase::Degraded,
@@ -212,7 +217,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
     if !inputs.observed.facts.writable {
         return if facts.members.is_empty() { Phase::Stopped } else { Phase::FailingOver };
     }
-    if inputs.commit_stall().is_some() {
+    if inputs.commit_stall().is_some() || !facts.faults.all.is_empty() {
         return Phase::Degraded;
     }
     match inputs.progress {

@@ -106,6 +106,7 @@ fn make_plan(
     let digest =
         short_digest(&json!([target.hash_suffix(), options, cluster.restarted_at, attempt]).to_string());
     let mut obstacles = obstacles::of_roll_out(cluster, members, target);
+    obstacles.extend(obstacles::of_volumes(observed));
     let preparation = if !obstacles.is_empty() {
         Preparation::Impossible
     } else if members.progress == Progress::Settled && are_members_prepared(&observed.facts, target) {

@@ -73,13 +73,16 @@ impl ClusterPlan {
 pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedSteps) -> ClusterPlan {
     let runs = facts.instances > 0;
     let scaling = if runs { scaling::decide_scaling(facts) } else { stop::decide_stop(facts) };
-    let is_steady = runs && scaling.progress == Progress::Settled;
+    let is_steady = runs && scaling.progress == Progress::Settled && facts.outdated_record.is_none();
     let lost = if is_steady { replacement::decide_replacement(facts) } else { ReplacementStep::None };
     let reclone = requested.reclone.as_ref().or(requested.new_volume.as_ref());
     let proposals = disruption::propose(facts, targets, &scaling.progress, &lost, requested);
     let chosen = proposals.first();
-    let passive =
+    let mut passive =
         if runs { passive::decide(facts, targets, reclone) } else { passive::PassivePlan::default() };
+    if facts.outdated_record.is_some() {
+        passive.steps.retain(|step| requested.reclone.is_some() && matches!(step, Disruption::Reclone(_)));
+    }
 
     // The chosen step comes first, so that the members that can lead never wait for a passive one.
     let steps = || chosen.into_iter().chain(&passive.steps);

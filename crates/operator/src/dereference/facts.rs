@@ -27,6 +27,7 @@ use super::{
     obstacle::{self, PodObstacle},
     pool_facts::{self, PoolFacts},
     pool_id::PoolId,
+    volume_faults::VolumeFaults,
 };
 use crate::liveness;
 
@@ -76,6 +77,9 @@ pub struct ClusterFacts {
     /// are accepted. When they change, the operator retries a pod template that it had rolled back.
     pub references: String,
     pub upgrade: Option<ObservedUpgrade>,
+    pub faults: VolumeFaults,
+    /// Set if a member knows a newer record than the Lease holds. Says why the Lease stays, and what to do.
+    pub outdated_record: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -215,9 +219,12 @@ impl ClusterFacts {
             references: observed.references.clone()
                 + cluster.spec.update.accept_collation_change_of.as_deref().unwrap_or_default(),
             upgrade: None,
+            faults: VolumeFaults::default(),
+            outdated_record: None,
             cluster: name,
         };
-        Self { certificates: reported_certificates(cluster, &facts), ..facts }
+        let faults = VolumeFaults::find(cluster, &facts, now);
+        Self { certificates: reported_certificates(cluster, &facts), faults, ..facts }
     }
 
     pub fn default_pool(&self) -> PoolFacts {

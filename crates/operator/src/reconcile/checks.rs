@@ -13,12 +13,16 @@ use kubernetes::{
 use super::{context::ReconcileContext, election_pause, error::Error};
 use crate::{
     deletion::{self, DeletionProgress},
-    dereference,
-    lost_record::{self, Restoration},
+    dereference::{self, ObservedCluster},
+    lost_record::{
+        self, Restoration,
+        outdated::{self, RecordCheck},
+    },
     status::report_deletion,
 };
 
 const UNTIL_NEXT_DELETION_STEP: Duration = Duration::from_secs(5);
+const UNTIL_NEXT_READ: Duration = Duration::from_millis(200);
 
 /// If the cluster is being deleted, takes the next step of the deletion. Otherwise adds the finalizer, which
 /// later lets the operator delete the cluster's objects in the right order.
@@ -112,6 +116,32 @@ pub(super) async fn check_record(
                 .publish(cluster, Severity::Normal, reasons::RECORD_REBUILT, "Rebuild", &note)
                 .await;
             Ok(ControlFlow::Break(Action::requeue(Duration::ZERO)))
+        }
+    }
+}
+
+/// Compares the record with the members' copies, and notes in `observed` if it stays outdated. `Continue(true)`
+/// means that the members should be asked again later.
+pub(super) async fn check_record_age(
+    observed: &mut ObservedCluster,
+    context: &ReconcileContext,
+) -> ControlFlow<Action, bool> {
+    match outdated::check_against_members(context.calls(), observed).await {
+        RecordCheck::Passed => ControlFlow::Continue(false),
+        RecordCheck::Incomplete => ControlFlow::Continue(true),
+        RecordCheck::Outdated(why) => {
+            observed.facts.outdated_record = Some(why);
+            ControlFlow::Continue(true)
+        }
+        RecordCheck::Changed => ControlFlow::Break(Action::requeue(UNTIL_NEXT_READ)),
+        RecordCheck::Deleted(why) => {
+            tracing::warn!(why, "deleted an outdated record");
+            let note = format!(
+                "{why}; the operator has deleted it, and rebuilds it from the members' copies; if etcd was restored, apply your current manifests"
+            );
+            let reason = reasons::RECORD_OUTDATED;
+            context.events.publish(&observed.cluster, Severity::Warning, reason, "Delete", &note).await;
+            ControlFlow::Break(Action::requeue(Duration::ZERO))
         }
     }
 }

@@ -6,12 +6,12 @@ use api::{
     parameters::hba,
 };
 use kube::ResourceExt as _;
-use kubernetes::{conditions::WantedCondition, nodes::NodeLookup, record::RecordRead};
+use kubernetes::{conditions::WantedCondition, nodes::NodeLookup};
 
 use super::{
-    agent_revision, backup, first_primary::first_primary, image_conditions, import, inputs::StatusInputs,
-    logical_slots, major_upgrade, node_shared, pools, proxy, proxy_outdated, restore, restore_drill,
-    restore_skipped, storage_low, zone_loss,
+    agent_revision, backup, image_conditions, import, inputs::StatusInputs, logical_slots, major_upgrade,
+    node_shared, pools, proxy, proxy_outdated, ready::ready, restore, restore_drill, restore_skipped,
+    storage_low, volume_fault, zone_loss,
 };
 use crate::{
     build::{
@@ -45,6 +45,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(suspicious_passwords(inputs));
     all.extend(proxy::proxy_ready(inputs));
     all.extend(proxy_outdated::proxy_outdated(inputs));
+    all.extend(volume_fault::volume_faulty(inputs));
     all.extend(storage_low::storage_low(inputs));
     all.extend(node_shared::node_shared(inputs.observed));
     all.extend(zone_loss::survives_zone_loss(inputs));
@@ -78,86 +79,6 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all
 }
 
-fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
-    let lost = |message: String| match inputs.routed_member() {
-        Some(pod) => WantedCondition::unknown(
-            types::READY,
-            reasons::RECORD_LOST,
-            format!("{pod} may still accept writes, but {message}"),
-        ),
-        None => WantedCondition::new(types::READY, false, reasons::RECORD_LOST, message),
-    };
-    match &inputs.observed.objects.record {
-        RecordRead::Missing if inputs.observed.objects.is_new_cluster() => first_primary(inputs),
-        RecordRead::Missing | RecordRead::Awaited(_) => {
-            let why = inputs.lost_record.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-            lost(format!(
-                "the record (Lease) is gone while volumes exist; nothing is initialised or elected until it is restored from what all members keep{why}; see docs/failover.md#a-lost-record"
-            ))
-        }
-        RecordRead::Tampered { why } => {
-            let cluster = &inputs.observed.cluster;
-            let (lease, namespace) =
-                (api::names::lease(&cluster.name_any()), cluster.namespace().unwrap_or_default());
-            let message = format!(
-                "the record (Lease) is not usable: {why}; it was edited, or restored by a tool such as Velero; run `kubectl delete lease {lease} -n {namespace}`, and the operator restores it from the members; in a copy of a cluster, first give each backup repository another prefix; see docs/backup.md#copies-and-snapshots-of-a-cluster"
-            );
-            lost(message)
-        }
-        RecordRead::Unknown { .. } => {
-            WantedCondition::unknown(types::READY, reasons::UNKNOWN, "the record (Lease) could not be read")
-        }
-        RecordRead::Known(snapshot) => ready_with_record(inputs, snapshot.record()),
-    }
-}
-
-fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCondition {
-    let Some(leader) = &record.leader else { return first_primary(inputs) };
-    let (facts, name, epoch) = (&inputs.observed.facts, &leader.name, record.epoch);
-    if let Some(pause) = inputs.upgrade_pause() {
-        let why = facts.obstacle(&name.0).map(|it| it.why().to_owned()).or_else(|| problem(inputs, &name.0));
-        let message = why.map_or_else(|| pause.to_owned(), |why| format!("{pause}; {name}: {why}"));
-        return WantedCondition::new(types::READY, false, reasons::UPGRADING, message);
-    }
-    if let Some(message) = inputs.commit_stall() {
-        return WantedCondition::new(types::READY, false, reasons::COMMITS_WAIT, message);
-    }
-    if let Some(message) = inputs.leader_doubt() {
-        return WantedCondition::unknown(types::READY, reasons::UNKNOWN, message);
-    }
-    if facts.writable {
-        let message = format!("{name} accepts writes in epoch {epoch}");
-        let ready = WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
-        return restore_skipped::not_ready(inputs.observed).unwrap_or(ready);
-    }
-    if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
-        let next = if has_enough_voters(inputs, record) {
-            "the other members elect a new one"
-        } else {
-            "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"
-        };
-        let message = format!("the pod of the leader {name} is gone, {next}");
-        return WantedCondition::new(types::READY, false, reasons::NO_MASTER, message);
-    }
-    let why = problem(inputs, &name.0).map(|why| format!(": {why}")).unwrap_or_default();
-    let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
-    WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
-}
-
-/// Whether enough members of every electorate are ready for a safe election (I4). In asynchronous mode one
-/// member suffices.
-fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
-    let facts = &inputs.observed.facts;
-    if record.has_lease() {
-        return facts.members.values().any(|member| member.ready);
-    }
-    record.electorates.iter().all(|electorate| {
-        let voters = electorate.members.iter().chain([&electorate.leader]);
-        let ready = voters.filter(|voter| facts.is_ready(&voter.name.0));
-        electorate.satisfied_by(&ready.cloned().collect())
-    })
-}
-
 /// Formats (pod, problem) pairs as one message. Each problem appears once, with the pods that have it.
 pub(super) fn describe<'a>(all: impl Iterator<Item = (Option<&'a str>, &'a str)>) -> String {
     let mut problems: Vec<(&str, Vec<&str>)> = Vec::new();
@@ -179,6 +100,9 @@ fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
     let (status, reason, message) = match &inputs.progress {
         _ if cluster.spec.paused => {
             (false, reasons::PAUSED, "spec.paused is set: the operator changes nothing in this cluster")
+        }
+        Progress::Settled if inputs.observed.facts.outdated_record.is_some() => {
+            (false, reasons::RECORD_OUTDATED, "no pod is replaced while the record is outdated; see Ready")
         }
         Progress::Settled => match (&ignored, inputs.open_upgrade(), &inputs.postponed) {
             (Some(why), ..) => (false, reasons::AGENT_TOO_OLD, why.as_str()),
@@ -202,6 +126,9 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
     }
     let missing = inputs.observed.facts.missing_in_any_pool();
     if missing.is_empty() {
+        if let Some(faulty) = volume_fault::volume_faulty(inputs) {
+            return WantedCondition::new(types::DEGRADED, true, reasons::VOLUME_FAULTY, faulty.message);
+        }
         let pods = inputs.observed.facts.all_members().map(|(pod, _)| pod);
         let troubled: Vec<String> =
             pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
@@ -241,7 +168,7 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
 }
 
 /// The problem that the status lists for this member, as reported by the member itself or by the leader.
-fn problem(inputs: &StatusInputs<'_>, pod: &str) -> Option<String> {
+pub(super) fn problem(inputs: &StatusInputs<'_>, pod: &str) -> Option<String> {
     older_messages::problem(inputs.reported_members().iter().find(|member| member.name == pod)?)
 }
 

@@ -8,7 +8,10 @@ use api::{
 use kube::ResourceExt as _;
 use kubernetes::events::{EventRecorder, Severity};
 
-use crate::apply::{ApplyOutcome, Changes};
+use crate::{
+    apply::{ApplyOutcome, Changes},
+    build::plan::actions::PodDeletion,
+};
 
 /// `status` is the new status, and `cluster.status` the previous one.
 pub(super) async fn send_events(
@@ -47,10 +50,13 @@ pub(super) async fn send_events(
         let note = format!("the volume claims now ask for {}", each.collect::<Vec<_>>().join(", "));
         events.publish(cluster, Severity::Normal, reasons::EXPANDING, "Resize", &note).await;
     }
-    if let Some((pod, why)) = deleted_pod {
+    if let Some(PodDeletion { pod, uid, why }) = deleted_pod {
         tracing::info!(cluster = %cluster.name_any(), pod, why, "deleted a pod");
         let note = format!("{pod} is replaced: {why}");
-        events.publish(cluster, Severity::Normal, "MemberReplaced", "RollOut", &note).await;
+        let is_remount = status.faulty_volumes.iter().any(|it| it.member == *pod)
+            && status.last_remount.as_ref().is_some_and(|it| it.pod_uid == *uid);
+        let reason = if is_remount { reasons::REMOUNTING } else { "MemberReplaced" };
+        events.publish(cluster, Severity::Normal, reason, "RollOut", &note).await;
     }
     for (type_, bad) in [
         (types::SPEC_VALID, "False"),
@@ -58,6 +64,7 @@ pub(super) async fn send_events(
         (types::UPGRADE_BLOCKED, "True"),
         (types::READY, "False"),
         (types::READY, "Unknown"),
+        (types::VOLUME_FAULTY, "True"),
         (types::STORAGE_LOW, "True"),
         (types::RESTORED, "Unknown"),
         (types::RESTORE_SKIPPED, "True"),

@@ -24,6 +24,7 @@ use crate::{
     status::write_route,
 };
 
+mod faults;
 mod logical_slots;
 
 const TO_PG_1: &str = r#"{"epoch":3,"to":"pg-1"}"#;

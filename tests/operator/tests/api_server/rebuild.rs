@@ -28,8 +28,14 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(9);
 
 type Answers = Arc<Mutex<BTreeMap<String, Kept>>>;
 
-/// Starts one listener per member, and sets the pod's IP to its address. The listeners reply from `answers`.
-async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
+/// Starts one listener per member, and sets the pod's IP to its address. The listeners reply to `questions` from `answers`.
+async fn listen(
+    world: &OperatorWorld,
+    cluster: &str,
+    subnet: u8,
+    questions: &'static [Question],
+    answers: &Answers,
+) {
     let secret = world.calls.get::<Secret>(&world.namespace, &names::peer_secret(cluster)).await.unwrap();
     let data = secret.unwrap().data.unwrap();
     let text = |key: &str| String::from_utf8(data[key].0.clone()).unwrap();
@@ -37,7 +43,7 @@ async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
     let server = pki::peer_server_config(&bundle, &text("tls.crt"), &text("tls.key")).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(server));
     for (ordinal, pod) in (1..).zip(world.pods(cluster).await) {
-        let address = Ipv4Addr::new(127, 77, 0, ordinal);
+        let address = Ipv4Addr::new(127, 77, subnet, ordinal);
         let listener = TcpListener::bind((address, names::ports::PEER)).await.unwrap();
         let (acceptor, answers, name) = (acceptor.clone(), answers.clone(), pod.name_any());
         let status = json!({"podIP": address, "podIPs": [{"ip": address}]});
@@ -48,8 +54,15 @@ async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
                 let Ok(mut stream) = acceptor.accept(stream).await else { continue };
                 let mut buffer = Vec::new();
                 let Ok(asked) = wire::frame::read(&mut stream, &mut buffer).await else { continue };
-                assert_eq!(Question::from_frame(asked), Some(Question::LostRecord));
-                let answer = RecordReply { kept: answers.lock().unwrap().get(&name).cloned() };
+                let question = Question::from_frame(asked).unwrap();
+                let answer = RecordReply {
+                    kept: answers
+                        .lock()
+                        .unwrap()
+                        .get(&name)
+                        .cloned()
+                        .filter(|_| questions.contains(&question)),
+                };
                 // The operator may have closed the connection already.
                 let _ = stream.write_all(&wire::frame::encode(&answer).unwrap()).await;
                 let _ = stream.shutdown().await;
@@ -84,7 +97,7 @@ async fn a_lost_record_is_restored_once_all_members_have_reported_their_copies()
     record.lease_uid = Some(last.lease_uid().to_owned());
     let answers = Answers::default();
     answers.lock().unwrap().extend([kept(&record, 0, 5), kept(&record, 1, 4)]);
-    listen(&world, "pg", &answers).await;
+    listen(&world, "pg", 0, &[Question::LostRecord], &answers).await;
 
     world.delete(&world::LEASE, "pg").await;
     world.wait_for_condition("pg", "Ready", "False", &["RecordLost", "pg-2 did not say what it keeps"]).await;
@@ -104,4 +117,28 @@ async fn a_lost_record_is_restored_once_all_members_have_reported_their_copies()
     let event = events.iter().find(|event| event.reason.as_deref() == Some("RecordRebuilt")).unwrap();
     let note = event.note.as_deref().unwrap();
     assert!(note.contains("write 6 of epoch 1") && note.contains("all 3 members"), "{note}");
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn an_outdated_record_is_rebuilt_although_its_leader_has_missed_the_failover() {
+    let (world, _operator, agents) = healthy_cluster("outdated", spec_with_instances(3)).await;
+    drop(agents);
+    world.edit("pg", json!({"paused": true})).await;
+    world.wait_for_condition("pg", "Progressing", "False", &["Paused"]).await;
+    let old = world.wait_for_record("pg").await;
+    let newer = Record { epoch: ha::Epoch(2), ..old.record().clone() };
+    let answers = Answers::default();
+    answers.lock().unwrap().extend([kept(old.record(), 0, 0), kept(&newer, 1, 7)]);
+    listen(&world, "pg", 1, &[Question::LostRecord, Question::NewestRecord], &answers).await;
+    let words = ["RecordOutdated", "pg-1 knows write 7 of epoch 2", "unset spec.paused"];
+    world.wait_for_condition("pg", "Ready", "False", &words).await;
+    assert_eq!(world.wait_for_record("pg").await.version(), old.version());
+
+    world.edit("pg", json!({"paused": false})).await;
+    world.wait_for_condition("pg", "Ready", "False", &["RecordLost", "pg-2 did not say what it keeps"]).await;
+    answers.lock().unwrap().extend([kept(&newer, 2, 8)]);
+    let rebuilt = world.wait_for_record("pg").await;
+    assert_eq!(*rebuilt.record(), Record { generation: 8, lease_uid: None, ..newer });
+    world.wait_for_condition("pg", "Ready", "False", &["RoutePending", "in epoch 2"]).await;
 }

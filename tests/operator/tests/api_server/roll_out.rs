@@ -232,3 +232,23 @@ async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     let (status, ..) = world.condition("pg", "UpdateWaiting").await;
     assert_ne!(status, "True");
 }
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_volume_fault_and_its_timeout_replace_no_pod() {
+    let spec = crate::fixtures::spec_with_instances(1);
+    let (world, _operator, agents) = crate::fixtures::healthy_cluster("fault", spec).await;
+    let (pods, timeout) = (world.pod_uids("pg").await, |text| json!({"failover": {"volumeTimeout": text}}));
+    for text in ["9s", "never"] {
+        crate::fixtures::assert_refused(&world, timeout(text), "or 0s for never").await;
+    }
+    for text in ["0s", "10s"] {
+        world.edit("pg", timeout(text)).await;
+    }
+    world.wait_until_healthy("pg").await;
+    drop(agents);
+    let report = json!({"members": [{"name": "pg-0", "volumeFault": "Stalled"}]});
+    world.merge_status(&world::CLUSTER, "pg", &report).await.unwrap();
+    world.wait_for_condition("pg", "Ready", "False", &["VolumeFaulty", "pg-0 (Stalled)"]).await;
+    assert_eq!((world.status("pg").await.faulty_volumes.len(), world.pod_uids("pg").await), (1, pods));
+}

@@ -51,6 +51,14 @@ pub(super) fn of_roll_out(
     found
 }
 
+/// A fault also holds up the roll-out of the container `next`.
+pub(super) fn of_volumes(observed: &ObservedCluster) -> impl Iterator<Item = UpgradeObstacle> {
+    let faults = &observed.facts.faults;
+    faults.all.iter().filter_map(|it| faults.describe(&it.member)).map(|fault| {
+        UpgradeObstacle::new(Code::VolumeFaulty, format!("{fault}; see the condition VolumeFaulty"))
+    })
+}
+
 pub(super) fn of_attempt(
     observed: &ObservedCluster,
     cluster: &ValidatedCluster,

@@ -13,7 +13,10 @@ use super::{
     roll_out::{self, RollOutStep},
     targets::Targets,
 };
-use crate::{build::requests::reclone::RecloneStep, dereference::facts::ClusterFacts};
+use crate::{
+    build::requests::reclone::RecloneStep,
+    dereference::{facts::ClusterFacts, volume_faults::RemountStep},
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
@@ -24,7 +27,7 @@ pub(super) enum Disruption {
     /// A member that no node takes loses its claim and its pod.
     Replace(Replacement),
     Reclone(RecloneStep),
-    /// A pod that does not work with its outdated template is deleted.
+    /// A pod that does not work with its outdated template, or with its mount, is deleted.
     Repair(PodDeletion),
     /// A member gets a new pod. `delete` is `None` until it may stop.
     RollOut {
@@ -43,11 +46,16 @@ pub(super) fn propose(
     requested: &RequestedSteps,
 ) -> Vec<Disruption> {
     let is_scaling = *scaling != Progress::Settled;
+    if facts.outdated_record.is_some() {
+        let waiting = is_scaling.then(|| Disruption::Wait(scaling.clone()));
+        return propose_reclone(facts, requested.reclone.as_ref()).into_iter().chain(waiting).collect();
+    }
     let in_order = [
         (facts.instances == 0).then(|| Disruption::Wait(scaling.clone())),
         replacement::replace_uncorrected_claim(facts).filter(|_| !is_scaling).map(Disruption::Replace),
         lost.replacement().cloned().map(Disruption::Replace),
         propose_reclone(facts, requested.reclone.as_ref()),
+        propose_remount(facts),
         propose_repair(facts, targets),
         is_scaling.then(|| Disruption::Wait(scaling.clone())),
         propose_roll_out(facts, targets),
@@ -59,6 +67,15 @@ pub(super) fn propose(
 
 fn propose_reclone(facts: &ClusterFacts, step: Option<&RecloneStep>) -> Option<Disruption> {
     step.filter(|step| !facts.is_passive(&step.member)).cloned().map(Disruption::Reclone)
+}
+
+fn propose_remount(facts: &ClusterFacts) -> Option<Disruption> {
+    let Some(RemountStep::Delete(remount)) = &facts.faults.remount else { return None };
+    Some(Disruption::Repair(PodDeletion {
+        pod: remount.member.clone(),
+        uid: remount.pod_uid.clone(),
+        why: "its volume fails with an I/O error, and a new pod mounts it again".to_owned(),
+    }))
 }
 
 fn propose_repair(facts: &ClusterFacts, targets: &Targets) -> Option<Disruption> {

@@ -5,7 +5,7 @@
 //! In addition, all of the following must hold, which proves that the member's copy is not needed (S6):
 //! - Another member accepts writes.
 //! - The member is in no electorate.
-//! - Enough standbys are ready to acknowledge a commit.
+//! - Enough standbys are ready to acknowledge a commit. Neither they nor the leader have a faulty volume.
 //!
 //! No commit depends on a passive member, so only the first condition applies to it.
 //!
@@ -172,6 +172,9 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
     if !is_ready(leader) {
         return Some((format!("the leader {leader} is not ready"), false));
     }
+    if let Some(fault) = facts.faults.describe(leader) {
+        return Some((format!("{fault}, and that member leads"), false));
+    }
     if facts.in_any_electorate.contains(pod) {
         return Some(("the leader still counts it as a synchronous standby".to_owned(), true));
     }
@@ -181,7 +184,8 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
         return Some((format!("the leader {leader} does not accept writes"), false));
     }
     let needed = facts.acks.max(1) as usize;
-    let good = facts.in_current_electorate.iter().filter(|name| *name != pod && is_ready(name)).count();
+    let intact = facts.in_current_electorate.iter().filter(|name| facts.faults.of(name).is_none());
+    let good = intact.filter(|name| *name != pod && is_ready(name)).count();
     (good < needed && !facts.is_passive(pod)).then(|| {
         let claim = names::data_claim(pod);
         let why = format!(

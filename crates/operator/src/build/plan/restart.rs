@@ -27,6 +27,10 @@ pub fn decide_restart(facts: &ClusterFacts) -> RestartStep {
     let waiting =
         members().rev().filter(|(_, member)| member.pending_restart == Some(true)).map(|(pod, _)| pod);
     let Some(pod) = waiting.min_by_key(|pod| *pod == leader) else { return RestartStep::Done };
+    if let Some(fault) = facts.members.keys().filter(|it| *it != pod).find_map(|it| facts.faults.describe(it))
+    {
+        return RestartStep::Wait(format!("{pod} does not restart for changed parameters while {fault}"));
+    }
     match members().find(|(name, member)| *name != pod && !member.ready) {
         Some((other, _)) => {
             RestartStep::Wait(format!("{pod} restarts for changed parameters once {other} is ready"))

@@ -1,6 +1,6 @@
 //! Decides which pod is replaced next when the pod template changes.
 //!
-//! A ready pod is replaced only while all other members are ready and all other standbys are in the
+//! A ready pod is replaced only while all other members are ready, none has a faulty volume, and all other standbys are in the
 //! electorate. Standbys go first, starting with the highest ordinal, then spares. The leader goes last, after a
 //! switchover. The StatefulSet has the update strategy `OnDelete`, so Kubernetes replaces no pod by itself.
 //! Passive members take no part in this.
@@ -89,6 +89,9 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
     let candidate =
         old.iter().rev().filter(|pod| **pod != leader).min_by_key(|pod| facts.pool_of(pod).is_some());
     let pod = candidate.map_or(leader, |pod| *pod);
+    if let Some(fault) = wanted.iter().filter(|it| *it != pod).find_map(|it| facts.faults.describe(it)) {
+        return RollOutStep::Wait(format!("{pod} is not replaced while {fault}"));
+    }
     let outside = wanted
         .iter()
         .find(|other| *other != pod && *other != leader && !facts.in_current_electorate.contains(*other));

@@ -32,6 +32,21 @@ pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
     all
 }
 
+/// Says why the members in `leaving` may have the only good copy of some commits. A stop removes no member.
+fn find_reason_to_keep(facts: &ClusterFacts, pool: &PoolFacts, leaving: &BTreeSet<String>) -> Option<String> {
+    if facts.instances == 0 {
+        return None;
+    }
+    if facts.outdated_record.is_some() {
+        return Some("no member is removed while the record (Lease) is outdated".to_owned());
+    }
+    let intact = leaving
+        .iter()
+        .find(|pod| !pool.is_passive() && facts.is_ready(pod) && facts.faults.of(pod).is_none())?;
+    let fault = facts.wanted_electable().iter().find_map(|pod| facts.faults.describe(pod))?;
+    Some(format!("{intact} is not removed while {fault}; to clone that member anew, undo the removal first"))
+}
+
 pub(super) fn scale_pool(facts: &ClusterFacts, pool: &PoolFacts) -> Scaling {
     let settled = |replicas| Scaling {
         replicas,
@@ -59,6 +74,9 @@ pub(super) fn scale_pool(facts: &ClusterFacts, pool: &PoolFacts) -> Scaling {
         return Scaling { progress, ..settled(pool.instances) };
     }
     let leaving: BTreeSet<String> = pool.pod_names(pool.instances..now).into_iter().collect();
+    if let Some(why) = find_reason_to_keep(facts, pool, &leaving) {
+        return Scaling { progress: Progress::Scaling(why), ..settled(now) };
+    }
     let all: Vec<String> = leaving.iter().cloned().collect();
     let leads = facts.leader.as_ref().filter(|leader| leaving.contains(*leader));
     // A pool without members would be started again for a former leader that the record still names.

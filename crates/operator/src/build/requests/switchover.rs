@@ -96,6 +96,7 @@ fn find_refusal(
         Some(to) if facts.is_passive(to) => Some(Reason::NotElectable),
         Some(to) if !is_member(facts, to) && facts.members.contains_key(to) => Some(Reason::NotElectable),
         Some(to) if !is_member(facts, to) => Some(Reason::UnknownMember),
+        Some(to) if facts.faults.of(to).is_some() => Some(Reason::VolumeFaulty),
         _ => (!valid.members_support(Capability::Switchover)).then_some(Reason::AgentTooOld),
     }
 }
@@ -116,6 +117,7 @@ fn refuse(observed: &ObservedCluster, request: &Switchover, reason: Reason) -> S
             format!("{to} may not lead, because a change of spec.pools removes it")
         }
         Reason::NotElectable => format!("{to} may not lead, because a lower spec.instances removes it"),
+        Reason::VolumeFaulty => format!("the volume of {to} was faulty; see the condition VolumeFaulty"),
         Reason::UnknownMember => unknown_member(&observed.facts, to),
         Reason::AgentTooOld => format!(
             "the agent of some members was too old for this request; a new value of the annotation {} replaces the agents, and includes a switchover",
@@ -132,6 +134,7 @@ fn remedy(observed: &ObservedCluster, to: Option<&str>) -> String {
     let (Some(record), Some(leader)) = (observed.objects.known_record(), &facts.leader) else {
         return r#"when the cluster has a leader, write for example {"epoch":7,"to":"pg-1"} with the epoch from status.epoch"#.to_owned();
     };
+    let to = to.filter(|to| facts.faults.of(to).is_none());
     let to = to.filter(|to| to != leader && is_member(facts, to) && !facts.is_passive(to)).map(str::to_owned);
     let whom = to.as_deref().unwrap_or("any standby");
     let how = how_to_ask(observed, &Switchover { epoch: record.epoch.0, to: to.clone() });
@@ -154,6 +157,7 @@ fn await_successor(observed: &ObservedCluster, request: &Switchover) -> Switchov
         return Verdict::new(Reason::SingleMember, message);
     }
     let unfit = |pod: &String| match facts.members.get(pod) {
+        _ if facts.faults.of(pod).is_some() => facts.faults.describe(pod),
         Some(member) if member.ready && !member.terminating => (!facts.in_current_electorate.contains(pod))
             .then(|| format!("{pod} does not keep up with the leader, or is about to be restarted")),
         _ => Some(format!("{pod} is not ready")),

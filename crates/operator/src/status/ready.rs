@@ -1,0 +1,96 @@
+//! The condition `Ready`.
+
+use api::conditions::{reasons, types};
+use kube::ResourceExt as _;
+use kubernetes::{conditions::WantedCondition, record::RecordRead};
+
+use super::{
+    conditions::problem, first_primary::first_primary, inputs::StatusInputs, restore_skipped, volume_fault,
+};
+
+pub(super) fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
+    let without_record = |reason, message: String| match inputs.routed_member() {
+        Some(pod) => WantedCondition::unknown(
+            types::READY,
+            reason,
+            format!("{pod} may still accept writes, but {message}"),
+        ),
+        None => WantedCondition::new(types::READY, false, reason, message),
+    };
+    if let Some(why) = &inputs.observed.facts.outdated_record {
+        return without_record(reasons::RECORD_OUTDATED, why.clone());
+    }
+    let lost = |message| without_record(reasons::RECORD_LOST, message);
+    match &inputs.observed.objects.record {
+        RecordRead::Missing if inputs.observed.objects.is_new_cluster() => first_primary(inputs),
+        RecordRead::Missing | RecordRead::Awaited(_) => {
+            let why = inputs.lost_record.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+            lost(format!(
+                "the record (Lease) is gone while volumes exist; nothing is initialised or elected until it is restored from what all members keep{why}; see docs/failover.md#a-lost-record"
+            ))
+        }
+        RecordRead::Tampered { why } => {
+            let cluster = &inputs.observed.cluster;
+            let (lease, namespace) =
+                (api::names::lease(&cluster.name_any()), cluster.namespace().unwrap_or_default());
+            let message = format!(
+                "the record (Lease) is not usable: {why}; it was edited, or restored by a tool such as Velero; run `kubectl delete lease {lease} -n {namespace}`, and the operator restores it from the members; in a copy of a cluster, first give each backup repository another prefix; see docs/backup.md#copies-and-snapshots-of-a-cluster"
+            );
+            lost(message)
+        }
+        RecordRead::Unknown { .. } => {
+            WantedCondition::unknown(types::READY, reasons::UNKNOWN, "the record (Lease) could not be read")
+        }
+        RecordRead::Known(snapshot) => ready_with_record(inputs, snapshot.record()),
+    }
+}
+
+fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCondition {
+    let Some(leader) = &record.leader else { return first_primary(inputs) };
+    let (facts, name, epoch) = (&inputs.observed.facts, &leader.name, record.epoch);
+    if let Some(pause) = inputs.upgrade_pause() {
+        let why = facts.obstacle(&name.0).map(|it| it.why().to_owned()).or_else(|| problem(inputs, &name.0));
+        let message = why.map_or_else(|| pause.to_owned(), |why| format!("{pause}; {name}: {why}"));
+        return WantedCondition::new(types::READY, false, reasons::UPGRADING, message);
+    }
+    if let Some(not_ready) = volume_fault::not_ready(inputs) {
+        return not_ready;
+    }
+    if let Some(message) = inputs.commit_stall() {
+        return WantedCondition::new(types::READY, false, reasons::COMMITS_WAIT, message);
+    }
+    if let Some(message) = inputs.leader_doubt() {
+        return WantedCondition::unknown(types::READY, reasons::UNKNOWN, message);
+    }
+    if facts.writable {
+        let message = format!("{name} accepts writes in epoch {epoch}");
+        let ready = WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
+        return restore_skipped::not_ready(inputs.observed).unwrap_or(ready);
+    }
+    if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
+        let next = if has_enough_voters(inputs, record) {
+            "the other members elect a new one"
+        } else {
+            "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"
+        };
+        let message = format!("the pod of the leader {name} is gone, {next}");
+        return WantedCondition::new(types::READY, false, reasons::NO_MASTER, message);
+    }
+    let why = problem(inputs, &name.0).map(|why| format!(": {why}")).unwrap_or_default();
+    let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
+    WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
+}
+
+/// Whether enough members of every electorate are ready for a safe election (I4). In asynchronous mode one
+/// member suffices.
+fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
+    let facts = &inputs.observed.facts;
+    if record.has_lease() {
+        return facts.members.values().any(|member| member.ready);
+    }
+    record.electorates.iter().all(|electorate| {
+        let voters = electorate.members.iter().chain([&electorate.leader]);
+        let ready = voters.filter(|voter| facts.is_ready(&voter.name.0));
+        electorate.satisfied_by(&ready.cloned().collect())
+    })
+}

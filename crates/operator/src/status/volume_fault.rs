@@ -1,0 +1,42 @@
+//! What the status says about faulty volumes.
+
+use api::{
+    FaultyVolume, Remount,
+    conditions::{reasons, types},
+};
+use kubernetes::conditions::WantedCondition;
+
+use super::inputs::StatusInputs;
+use crate::dereference::volume_faults::RemountStep;
+
+/// This condition exists only while there is a fault.
+pub(super) fn volume_faulty(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
+    let all = &inputs.observed.facts.faults.all;
+    let reason = all.first()?.fault.as_str();
+    let each: Vec<String> = all.iter().map(|it| describe(inputs, it)).collect();
+    Some(WantedCondition::new(types::VOLUME_FAULTY, true, reason, each.join("; ")))
+}
+
+/// `Ready`, if the leader cannot commit because of its volume.
+pub(super) fn not_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
+    let facts = &inputs.observed.facts;
+    let leader = facts.leader.as_ref()?;
+    let faulty = facts.faults.all.iter().find(|it| it.member == *leader && it.fault.blocks_writes())?;
+    let message = format!("the leader cannot commit: {}", describe(inputs, faulty));
+    Some(WantedCondition::new(types::READY, false, reasons::VOLUME_FAULTY, message))
+}
+
+/// The new value of `status.lastRemount`, if the operator is about to delete a pod.
+pub(super) fn new_remount(inputs: &StatusInputs<'_>) -> Option<Box<Remount>> {
+    let facts = &inputs.observed.facts;
+    let Some(RemountStep::Note(remount)) = &facts.faults.remount else { return None };
+    (inputs.choices.is_some() && facts.outdated_record.is_none()).then(|| Box::new(remount.clone()))
+}
+
+fn describe(inputs: &StatusInputs<'_>, FaultyVolume { member, fault, .. }: &FaultyVolume) -> String {
+    let report = inputs.reported_members().iter().find(|it| it.name == *member && it.volume_fault.is_some());
+    let details = report.and_then(|it| it.problem.clone()).unwrap_or_else(|| {
+        format!("its last report said that its volume {}; check its node and its storage", fault.symptom())
+    });
+    format!("{member} ({}): {details}", fault.as_str())
+}
