@@ -47,6 +47,19 @@ tests:
       - expr: *firing
         eval_time: 1m
         exp_samples: [{labels: '{alertname="MatriarchCommitsWait"}', value: 1}]
+  - name: MatriarchVolumeFaulty
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_agent_volume_fault{namespace="a",postgres_cluster="pg",pod="pg-0",fault="IoError"}', values: 1x60}
+      - {series: 'matriarch_agent_volume_fault{namespace="a",postgres_cluster="pg",pod="pg-0",fault="Stalled"}', values: 0x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MatriarchVolumeFaulty"}', value: 1}]
   - name: MatriarchNoQuorum
     interval: 1m
     input_series:

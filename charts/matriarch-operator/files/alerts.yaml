@@ -4,7 +4,7 @@ groups:
     rules:
       - alert: MatriarchNoLeader
         expr: >-
-          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status!="True", reason=~"NoMaster|RoutePending|RecordLost|CannotInitialise|Upgrading|Unknown"})
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status!="True", reason=~"NoMaster|RoutePending|RecordLost|RecordOutdated|VolumeFaulty|CannotInitialise|Upgrading|Unknown"})
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -54,6 +54,14 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} has over 128 MiB of WAL to replay, or as the leader to send"
           runbook_url: docs/alerts.md#matriarchreplicationlag
+      - alert: MatriarchVolumeFaulty
+        expr: >-
+          max by (namespace, postgres_cluster, pod, fault) (matriarch_agent_volume_fault) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The volume of {{ $labels.namespace }}/{{ $labels.pod }} has the fault {{ $labels.fault }}"
+          runbook_url: docs/alerts.md#matriarchvolumefaulty
       - alert: MatriarchVolumeFilling
         expr: >-
           min by (namespace, postgres_cluster, pod) (matriarch_agent_volume_free_bytes / (matriarch_agent_volume_size_bytes > 0)) < 0.15

@@ -97,6 +97,12 @@ impl Agents {
             .is_some_and(|it| it.status.problem_code == Some(api::ProblemCode::CommitsWait))
     }
 
+    /// The member's own words about its faulty volume.
+    pub(crate) fn volume_problem(&self, member: &str) -> Option<&str> {
+        let status = &self.reports.get(member)?.status;
+        status.problem.as_deref().filter(|_| status.problem_code == Some(api::ProblemCode::VolumeFaulty))
+    }
+
     /// What the leader holds against a standby's claim to stream, which a stuck WAL receiver keeps up.
     pub(crate) fn stream_fault(&self, leader: &str, member: &str) -> Option<&'static str> {
         let view = self.view(member).filter(|it| !it.role.is_passive())?;

@@ -17,6 +17,9 @@ pub(super) fn reword<R: Request>(reason: RequestReason) -> Option<&'static str> 
         RequestReason::NotElectable => {
             "that member may not lead, because it is being removed, or its pool is delayed or for reporting; name another one"
         }
+        RequestReason::VolumeFaulty => {
+            "that member's volume is faulty, as `kubectl matriarch status` shows; name another one"
+        }
         RequestReason::UnknownMember => "the spec no longer has that member; name another one",
         RequestReason::AgentTooOld => {
             "some agents are too old for this; `kubectl matriarch restart` replaces them, and includes a switchover"

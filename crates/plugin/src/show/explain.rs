@@ -97,8 +97,17 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
     {
         summary = format!("{summary} But the operator reports: {}.", ready.message);
     }
+    let faulty: Vec<&str> =
+        agents.reports.keys().map(String::as_str).filter(|it| agents.volume_problem(it).is_some()).collect();
+    if !faulty.is_empty() {
+        summary = format!(
+            "{summary} An election may be unable to use the faulty volume of {}.",
+            faulty.join(" and ")
+        );
+    }
     let (accepts_writes, outcome) = match state {
         _ if commits_wait => (Some(false), Outcome::NeedsAttention),
+        _ if leader.as_deref().is_some_and(|it| faulty.contains(&it)) => (None, Outcome::NeedsAttention),
         // A leader that lets clients in may still lack its route, or standbys for its commits.
         Some(LeaderState::Serving) if members::has_status(cluster, types::READY, "True") => {
             (Some(true), Outcome::Success)
@@ -118,15 +127,16 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
             }
         },
         reasons: agents.reports.get(&name).map(|it| it.reasons.clone()).unwrap_or_default(),
-        if_lost: situation.as_ref().filter(|_| leader.is_some() && !commits_wait && unknown.is_empty()).map(
-            |situation| {
+        if_lost: situation
+            .as_ref()
+            .filter(|_| leader.is_some() && !commits_wait && unknown.is_empty() && faulty.is_empty())
+            .map(|situation| {
                 if members::pool_role(cluster, &name).is_some_and(PoolRole::is_passive) {
                     Loss::of_passive_member()
                 } else {
                     situation.loss_of(&name)
                 }
-            },
-        ),
+            }),
         name,
     };
     let zones = leader

@@ -168,6 +168,7 @@ impl Member {
                 "pending"
             }
             _ if is_silent => "no answer",
+            _ if agents.volume_problem(&name).is_some() => "faulty volume",
             _ if reported.and_then(|it| it.replay.as_ref()).is_some_and(|it| it.held) => "held",
             (_, Some(Postgres::Standby(standby))) if ready && standby.streaming => {
                 stream_fault.unwrap_or("streaming")

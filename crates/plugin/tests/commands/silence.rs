@@ -122,3 +122,12 @@ fn waiting_commits_show_without_the_operator() {
     assert!(!mock.expect(3, "explain", "pg-0 leads, but commits wait").contains("If it were lost"));
     mock.expect(3, "explain -o json", r#""acceptsWrites": false"#);
 }
+
+#[test]
+fn a_faulty_volume_shows_without_the_operator() {
+    let mut mock = Mock::healthy();
+    let leader = mock.agents.get_mut(&0).unwrap();
+    (leader["problemCode"], leader["problem"]) = (json!("VolumeFaulty"), json!("an I/O error"));
+    assert!(mock.expect(3, "status", "an I/O error").contains("faulty volume"));
+    assert!(!mock.expect(3, "explain", "an I/O error").contains("If it were lost"));
+}

@@ -104,6 +104,11 @@ pub(super) fn find(
             add(&member.name, format!("{}, which the operator has not reported yet", member.state), true);
         }
     }
+    if !members::has_status(cluster, types::VOLUME_FAULTY, "True") {
+        for (name, why) in shown.iter().filter_map(|it| Some((&it.name, agents.volume_problem(&it.name)?))) {
+            add(name, why.to_owned(), true);
+        }
+    }
     for (pod, why) in pods.iter().filter_map(|pod| Some((pod, members::why_pending(pod)?))) {
         add(&pod.name_any(), why, false);
     }
