@@ -96,15 +96,19 @@ pub enum Rule {
     WarningNeedsVerdict,
     /// A request that goes on behind its commit point has an unknown outcome.
     NothingBehindCommit,
+    /// A commit of writes whose ticket has no id has an unknown outcome.
+    WriteWithoutIdIsUnknown,
+    /// The writes in the earlier requests of its block count too.
+    RememberBlockWrites,
     /// A proof needs the terms from the ticket's on.
     HistoryReachesTicket,
     /// After a promotion, a commit is the ticket's only if the timeline has forked above the ticket.
     ForkAboveTicket,
-    /// A fork proves nothing if the ticket's timeline has had a later term.
-    TimelineEndsWithTicket,
+    /// It also needs an id that the standby knew to be taken before its promotion.
+    IdBeforePromotion,
     /// After a restart, a commit is the ticket's only if its id was given out before.
     IdBeforeRestart,
-    /// A restart proves nothing unless it began the term right after the ticket's.
+    /// The first id of a run proves nothing unless it began the term right after the ticket's.
     RestartFollowsTicket,
     /// A connection of a pool loses another session's state before it gets this one's.
     ResetPooled,

@@ -132,6 +132,8 @@ pub struct Session {
     must_reopen_block: bool,
     /// When the block's last request ended, if it has only read.
     reading_since: Option<Duration>,
+    /// See [`Self::transaction_writes`]. It means nothing outside a block.
+    block_has_write: bool,
     /// The status may show a transaction that the next Sync commits.
     is_block_doubtful: bool,
     state: State,
@@ -179,6 +181,7 @@ impl Session {
             block: Block::Ordinary,
             begin: Vec::new(),
             must_reopen_block: false,
+            block_has_write: false,
             is_block_doubtful: false,
             state: State::default(),
             prepared: Prepared::default(),

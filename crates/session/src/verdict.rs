@@ -17,7 +17,7 @@ pub struct Ticket {
     /// The term that the proxy knew when it asked for the other fields.
     pub term: Term,
     pub xid: u64,
-    /// The transaction's changes are logged below this position, and its commit is not.
+    /// The transaction's commit is not logged below this position.
     pub lsn: u64,
 }
 
@@ -39,11 +39,11 @@ pub enum XactStatus {
     TooOld,
 }
 
-/// How a run began that was started as a primary, and not promoted.
+/// How a run began, by a start as a primary or by a promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restart {
     pub epoch: u64,
-    /// The first id that the run gave out.
+    /// The run gave out no id below this one. After a start as a primary, it is exactly the first.
     pub next_xid: u64,
 }
 
@@ -85,16 +85,43 @@ fn owns_id(ticket: Ticket, run: LaterRun<'_>, rules: Rules) -> Option<bool> {
         None if rules.hold(Rule::HistoryReachesTicket) => return None,
         None => run.terms,
     };
-    let is_on_timeline = |term: &Term| term.timeline == ticket.term.timeline;
-    if is_on_timeline(later.last()?) {
-        // A run in between may have used the id, and then this run finds it in the WAL.
-        let is_next = |restart: &Restart| later.first().is_some_and(|term| term.epoch == restart.epoch);
-        let restart = run.restart.filter(|it| is_next(it) || !rules.hold(Rule::RestartFollowsTicket))?;
-        return Some(ticket.xid < restart.next_xid || !rules.hold(Rule::IdBeforeRestart));
+    // A run in between may have used the id, and then this run finds it in the WAL.
+    let is_next = |restart: &Restart| later.first().is_some_and(|term| term.epoch == restart.epoch);
+    let restart = run.restart.filter(|it| is_next(it) || !rules.hold(Rule::RestartFollowsTicket));
+    if later.last()?.timeline == ticket.term.timeline {
+        return Some(ticket.xid < restart?.next_xid || !rules.hold(Rule::IdBeforeRestart));
     }
-    // A restart on the ticket's timeline may have written other WAL at the same position.
-    if later.iter().any(is_on_timeline) && rules.hold(Rule::TimelineEndsWithTicket) {
-        return None;
+    if run.fork.is_none_or(|fork| fork <= ticket.lsn) && rules.hold(Rule::ForkAboveTicket) {
+        return Some(false);
     }
-    Some(run.fork.is_some_and(|fork| fork > ticket.lsn) || !rules.hold(Rule::ForkAboveTicket))
+    // The WAL below the fork lacks the id of a transaction that had logged nothing before its ticket. An id from
+    // the bound on proves no loss, because replay can go on after the bound is read.
+    (ticket.xid < restart?.next_xid || !rules.hold(Rule::IdBeforePromotion)).then_some(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_success_after_a_promotion_needs_the_bound_of_the_next_term() {
+        let terms = [1, 2, 3].map(|timeline| Term { epoch: timeline.into(), timeline });
+        let ticket = Ticket { term: terms[0], xid: 700, lsn: 50 };
+        for (known_terms, fork, bound, verdict) in [
+            (2, 51, Some(701), Verdict::Committed),
+            (2, 51, Some(700), Verdict::Unknown),
+            (2, 51, None, Verdict::Unknown),
+            (3, 51, Some(701), Verdict::Unknown),
+            (2, 50, None, Verdict::NotCommitted),
+            (3, 50, Some(701), Verdict::NotCommitted),
+        ] {
+            let restart = bound.map(|next_xid| Restart { epoch: terms[known_terms - 1].epoch, next_xid });
+            let run = LaterRun { terms: &terms[..known_terms], fork: Some(fork), restart };
+            assert_eq!(
+                in_later_run(ticket, XactStatus::Committed, run, Rules::default()),
+                verdict,
+                "{run:?}"
+            );
+        }
+    }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 pub use internal::Internal;
 pub use state::{Durability, Migration, Store};
-use state::{Portal, Prepared, Transaction, Undoable};
+use state::{NOTIFICATION, Portal, Prepared, Transaction, Undoable};
 
 use crate::protocol::Message;
 use crate::sql::{self, Sql};
@@ -42,6 +42,8 @@ pub struct Backend {
     cancelled: bool,
     /// The next commit of rows stops waiting for its standbys.
     pub cancels_wait: bool,
+    /// The transaction of the proxy's last ticket had no id yet.
+    pub ticket_lacks_id: bool,
     /// The proxy's last census was cancelled.
     is_uncounted: bool,
     reported: Vec<(Vec<u8>, Vec<u8>)>,
@@ -386,7 +388,8 @@ impl Backend {
     /// Nobody can tell that the transaction gets its id only now, and not at its first write.
     fn xid(&mut self, store: &mut Store) -> Option<u64> {
         let has_written = !self.now.rows.is_empty() || self.now.violates_constraint;
-        has_written.then(|| *self.begin().xid.get_or_insert_with(|| store.log.begin()))
+        let assign = || if store.logs_late { store.log.assign_xid() } else { store.log.begin() };
+        has_written.then(|| *self.begin().xid.get_or_insert_with(assign))
     }
 
     fn commit_implicit(&mut self, store: &mut Store) -> Result<(), Failure> {
@@ -405,8 +408,13 @@ impl Backend {
                 self.answers.push(fields.text("Mcanceling wait").text("RSyncRepWaitForLSN").text(""));
                 self.flush = true;
             }
+        } else if self.now.notify {
+            // `NOTIFY` takes its id only in the commit.
+            let xid = store.log.assign_xid();
+            store.log.commit(xid);
         }
         store.ledger.append(&mut self.now.rows);
+        store.ledger.extend(self.now.notify.then_some(NOTIFICATION));
         self.listening = self.now.listen.take().unwrap_or(self.listening);
         self.notified |= std::mem::take(&mut self.now.notify) && self.listening;
         self.now.local_settings.clear();

@@ -35,7 +35,7 @@ pub struct Evidence<'a> {
 struct Answers<'a> {
     rest: &'a [Message],
     is_exact: bool,
-    /// A commit's notifications are lost with its server, and then the session ends.
+    /// A listener ends with its server, and may miss a notification. The ledger shows whether that was committed.
     may_lack_notifications: bool,
     parameters: BTreeMap<String, String>,
 }

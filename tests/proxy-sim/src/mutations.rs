@@ -60,9 +60,11 @@ rules![
     AskForVerdict,
     WarningNeedsVerdict,
     NothingBehindCommit,
+    WriteWithoutIdIsUnknown,
+    RememberBlockWrites,
     HistoryReachesTicket,
     ForkAboveTicket,
-    TimelineEndsWithTicket,
+    IdBeforePromotion,
     IdBeforeRestart,
     RestartFollowsTicket,
     ResetPooled,
@@ -95,7 +97,8 @@ fn promising_seed(rule: Rule) -> Option<u64> {
         Rule::NotAgainWithDblink => Some(112),
         Rule::NothingBehindCommit => Some(14),
         Rule::HistoryReachesTicket => Some(294),
-        Rule::TimelineEndsWithTicket => Some(105),
+        Rule::IdBeforePromotion => Some(35),
+        Rule::WriteWithoutIdIsUnknown | Rule::RememberBlockWrites => Some(9),
         Rule::ResetPooled => Some(FIRST_POOLED_SEED + 2),
         Rule::KeepPinned => Some(FIRST_POOLED_SEED + 3),
         Rule::HideUnnamed => Some(FIRST_POOLED_SEED + 5),
@@ -110,7 +113,7 @@ fn fallback_seeds(rule: Rule, seeds: Range<u64>) -> Range<u64> {
             seeds.start + FIRST_POOLED_SEED..seeds.end.saturating_add(FIRST_POOLED_SEED)
         }
         // Only one workload in a hundred or more needs these, so the usual number could miss them by chance.
-        Rule::HistoryReachesTicket | Rule::TimelineEndsWithTicket | Rule::NotAgainWithDblink => {
+        Rule::HistoryReachesTicket | Rule::IdBeforePromotion | Rule::NotAgainWithDblink => {
             let count = seeds.end.saturating_sub(seeds.start);
             seeds.start..seeds.start.saturating_add(count.saturating_mul(20))
         }

@@ -108,6 +108,7 @@ pub struct Observer {
     in_block: bool,
     /// The block has had a statement besides its `BEGIN`.
     block_has_work: bool,
+    block_has_write: bool,
     block_has_failed: bool,
     block_was_lost: bool,
     dirty: bool,
@@ -127,6 +128,7 @@ pub struct Circumstances {
     /// A scan may find a function that the session has called unseen.
     pub function_may_appear: bool,
     pub has_dblink: bool,
+    pub ticket_lacks_id: bool,
 }
 
 impl Observer {
@@ -261,6 +263,7 @@ impl Observer {
                 let other_statements = request.statements.saturating_sub(usize::from(!was_in_block));
                 self.block_has_work =
                     self.in_block && (self.block_has_work || other_statements > 0 || request.has_failed);
+                self.block_has_write = self.in_block && (self.block_has_write || request.writes);
                 self.block_has_failed = message.body == b"E";
                 self.block_was_lost &= self.in_block;
                 // Only a census tells what is left of a `SET` whose transaction may not have committed.
@@ -338,7 +341,11 @@ impl Observer {
         allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);
         allow("08006", circumstances.run_goes_on || (cannot_repeat && !stays_in_block));
         let commits = request.has_ticketed_commit || request.has_asked_for_ticket || request.commits_at_end;
-        allow("08007", request.view_may_commit || (request.has_ticketed_commit && self.dirty));
+        let may_notify = circumstances.ticket_lacks_id && (request.writes || self.block_has_write);
+        allow(
+            "08007",
+            request.view_may_commit || (request.has_ticketed_commit && (self.dirty || may_notify)),
+        );
         allow("40001", (cannot_repeat || is_unfit || is_dirty) && commits);
         allow("40001", circumstances.run_goes_on && request.has_ticketed_commit);
         allow("40001", self.block_has_work || (cannot_repeat && (self.in_block || request.begins)));

@@ -1,6 +1,7 @@
 //! Generates what clients send, in the styles of real drivers.
 
 mod careless;
+mod without_id;
 
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ pub struct Workload {
     /// The proxy has `mode: transaction`.
     pub is_pooled: bool,
     pub durability: Durability,
+    /// See [`crate::backend::Store::logs_late`].
+    pub logs_late: bool,
     pub steps: Vec<Step>,
     /// Another session of the same database, which only reads. It may take the scans.
     pub neighbour: Vec<Step>,
@@ -84,6 +87,8 @@ impl Workload {
         }
         if seed % 10 == 6 {
             writer.resting_blocks();
+        } else if seed % 10 == 9 {
+            writer.notifications();
         }
         let durability = match seed % 10 {
             1 => Durability::Unlogged,
@@ -99,6 +104,7 @@ impl Workload {
             omits_tickets,
             is_pooled,
             durability,
+            logs_late: seed % 10 == 5,
             steps: writer.steps,
             neighbour,
         }
@@ -290,18 +296,6 @@ impl Writer {
         }
         let end = self.dice.pick(&["COMMIT", "COMMIT", "COMMIT", "ROLLBACK"]);
         self.control(end);
-    }
-
-    /// A switchover may carry the first of them.
-    fn resting_blocks(&mut self) {
-        for text in [sql::COUNT, "SET LOCAL work_mem = '3MB'", sql::WRITING_VIEW] {
-            self.control("BEGIN");
-            self.statement(text);
-            self.step(Step::Pause(Duration::from_millis(800)));
-            self.statement(sql::PROBE);
-            self.control("COMMIT");
-        }
-        self.end_batch();
     }
 
     fn fetch_in_parts(&mut self) {

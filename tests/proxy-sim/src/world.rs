@@ -147,6 +147,7 @@ impl<'a> World<'a> {
                 has_function: workload.has_function,
                 has_dblink: workload.has_dblink,
                 durability: workload.durability,
+                logs_late: workload.logs_late,
                 ..Store::default()
             },
             cluster: Cluster::new(),

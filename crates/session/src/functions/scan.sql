@@ -76,7 +76,7 @@ WITH routine AS (
         WHEN prosqlbody::text ~ concat(':relid ', 'pg_settings'::regclass::oid, ' ') OR EXISTS (
             SELECT FROM regexp_matches(prosqlbody::text, ':funcid ([0-9]+)', 'g') id
             WHERE (SELECT proname FROM pg_proc WHERE oid = id[1]::oid)
-              ~ '^set_config|^setseed|advisory|backup|replication|_to_xml|^ts_|^dblink')
+              ~ '^set_config|^setseed|advisory|backup|replication|_to_xml|^ts_|^dblink|^pg_notify')
           THEN pg_get_function_sqlbody(oid)
       END AS body
     FROM pg_proc WHERE oid = m.oid OFFSET 0) p ON true

@@ -454,6 +454,7 @@ impl Session {
             self.prepared.forget_portals();
         }
         self.follow_reading_block(status, step);
+        self.block_has_write = self.transaction_writes();
         self.status = status;
         self.note_durability();
         self.wait_after_insert(step);

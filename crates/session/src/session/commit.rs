@@ -122,6 +122,12 @@ impl Session {
         &withheld[..withheld.len() - rest.len()]
     }
 
+    /// Whether a statement of the open transaction is a write or a `NOTIFY`, or can reach one.
+    pub(super) fn transaction_writes(&self) -> bool {
+        self.request.effects.writes
+            || self.status != Status::Idle && self.block_has_write && self.holds(Rule::RememberBlockWrites)
+    }
+
     /// What is known of a commit point that was sent, when its connection ends.
     pub(super) fn doubt(&self, step: &Step<'_>) -> Option<Doubt> {
         let is_dirty = self.request.effects.dirties || self.state.is_dirty();
@@ -132,6 +138,10 @@ impl Session {
             Commit::Sent(Some(ticket)) => Doubt::UntilVerdict(ticket),
             // A cursor `WITH HOLD` runs during the commit, and can write then.
             Commit::Sent(None) if is_dirty => Doubt::Lasting,
+            // `NOTIFY` takes its id only in the commit. It must not run again, because listeners may have got it.
+            Commit::Sent(None) if self.transaction_writes() && self.holds(Rule::WriteWithoutIdIsUnknown) => {
+                Doubt::Lasting
+            }
             Commit::Sent(None) | Commit::Acknowledged => Doubt::None,
         })
     }

@@ -97,9 +97,14 @@ impl Backend {
             }
             Internal::Ticket => {
                 let xid = self.xid(store).map(|xid| xid.to_string()).unwrap_or_default();
+                let position = format!("0/{:X}", store.log.end());
+                self.ticket_lacks_id = xid.is_empty();
+                if store.logs_late {
+                    store.log.add_other_record();
+                }
                 vec![row([
                     &xid,
-                    &format!("0/{:X}", store.log.end()),
+                    &position,
                     if store.durability == Durability::Lowered { "off" } else { "on" },
                     "",
                 ])]

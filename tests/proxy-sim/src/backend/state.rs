@@ -5,15 +5,21 @@ use std::collections::BTreeMap;
 use super::log::Log;
 use crate::sql::Sql;
 
+/// Stands in the ledger for a committed `NOTIFY`, so that it is judged like a row.
+pub(super) const NOTIFICATION: u32 = u32::MAX;
+
 /// What all sessions share. It outlives a run, except for the commits that a fault takes back.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Store {
-    /// The committed rows of the table `ledger`, in order.
+    /// The committed rows of the table `ledger` and the notifications, in order.
     pub ledger: Vec<u32>,
     pub log: Log,
     pub has_function: bool,
     pub has_dblink: bool,
     pub durability: Durability,
+    /// Rows are logged only in their commit, as when a deferred trigger of an unlogged table writes them.
+    pub logs_late: bool,
     pub added_columns: usize,
     /// The server accepts `set_config` for `work_mem` and keeps its own value, as a check hook can.
     pub alters_setting: bool,
@@ -38,6 +44,10 @@ pub enum Migration {
 }
 
 impl Store {
+    pub fn rows(&self) -> impl Iterator<Item = u32> {
+        self.ledger.iter().copied().filter(|entry| *entry != NOTIFICATION)
+    }
+
     pub fn migrate(&mut self, migration: Migration) {
         match migration {
             Migration::CreateFunction => self.has_function = true,

@@ -76,7 +76,7 @@ impl Backend {
             Sql::Echo => single(parameter),
             Sql::Rows { width, rows } => (vec![vec!["x".repeat(*width)]; *rows], "SELECT".to_owned()),
             Sql::Probe => single(self.probe()),
-            Sql::Count => single((store.ledger.len() + self.now.rows.len()).to_string()),
+            Sql::Count => single((store.rows().count() + self.now.rows.len()).to_string()),
             Sql::Shape => (vec![vec!["1".to_owned(); 1 + store.added_columns]], "SELECT".to_owned()),
             Sql::WritingView => {
                 self.write(0)?;

@@ -53,7 +53,7 @@ pub(super) struct Cluster {
     is_stopping: bool,
     refuses_logins: bool,
     has_no_leader: bool,
-    /// After a single change of primary, there is always one.
+    /// After a single change of primary, there is one for each transaction that has logged its id.
     may_lack_proof: bool,
     /// So many runs begin and end before the next one opens.
     unseen_runs: usize,
@@ -241,8 +241,7 @@ impl World<'_> {
         let durability = self.store.durability;
         if durability == Durability::Unlogged || durability == Durability::Lowered && has_crashed {
             // An earlier change of run may have made the rows safe. Nobody was told of those that a view wrote.
-            self.cluster.may_have_lost_rows |=
-                self.cluster.run == 2 && self.store.ledger.iter().any(|row| *row > 0);
+            self.cluster.may_have_lost_rows |= self.cluster.run == 2 && self.store.rows().any(|row| row > 0);
             self.seats[MAIN].allowed.extend(["57P01", "40001"]);
         }
     }
@@ -354,7 +353,9 @@ impl World<'_> {
             Event::VerdictIsDue { seat, .. } if self.seats[seat].is_closed => {}
             Event::VerdictIsDue { seat, run, ticket } => match self.judge(run, ticket) {
                 Some(verdict) => {
-                    let may_be_unknown = verdict == Verdict::Unknown && self.cluster.may_lack_proof;
+                    let is_lost_unseen = self.store.logs_late && self.store.log.is_foreign(ticket.xid);
+                    let may_be_unknown =
+                        verdict == Verdict::Unknown && (self.cluster.may_lack_proof || is_lost_unseen);
                     self.seats[seat].allowed.extend(may_be_unknown.then_some("08007"));
                     self.seats[seat].awaits_verdict = false;
                     self.step(seat, Input::Verdict(verdict))?;

@@ -218,6 +218,7 @@ impl<'a> Seat<'a> {
             was_quiet: self.was_quiet,
             function_may_appear: situation.function_may_appear,
             has_dblink: situation.has_dblink,
+            ticket_lacks_id: self.connection.as_ref().is_some_and(|it| it.backend.ticket_lacks_id),
         }
     }
 

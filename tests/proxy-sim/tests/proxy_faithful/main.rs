@@ -79,7 +79,7 @@ fn proxy_sessions_get_the_same_from_the_model_and_from_a_real_server() {
         carried += times;
         real.disconnect();
 
-        let mut ledger = model.store.ledger.clone();
+        let mut ledger: Vec<_> = model.store.rows().collect();
         ledger.sort_unstable();
         modelled.push(format!("ledger {:?}", ledger.iter().map(u32::to_string).collect::<Vec<_>>()));
         seen.push(format!("ledger {:?}", real.administer("SELECT n FROM ledger ORDER BY n")));
