@@ -71,6 +71,7 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("commits-same-run", |it| Box::pin(commits::the_same_run_gives_verdicts(it))),
     ("commits-abandoned", |it| Box::pin(commits::a_blocked_write_ends_when_its_client_leaves(it))),
     ("commits-restart", |it| Box::pin(commits::a_reused_id_proves_nothing(it))),
+    ("commits-unlogged", |it| Box::pin(commits::a_lost_commit_without_wal_is_no_success(it))),
     ("pooling-many", |it| Box::pin(protocol::pooling::many_clients_share_few_connections(it))),
     ("pooling-full", |it| Box::pin(protocol::pooling::pools_share_what_the_server_allows(it))),
     ("pooling-options", |it| Box::pin(pool_upkeep::the_order_of_options_makes_no_new_pool(it))),

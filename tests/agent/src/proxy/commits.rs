@@ -9,6 +9,7 @@ use super::clients::{SqlClient, sqlstate};
 use super::fixture::{ProxiedCluster, eventually};
 use super::raw_client::{self, RawClient, Security};
 use crate::objects::LONG_TIMEOUT;
+use crate::test_cluster::until;
 
 /// A row in `slow` delays its commit for as long as somebody has locked `gate`.
 const TABLES: &str = "
@@ -17,6 +18,14 @@ const TABLES: &str = "
     CREATE TABLE slow (x int);
     CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM FROM gate; RETURN NULL; END';
     CREATE CONSTRAINT TRIGGER pass AFTER INSERT ON slow INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pass()";
+/// A row in `staged` is logged only in its commit, behind `gate`. Reading `herald` sends a notification.
+const WITHOUT_WAL: &str = "
+    CREATE UNLOGGED TABLE staged (x int);
+    CREATE FUNCTION store_row() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN PERFORM FROM gate; INSERT INTO rows VALUES (NEW.x); RETURN NULL; END';
+    CREATE CONSTRAINT TRIGGER store AFTER INSERT ON staged INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION store_row();
+    CREATE FUNCTION announce() RETURNS text STABLE RETURN pg_notify('news', '')::text;
+    CREATE VIEW herald AS SELECT announce()";
 const ROWS: &str =
     "SELECT concat('', string_agg(x::text, ',' ORDER BY x)) FROM (TABLE rows UNION ALL TABLE slow) AS it";
 /// With the standby's replay paused, such a commit waits although the standby has it.
@@ -158,6 +167,64 @@ pub(super) async fn a_reused_id_proves_nothing(cluster: &ProxiedCluster) -> Resu
         client.batch_execute("DROP TABLE rows, gate, slow; DROP FUNCTION pass").await?;
     }
     anyhow::bail!("no id was given out again")
+}
+
+/// A write to an unlogged table takes an id that the successor gives out again, and `NOTIFY` takes none in time.
+pub(super) async fn a_lost_commit_without_wal_is_no_success(cluster: &ProxiedCluster) -> Result<()> {
+    // Autovacuum and the background writer would log later ids.
+    cluster.change_settings(&serde_json::json!({"postgres": {"parameters": {"autovacuum": "off"}}}));
+    cluster.start().await?;
+    let (admin, _gate) = (cluster.admin().await?, close_gate(cluster).await?);
+    SqlClient::connect(cluster.direct()?, "app").await?.batch_execute(WITHOUT_WAL).await?;
+    let writer = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'";
+    let writer = Frozen::new(admin.text(writer).await?.parse()?)?;
+    let standby = Session::open(&cluster.member("pg-1").layout, LONG_TIMEOUT).await?;
+    standby.batch("pause", "SELECT pg_wal_replay_pause()").await?;
+    let commit = async |before: &[&str], last: &'static str| {
+        let client = cluster.client().await?;
+        for sql in before {
+            client.batch_execute(sql).await?;
+        }
+        anyhow::Ok(tokio::spawn(
+            async move { sqlstate(client.batch_execute(last).await.map_err(Into::into)) },
+        ))
+    };
+
+    // While this commit waits, it holds the lock that every other commit with a notification needs.
+    let surviving = [WAIT_FOR_REPLAY, "BEGIN", "INSERT INTO rows VALUES (1)", "NOTIFY news"];
+    let mut commits = vec![commit(&surviving, "COMMIT").await?];
+    wait_for_waits(&admin, "SyncRep", 1).await?;
+    commits.push(commit(&["BEGIN", "INSERT INTO staged VALUES (2)"], "COMMIT").await?);
+    wait_for_waits(&admin, "relation", 1).await?;
+    let xid = admin.text("SELECT backend_xid FROM pg_stat_activity WHERE wait_event = 'relation'").await?;
+    commits.extend([
+        commit(&[], "NOTIFY news").await?,
+        commit(&[], "SELECT pg_notify('news', '')").await?,
+        commit(&["BEGIN", "NOTIFY news", "SELECT 1"], "COMMIT").await?,
+        commit(&["BEGIN", "TABLE herald"], "COMMIT").await?,
+    ]);
+    wait_for_waits(&admin, "object", 4).await?;
+    // The next timeline must fork above the tickets.
+    let end = admin.text("SELECT pg_switch_wal()").await?;
+    let flushed = format!("SELECT bool_and(flush_lsn >= '{end}') FROM pg_stat_replication");
+    eventually("the standby has the WAL", async || Ok(admin.text(&flushed).await? == "t")).await?;
+    // The proxy must ask only when another transaction has committed under the lost id.
+    cluster.proxy(0).signal(rustix::process::Signal::STOP)?;
+    cluster.kill_leader();
+    drop(writer);
+    standby.batch("resume", "SELECT pg_wal_replay_resume()").await?;
+    until("the failover", || cluster.status_from("pg-1").map(drop)).await?;
+    cluster.admin().await?.text("SELECT pg_current_xact_id()").await?;
+    cluster.proxy(0).signal(rustix::process::Signal::CONT)?;
+
+    let outcomes = futures::future::try_join_all(commits).await?.into_iter().collect::<Result<Vec<_>>>()?;
+    let client = cluster.client().await?;
+    let status = client.text(&format!("SELECT pg_xact_status('{xid}')")).await?;
+    ensure!(status == "committed", "the id was not given out again: it is {status}");
+    let rows = client.text(ROWS).await?;
+    ensure!(rows == "1", "{rows}");
+    ensure!(outcomes == ["00000", "08007", "08007", "08007", "08007", "08007"], "{outcomes:?}");
+    Ok(())
 }
 
 /// Creates the tables, and keeps `gate` locked until the result is dropped.
