@@ -93,7 +93,7 @@ fn promising_seed(rule: Rule) -> Option<u64> {
         Rule::LateFindingDirties | Rule::ScanNewRun | Rule::SuspendOnlyReads => Some(6),
         Rule::LostCommitsEnd => Some(7),
         Rule::RefusedCommitEndsBlock => Some(12),
-        Rule::NothingInsideMessage => Some(19),
+        Rule::NothingInsideMessage => Some(65),
         Rule::NotAgainWithDblink => Some(112),
         Rule::NothingBehindCommit => Some(14),
         Rule::HistoryReachesTicket => Some(294),
