@@ -9,6 +9,7 @@ mod boot;
 mod cgroup;
 mod control;
 mod down;
+mod etcd;
 mod layout;
 mod net;
 mod node;
@@ -18,6 +19,7 @@ mod relay;
 mod started;
 mod status;
 mod up;
+mod volume;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -81,6 +83,18 @@ enum RigCommand {
         #[arg(value_enum)]
         part: ControlPart,
     },
+    /// Inject a fault into a volume of the storage class `sized`, or undo it.
+    Volume {
+        /// The name of the PersistentVolume.
+        name: String,
+        #[command(subcommand)]
+        action: volume::VolumeAction,
+    },
+    /// Take a snapshot of etcd, or restore it.
+    Etcd {
+        #[command(subcommand)]
+        action: etcd::EtcdAction,
+    },
     /// Show the log of a component. Without a component, list the components that have a log.
     Logs {
         component: Option<String>,
@@ -117,8 +131,10 @@ enum NodeFault {
     Cut,
     /// Reconnect the node.
     Heal,
-    /// Kill all processes of the node, like a power cut.
+    /// Kill all processes of the node. Its volumes keep even what was not flushed.
     Kill,
+    /// Like `kill`, but volumes of the storage class `sized` lose what was not flushed.
+    PowerCut,
     /// Boot the node again.
     Start,
     /// Freeze all pods of the node.
@@ -185,6 +201,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<ExitCode> {
         }
         RigCommand::Node { fault, node } => break_node(&layout, fault, node)?,
         RigCommand::Control { fault, part } => break_control(&layout, fault, part)?,
+        RigCommand::Volume { name, action } => volume::run(&layout, &name, action)?,
+        RigCommand::Etcd { action } => etcd::run(&layout, action)?,
         RigCommand::Logs { component, follow, lines } => return logs(&layout, component, follow, lines),
         RigCommand::Relay { port } => match relay::run(port)? {},
         RigCommand::Answer { fault } => match api_faults::run(&layout, fault)? {},
@@ -252,6 +270,7 @@ fn break_node(layout: &RigLayout, fault: NodeFault, node: RigNode) -> Result<()>
         NodeFault::Cut => node::cut(layout, node, true),
         NodeFault::Heal => node::cut(layout, node, false),
         NodeFault::Kill => node::kill(layout, node),
+        NodeFault::PowerCut => volume::cut_power(layout, node),
         NodeFault::Start => {
             let _lock = down::lock(layout)?;
             node::start(layout, &setup, node)

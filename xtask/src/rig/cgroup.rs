@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::layout::{EVERY_RIG, cgroup_prefix};
 use super::process::ProcessIdentity;
@@ -128,6 +128,22 @@ pub(crate) fn thaw_all(name: &str) {
             let _ = fs::write(group.join("cgroup.freeze"), "0");
         });
     }
+}
+
+/// Limits the writes to a device in the group `name`, and in each group below it, since cgroup v1 inherits no limit.
+pub(super) fn limit_writes(name: &str, device: u64, bytes_per_second: Option<u64>) -> Result<()> {
+    let (file, limit) = match (mounted(), bytes_per_second) {
+        (CgroupMounts::V1(..), rate) => ("blkio.throttle.write_bps_device", rate.unwrap_or(0).to_string()),
+        (CgroupMounts::V2(_), Some(rate)) => ("io.max", format!("wbps={rate}")),
+        (CgroupMounts::V2(_), None) => ("io.max", "wbps=max".to_owned()),
+    };
+    let line = format!("{}:{} {limit}", rustix::fs::major(device), rustix::fs::minor(device));
+    let mut is_set = false;
+    for root in roots(name) {
+        walk(&root, &mut |group| is_set |= fs::write(group.join(file), &line).is_ok());
+    }
+    ensure!(is_set, "no control group of {name} accepts {line:?} in {file}");
+    Ok(())
 }
 
 pub(crate) fn frozen(name: &str) -> bool {

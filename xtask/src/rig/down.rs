@@ -15,7 +15,7 @@ use rustix::process::Signal;
 
 use super::layout::{RigLayout, cgroup_prefix};
 use super::process::{ProcessIdentity, all_recorded, in_netns};
-use super::{cgroup, net};
+use super::{cgroup, net, volume};
 use crate::cache::remove;
 
 /// How long killed processes and the kernel's own clean-up may take.
@@ -52,6 +52,7 @@ pub(crate) fn run(layout: &RigLayout) -> Result<()> {
 
 /// Removes the rig. The caller must hold the lock that [`lock`] returns.
 pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
+    volume::heal_all(layout);
     let started = Instant::now();
     loop {
         // List the processes again in each round, because a process may have forked before it was killed.

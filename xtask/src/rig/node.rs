@@ -5,7 +5,7 @@
 //! restarted node still has its volumes. A node's "cable" is the veth pair that links it to the other nodes.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use serde_json::json;
 
 use super::addresses::Family;
 use super::layout::{RigLayout, RigNode, Setup, write};
-use super::process::{self, Service, recorded};
-use super::{cgroup, net};
+use super::process::{self, ProcessIdentity, Service, recorded};
+use super::{cgroup, net, volume};
 use crate::golang::RigPrograms;
 use crate::images::template;
 use crate::{checkout, command};
@@ -60,6 +60,7 @@ pub(crate) fn kill(layout: &RigLayout, node: RigNode) -> Result<()> {
     if net::cabled(node) {
         net::plug(node, false)?;
     }
+    volume::heal_on(layout, node)?;
     cgroup::thaw_all(&node.cgroup());
     if let Some(outer) = recorded(layout, &node.name()) {
         for inner in outer.children() {
@@ -86,11 +87,31 @@ pub(crate) fn cut(layout: &RigLayout, node: RigNode, cut: bool) -> Result<()> {
     if net::cabled(node) { net::plug(node, !cut) } else { Ok(()) }
 }
 
-pub(crate) fn inside(layout: &RigLayout, node: RigNode) -> Result<Command> {
+fn first_process(layout: &RigLayout, node: RigNode) -> Result<ProcessIdentity> {
     let outer = process::running(layout, &node.name());
     let first = outer.and_then(|outer| outer.children().into_iter().next());
-    let first = first.with_context(|| format!("{} does not run", node.name()))?;
-    let target = first.pid.to_string();
+    first.with_context(|| format!("{} does not run", node.name()))
+}
+
+/// The node's root directory with its mounts, as seen from the host.
+pub(super) fn root(layout: &RigLayout, node: RigNode) -> Result<PathBuf> {
+    Ok(format!("/proc/{}/root", first_process(layout, node)?.pid).into())
+}
+
+/// Makes the kubelet and kube-proxy of a running node forget what they have cached. The node starts them again.
+pub(super) fn restart_api_clients(layout: &RigLayout, node: RigNode) {
+    let configurations = ["kubelet.json", "proxy.json"]
+        .map(|file| format!("--config={}", layout.node(node).join(file).display()));
+    for child in first_process(layout, node).into_iter().flat_map(ProcessIdentity::children) {
+        let arguments = fs::read_to_string(format!("/proc/{}/cmdline", child.pid)).unwrap_or_default();
+        if configurations.iter().any(|it| arguments.contains(it)) {
+            child.signal(Signal::KILL);
+        }
+    }
+}
+
+pub(crate) fn inside(layout: &RigLayout, node: RigNode) -> Result<Command> {
+    let target = first_process(layout, node)?.pid.to_string();
     Ok(command::command(
         "nsenter",
         ["--target", &target, "--mount", "--net", "--pid", "--uts", "--ipc", "--wd=/", "--"],

@@ -4,7 +4,7 @@ use super::RowName;
 
 /// Parts of paths, and parts of `<layer>:<test>`. A changed file brings the tests of every line that it matches, and
 /// those of an earlier line run first.
-const AFFECTED: [(&str, &str); 21] = [
+const AFFECTED: [(&str, &str); 22] = [
     ("crates/ha/ crates/session/ tests/sim/ tests/model/ tests/proxy-sim/", "mutations model::"),
     ("crates/ha/ tests/sim/", "sim:"),
     (
@@ -12,6 +12,7 @@ const AFFECTED: [(&str, &str); 21] = [
         "proxy sessions- suites::",
     ),
     ("backup restore archive drill go-back production tutorial", "backup restore production tutorial"),
+    ("volume disk etcd", "disk- etcd- volume-"),
     ("upgrade", "upgrade"),
     ("import migrat dumps", "import migration dump"),
     ("logical slot subscription debezium", "logical subscription"),
