@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use api::PostgresCluster;
+use api::agent_revision::AgentRevision;
 use api::conditions::types::{PROXY_OUTDATED, PROXY_READY};
 use api::names::labels;
 use serde_json::json;
@@ -29,8 +30,12 @@ impl<'a> EarlierProxies<'a> {
         cluster: &'a Cluster,
         tree: &Path,
     ) -> Result<Option<Self>> {
-        let conditions = std::fs::read_to_string(tree.join("docs/reference/conditions.md"));
-        if !conditions.is_ok_and(|page| page.contains(PROXY_READY) && !page.contains(PROXY_OUTDATED)) {
+        let has =
+            |file, text: &str| std::fs::read_to_string(tree.join(file)).is_ok_and(|it| it.contains(text));
+        let as_today = format!("OLDEST_SAFE_PROXY: Self = Self({})", AgentRevision::OLDEST_SAFE_PROXY.0);
+        if !has("docs/reference/conditions.md", PROXY_READY)
+            || has("crates/api/src/agent_revision.rs", &as_today)
+        {
             world.say("the earlier version has no outdated proxies");
             return Ok(None);
         }
