@@ -6,8 +6,8 @@
 //! - `/summary?from=&to=` returns the statistics of each writer and reader. Times are microseconds since
 //!   1970.
 //! - `/stop` stops all writers, readers and observers, and waits for their last attempts.
-//! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database. `host` overrides
-//!   the database's host. `with` lists the addresses of other clients whose logs are checked too. `earlier`
+//! - `/report?host=&at=&with=&earlier=yes&format=text` checks all logs against the database. `host` and `at` are
+//!   as for `/ask`. `with` lists the addresses of other clients whose logs are checked too. `earlier`
 //!   adds this client's logs from before a restart.
 //! - `/observed?from=&to=` returns the observers' results.
 //! - `/ask?host=&at=` returns which server answers at `host`, and whether it is in recovery. `at` is an IP
@@ -129,7 +129,7 @@ impl Control {
                 if query.contains_key("earlier") {
                     others.extend(other_logs::earlier(&self.journals)?);
                 }
-                let report = self.report(query.get("host").copied(), others).await?;
+                let report = self.report(self.connector_for(query)?, others).await?;
                 if query.get("format") == Some(&"text") {
                     format!("{report}\n").into_bytes()
                 } else {
@@ -137,18 +137,21 @@ impl Control {
                 }
             }
             "/observed" => json(&self.observed(time("from")?, time("to")?))?,
-            "/ask" => json(&self.ask(query.get("host").copied(), query.get("at").copied()).await?)?,
+            "/ask" => json(&self.ask(self.connector_for(query)?).await?)?,
             "/log" => self.lines(query.get("workload").copied()).await?,
             _ => return Ok(None),
         }))
     }
 
-    async fn ask(&self, host: Option<&str>, at: Option<&str>) -> Result<ServerInfo> {
-        let at = at.map(str::parse).transpose().context("`at` is no address")?;
-        let through = host.map(|host| match at {
+    fn connector_for(&self, query: &BTreeMap<&str, &str>) -> Result<Option<Connector>> {
+        let at = query.get("at").copied().map(str::parse).transpose().context("`at` is no address")?;
+        Ok(query.get("host").map(|host| match at {
             Some(address) => self.connector.at(host, address),
             None => self.connector.through(host),
-        });
+        }))
+    }
+
+    async fn ask(&self, through: Option<Connector>) -> Result<ServerInfo> {
         let session = through.as_ref().unwrap_or(&self.connector).open().await?;
         let sql = "SELECT host(inet_server_addr()), pg_is_in_recovery(), pg_postmaster_start_time()::text, \
                    current_setting('server_version'), current_setting('work_mem')";
@@ -195,8 +198,7 @@ impl Control {
         self.observers.iter().map(|observer| observer.observed(from, to)).collect()
     }
 
-    async fn report(&self, host: Option<&str>, others: Vec<WriterLog>) -> Result<CheckReport> {
-        let through = host.map(|host| self.connector.through(host));
+    async fn report(&self, through: Option<Connector>, others: Vec<WriterLog>) -> Result<CheckReport> {
         let connector = through.as_ref().unwrap_or(&self.connector);
         let log = |journal: &Arc<Journal>| (journal.log(), journal.ended().unwrap_or_else(clock::now));
         let mut journals: Vec<(WriterLog, u64)> = self.journals.iter().map(log).collect();

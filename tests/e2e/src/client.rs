@@ -194,6 +194,26 @@ impl ClientPod {
         self.finish_with_logs(world, cluster).await.map(drop)
     }
 
+    /// Like [`Self::finish`], but each member must have every acknowledged row, too.
+    pub(crate) async fn finish_on_every_member(self, world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+        self.stop(world).await?;
+        let earlier = if self.returns { "&earlier=yes" } else { "" };
+        for member in cluster.snapshot(world).await?.members {
+            let address = member.ip.context("a member has no address")?;
+            let page = format!("report?host={}&at={address}{earlier}", cluster.member_host(&member.name));
+            // A standby may still be replaying.
+            wait::until(&format!("{} has every acknowledged row", member.name), JUDGE_TIMEOUT, async || {
+                let judged: Verdict = self.page(world, &page).await?;
+                let ((found, lost), wrong) = (judged.found_and_lost(), judged.wrong());
+                wait::when(found > 0 && lost == 0 && wrong.is_empty(), || {
+                    format!("{found} found, {lost} lost, {wrong:?}")
+                })
+            })
+            .await?;
+        }
+        self.finish(world, cluster).await
+    }
+
     /// Like [`Self::finish`], but returns the summaries of the logs.
     pub(crate) async fn finish_with_logs(
         self,

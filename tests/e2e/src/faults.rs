@@ -5,6 +5,7 @@
 
 mod clock;
 pub(crate) mod delay_line;
+mod disk;
 mod fault;
 mod links;
 mod objects;
@@ -28,6 +29,7 @@ use crate::snapshot::MemberPod;
 use crate::world::{E2eWorld, merge_patch};
 use links::{Direction, Unreachable};
 
+pub(crate) use disk::MemberDisk;
 pub(crate) use fault::{Expected, Fault, FaultSequence};
 pub(crate) use processes::{exec, kill_container};
 pub(crate) use victim::{OperatorDeployment, Victim};
@@ -50,6 +52,9 @@ pub(crate) struct ActiveFaults {
     /// Nodes whose pods are all frozen with the cgroup freezer.
     frozen_nodes: BTreeSet<String>,
     slow_nodes: BTreeSet<String>,
+    /// The PersistentVolumes that hang or are slow.
+    hindered_volumes: BTreeSet<String>,
+    nodes_with_failed_volumes: BTreeSet<String>,
     /// The namespace and name of each Lease whose record was edited.
     edited_records: BTreeSet<(String, String)>,
     /// The namespace, name and original replica count of the operator's Deployment, if it is scaled to 0.
@@ -157,6 +162,7 @@ impl Fault {
                 world.active_faults.borrow_mut().frozen_nodes.insert(victim.node.clone());
                 world.rig(&["node", "freeze", &victim.node]).await.map(drop)
             }
+            Self::VolumeHung => MemberDisk::of(world, victim).await?.hang(world).await,
             Self::VolumeLost => volumes::erase(world, victim).await,
             Self::StandbyVolumeLost => volumes::erase(world, &victim.standby(world).await?).await,
             Self::SlowLink => {
@@ -285,6 +291,21 @@ pub(crate) async fn cut(world: &E2eWorld, node: &str) -> Result<()> {
     world.rig(&["node", "cut", node]).await.map(drop)
 }
 
+/// Unlike [`Fault::NodePower`], this drops what each [`MemberDisk`] of the node has not flushed.
+pub(crate) async fn cut_power(world: &E2eWorld, node: &str) -> Result<()> {
+    world.active_faults.borrow_mut().nodes_without_power.insert(node.to_owned());
+    world.rig(&["node", "power-cut", node]).await.map(drop)
+}
+
+/// Starts the control plane from the snapshot of `rig etcd save`. `options` are those of `rig etcd restore`.
+pub(crate) async fn restore_etcd(world: &E2eWorld, options: &[&str]) -> Result<()> {
+    let repair = ("start", "etcd");
+    world.active_faults.borrow_mut().broken_control_plane.insert(repair);
+    world.rig(&[&["etcd", "restore"], options].concat()).await?;
+    world.active_faults.borrow_mut().broken_control_plane.remove(&repair);
+    Ok(())
+}
+
 /// Powers one node on again, without ending the other faults.
 pub(crate) async fn boot(world: &E2eWorld, node: &str) -> Result<()> {
     world.rig(&["node", "start", node]).await?;
@@ -319,6 +340,9 @@ pub(crate) async fn stop_api(world: &E2eWorld) -> Result<()> {
 pub(crate) async fn end_all(world: &E2eWorld) -> Result<()> {
     let active = world.active_faults.borrow().clone();
     let mut outcomes = Vec::new();
+    for volume in active.hindered_volumes {
+        outcomes.push(world.rig(&["volume", &volume, "heal"]).await.map(drop));
+    }
     for (repair, part) in active.broken_control_plane {
         outcomes.push(world.rig(&["control", repair, part]).await.map(drop));
     }
@@ -352,8 +376,11 @@ pub(crate) async fn end_all(world: &E2eWorld) -> Result<()> {
     for node in active.cut_nodes {
         outcomes.push(world.rig(&["node", "heal", &node]).await.map(drop));
     }
-    for node in active.nodes_without_power {
-        outcomes.push(world.rig(&["node", "start", &node]).await.map(drop));
+    for node in &active.nodes_with_failed_volumes {
+        outcomes.push(world.rig(&["node", "power-cut", node]).await.map(drop));
+    }
+    for node in active.nodes_without_power.union(&active.nodes_with_failed_volumes) {
+        outcomes.push(world.rig(&["node", "start", node]).await.map(drop));
     }
     for (namespace, lease) in active.edited_records {
         outcomes.push(objects::delete_record(world, &namespace, &lease).await);

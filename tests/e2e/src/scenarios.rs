@@ -9,6 +9,7 @@ mod certificates;
 mod chart;
 pub(crate) mod control;
 mod databases;
+mod disks;
 mod diverged_wal;
 mod drivers;
 mod elector;
@@ -250,6 +251,32 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| blackout::in_every_order(world)),
     scenario!(long "volume-full", "the primary's volume full, its standbys' not; free again after the failover", rig: true,
         |world| full::volume_full(world)),
+    scenario!(long "disk-hung", "the leader's volume hangs: writes resume within 30 s", rig: true,
+        |world| disks::stalls::hang_leader(world)),
+    scenario!(long "disk-failed", "the leader's volume answers with EIO: a standby leads, and the pod is replaced", rig: true,
+        |world| disks::stalls::fail_leader(world)),
+    scenario!(long "disk-shared-stall", "all volumes hang for 40 s: no failover and no clone", rig: true,
+        |world| disks::stalls::hang_all(world)).side_by_side(),
+    scenario!(long "disk-slow", "a bulk load on the leader's slow volume: no failover and no clone", rig: true,
+        |world| disks::stalls::load_slow_leader(world)).side_by_side(),
+    scenario!(long "disk-power-cut", "all nodes lose what they have not flushed: rows are lost only without fsync", rig: true,
+        |world| disks::power::cut_everywhere(world)),
+    scenario!(long "disk-rolled-back", "after an outage, the leader's volume returns with an older state", rig: true,
+        |world| disks::power::roll_back_leader(world)),
+    scenario!(long "disk-bad-wal", "one byte goes bad in a standby's backlog of WAL, and the leader's node fails", rig: true,
+        |world| disks::damage::damage_backlog(world)),
+    scenario!(long "disk-bad-page", "a standby with a bad page is reported and cloned; a leader with one switches over", rig: true,
+        |world| disks::damage::damage_pages(world)).side_by_side(),
+    scenario!(long "etcd-rebooted", "etcd goes back to before a switchover, and all nodes reboot", rig: true,
+        |world| disks::etcd::restore_and_reboot(world)),
+    scenario!(long "etcd-running", "etcd goes back to before a switchover, and the pods keep running", rig: true,
+        |world| disks::etcd::restore_under_pods(world)),
+    scenario!(long "etcd-same-leader", "etcd goes back to an older record with the same leader", rig: true,
+        |world| disks::etcd::restore_with_same_leader(world)),
+    scenario!(long "etcd-silent-member", "etcd goes back while a member is off: the record waits for it", rig: true,
+        |world| disks::etcd::restore_with_silent_member(world)),
+    scenario!(long "etcd-stale-leader", "etcd goes back to a leader that has missed its failover", rig: true,
+        |world| disks::etcd::restore_with_stale_leader(world)),
     scenario!(long "volume-growth", "a database outgrows its first volume under load, reaches the limit, and is created again", rig: true,
         |world| growth::under_load(world)),
     scenario!(long "restore-growth", "a backup that is larger than the manifest's volume is restored with autoGrow", rig: true,

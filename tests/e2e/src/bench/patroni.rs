@@ -102,8 +102,8 @@ impl Terms {
 impl<S: Setting> System for Patroni<S> {
     const PEER: &'static str = S::PEER;
 
-    /// Ignores `settings`, which is a patch for Matriarch's manifest.
-    async fn form(world: &E2eWorld, _settings: &Value, under: Option<BackgroundLoad>) -> Result<Self> {
+    /// Takes only the storage class from `settings`, which is a patch for Matriarch's manifest.
+    async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self> {
         let namespace = world.namespace(S::PEER).await?;
         let cluster = Cluster {
             namespace,
@@ -112,7 +112,8 @@ impl<S: Setting> System for Patroni<S> {
             write_service: NAME.to_owned(),
             read_service: format!("{NAME}-repl"),
         };
-        objects::create(world, &cluster, S::TIMES, under).await?;
+        objects::create(world, &cluster, S::TIMES, under, &settings["spec"]["storage"]["storageClass"])
+            .await?;
         Ok(Self { cluster, terms: RefCell::default(), setting: PhantomData })
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::isolated::IsolatedClient;
 use super::line::{DEFAULT_AWAY_S, ResultLine};
@@ -20,8 +20,8 @@ use super::system::System;
 use super::timeline::{self, ViewHistory};
 use super::unknown::Proxies;
 use crate::client::{ClientOptions, ClientPod, Judgement, Verdict};
-use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT};
-use crate::faults::{self, Expected, Fault, FaultSequence, Victim};
+use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT, merge};
+use crate::faults::{self, Expected, Fault, FaultSequence, MemberDisk, Victim};
 use crate::judge;
 use crate::wait;
 use crate::world::{E2eWorld, now};
@@ -64,13 +64,25 @@ impl Conditions {
         }
     }
 
+    /// The settings of the system that gets this fault. Only a hung volume needs a loop device, whose slower
+    /// flushes would distort the other results.
+    pub(crate) fn settings_for(&self, fault: Fault) -> Value {
+        let mut settings = self.settings.clone();
+        if [Some(fault), self.then].contains(&Some(Fault::VolumeHung)) {
+            merge(&mut settings, &json!({"spec": {"storage": {"storageClass": MemberDisk::CLASS}}}));
+        }
+        settings
+    }
+
     /// Returns the fixed duration of this fault, if it has one.
     ///
     /// In asynchronous mode, a primary that is cut off only from its peers still renews its lease at the API
-    /// server. There is no failover to wait for, so that fault always gets a fixed duration.
+    /// server. There is no failover to wait for, so that fault always gets a fixed duration. So does a hung
+    /// volume, which a system may never notice.
     fn lasts(&self, fault: Fault) -> Option<Duration> {
         let is_leased = is_asynchronous(&self.settings);
-        self.lasts.or((is_leased && fault == Fault::CutFromPeers).then_some(self.away))
+        let is_hung = fault == Fault::VolumeHung && self.then.is_none();
+        self.lasts.or((is_hung || (is_leased && fault == Fault::CutFromPeers)).then_some(self.away))
     }
 }
 

@@ -86,7 +86,12 @@ async fn measure_all<S: System>(
     let mut out = line::append_to(file)?;
     let mut system: Option<S> = None;
     let mut failed_attempts = 0;
+    let mut settings = Value::Null;
     for (done, fault) in todo.iter().enumerate() {
+        let before = std::mem::replace(&mut settings, conditions.settings_for(*fault));
+        if let Some(unfit) = system.take_if(|_| before != settings) {
+            unfit.remove(world).await?;
+        }
         loop {
             let outcome = attempt(world, &mut system, *fault, conditions).await;
             let failed = outcome.as_ref().map_or(true, |line| line.failure.is_some());
@@ -129,7 +134,7 @@ async fn attempt<S: System>(
 ) -> Result<ResultLine> {
     let known = match system.take() {
         Some(known) => known,
-        None => form_whole(world, &conditions.settings, conditions.under, FORM_TIMEOUT).await?,
+        None => form_whole(world, &conditions.settings_for(fault), conditions.under, FORM_TIMEOUT).await?,
     };
     let known = system.insert(known);
     repetition::measure_once(world, known, fault, conditions).await

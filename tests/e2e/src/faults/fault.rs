@@ -52,6 +52,8 @@ pub(crate) enum Fault {
     NodeFrozen,
     /// The primary's volume is erased and its container killed. The node keeps running.
     VolumeLost,
+    /// Writes to the primary's volume hang for the time of `--away`.
+    VolumeHung,
     /// A parameter change restarts every PostgreSQL in turn. The primary switches over before it restarts.
     RollingRestart,
     /// SIGKILL of the agent alone.
@@ -214,6 +216,7 @@ impl Fault {
                 ("node-frozen", "every pod of the node and its kubelet frozen, thawed after the failover")
             }
             Self::VolumeLost => ("volume-lost", "the primary's volume lost under a living node"),
+            Self::VolumeHung => ("volume-hung", "the primary's volume hangs"),
             Self::RollingRestart => ("rolling-restart", "every PostgreSQL restarted for a parameter"),
             Self::AgentKilled => ("agent-killed", "agent killed"),
             Self::AgentPaused => ("agent-paused", "agent frozen for a second"),

@@ -75,11 +75,16 @@ impl SmallDisk {
     }
 }
 
-async fn directory(world: &E2eWorld, victim: &Victim) -> Result<String> {
+/// The name of the PersistentVolume.
+pub(super) async fn name_of(world: &E2eWorld, victim: &Victim) -> Result<String> {
     let claim = names::data_claim(&victim.pod);
     let claims: Api<PersistentVolumeClaim> = world.api(&victim.namespace);
     let found = claims.get(&claim).await.with_context(|| format!("look for {claim}"))?;
-    let name = found.spec.and_then(|spec| spec.volume_name).context("the claim has no volume")?;
+    found.spec.and_then(|spec| spec.volume_name).context("the claim has no volume")
+}
+
+async fn directory(world: &E2eWorld, victim: &Victim) -> Result<String> {
+    let name = name_of(world, victim).await?;
     let volume = Api::<PersistentVolume>::all(world.client.clone()).get(&name).await;
     let volume = volume.with_context(|| format!("look for {name}"))?;
     let path = volume.spec.and_then(|spec| spec.local).context("the volume is not a local one")?.path;

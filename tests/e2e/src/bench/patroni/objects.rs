@@ -24,11 +24,15 @@ pub(super) async fn create(
     cluster: &Cluster,
     times: &str,
     under: Option<BackgroundLoad>,
+    storage_class: &Value,
 ) -> Result<()> {
     let mut all = vec![configuration(cluster, times, under)?];
     all.extend(secrets(cluster)?);
     all.extend(manifests()?);
-    for object in all {
+    for mut object in all {
+        if let Some(claim) = object.pointer_mut("/spec/volumeClaimTemplates/0/spec") {
+            merge(claim, &json!({"storageClassName": storage_class}));
+        }
         create_one(world, &cluster.namespace, object).await?;
     }
     Ok(())
