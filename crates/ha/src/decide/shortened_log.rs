@@ -108,8 +108,10 @@ fn patience_for(ctx: &DecisionContext<'_>, voter: &MemberId) -> Option<Duration>
 /// Asynchronous mode: whether a leader that `maxLag` bars has given the others enough time to take over.
 pub(super) fn has_outwaited_bar(ctx: &mut DecisionContext<'_>, end: Position) -> bool {
     let record = ctx.record();
+    // On another node, the missing WAL may be on the old one. A human decides about that.
+    let has_stayed = record.leader.as_ref().is_some_and(|leader| leader.node == ctx.view.node);
     let could_resume =
-        record.names(ctx.me()) && ctx.excludes_older_lives() && end.timeline == record.timeline;
+        record.names(ctx.me()) && has_stayed && ctx.excludes_older_lives() && end.timeline == record.timeline;
     let Some((millis, (_, since))) =
         record.lease_millis.zip(ctx.memory.sealed_since).filter(|_| could_resume)
     else {
