@@ -310,7 +310,7 @@ pub struct Decision {
     /// For the next announcement: this member no longer claims to lead, although its primary may still run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stands_down: bool,
-    /// For the next announcement.
-    #[serde(skip_serializing_if = "VolumeNews::is_empty")]
+    /// For the next announcement. Decision logs omit it, so that those of older agents still replay.
+    #[serde(skip)]
     pub volume: VolumeNews,
 }

@@ -304,9 +304,30 @@ fn a_stopped_member_outside_the_electorate_delays_its_start_for_a_new_leader() {
     }
 }
 
+fn cleanly_stopped_primary() -> Postgres {
+    let end = Some(crate::Position { timeline: Timeline(1), lsn: Lsn(50) });
+    Postgres::Stopped(crate::Stopped { timeline: Timeline(1), was_standby: false, clean: true, end })
+}
+
+#[test]
+fn a_new_life_needs_an_election_unless_its_stop_was_sealed_or_agents_are_older() {
+    for (stopped, sealed_below, compares_logs, resumes) in [
+        (cleanly_stopped_primary(), 2, true, true),
+        (cleanly_stopped_primary(), 1, true, false),
+        (crashed_primary(1), 2, true, false),
+        (crashed_primary(1), 1, false, true),
+    ] {
+        let mut view = view(0, record(), stopped);
+        (view.boot, view.promise.sealed_below) = (Boot(99), Epoch(sealed_below));
+        view.settings.compares_logs = compares_logs;
+        let decision = decide_late(&view);
+        assert_eq!((swap(&decision).is_some(), decision.actions == [START_STANDBY]), (resumes, !resumes));
+    }
+}
+
 #[test]
 fn a_new_life_leads_on_only_where_the_lock_excludes_the_old_one() {
-    let stopped = crashed_primary(1);
+    let stopped = cleanly_stopped_primary();
     for (node, lock, said_stopped, leads_on) in [
         ("node-0", true, false, true),
         ("node-0", false, false, false),
@@ -317,6 +338,7 @@ fn a_new_life_leads_on_only_where_the_lock_excludes_the_old_one() {
         record.leader = Some(LeaderId { stopped: said_stopped, ..life(0) });
         let mut view = view(0, record, stopped.clone());
         (view.boot, view.node, view.holds_volume_lock) = (Boot(99), node.into(), lock);
+        view.promise.sealed_below = Epoch(2);
         let mut memory = Memory::default();
         let _ = decide(&mut memory, &view, NOW);
         let decision = decide(&mut memory, &view, NOW.after(Duration::from_secs(2)));

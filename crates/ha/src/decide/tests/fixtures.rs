@@ -76,7 +76,7 @@ pub(super) fn view(n: u64, record: Record, postgres: Postgres) -> View {
         rewound_wal_end: None,
         upgrade: crate::UpgradeView::default(),
         checkpoints_pending: false,
-        volume: crate::VolumeView::default(),
+        volume: crate::VolumeView { was_proven: true, ..crate::VolumeView::default() },
         role: Role::Regular,
         spool: None,
         held: false,
