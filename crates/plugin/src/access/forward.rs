@@ -24,7 +24,7 @@ pub(crate) async fn listen(connection: &Connection, arguments: &cli::Forward) ->
     let cluster = connection.cluster(&arguments.cluster).await?;
     let forwarder = Forwarder::bind(cluster, arguments.port, Destination::new(arguments.read, None)).await?;
     terminal::print(&format!("{} leads to {}", forwarder.listener.local_addr()?, forwarder.first.pod))?;
-    Err(forwarder.serve().await)
+    Err(Box::pin(forwarder.serve()).await)
 }
 
 pub(super) struct Forwarder {

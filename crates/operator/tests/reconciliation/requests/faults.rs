@@ -138,20 +138,15 @@ fn a_noted_remount_is_checked_again() {
 #[test]
 fn no_request_relies_on_a_faulty_member() {
     let damaged = Some("PagesDamaged");
-    for (mut it, faults, reason, words) in [
-        (Fixture::asking::<Switchover>(TO_PG_1), [None, damaged, None], Reason::VolumeFaulty, "any standby"),
-        (
-            Fixture::asking::<Switchover>(r#"{"epoch":3}"#),
-            [None, damaged, damaged],
-            Reason::MemberNotReady,
-            "pages",
-        ),
-        (Fixture::asking::<Reclone>(PG_2_ANEW), [None, damaged, None], Reason::CopyNeeded, "0 of 1"),
-        (Fixture::asking::<Reclone>(PG_2_ANEW), [damaged, None, None], Reason::CopyNeeded, "pages"),
-    ] {
+    let expect = |mut it: Fixture, faults, reason, words| {
         it.report(faults);
         it.expect_idle(reason, words);
-    }
+    };
+    let (switchover, reclone) = (Fixture::asking::<Switchover>, Fixture::asking::<Reclone>);
+    expect(switchover(TO_PG_1), [None, damaged, None], Reason::VolumeFaulty, "any standby");
+    expect(switchover(r#"{"epoch":3}"#), [None, damaged, damaged], Reason::MemberNotReady, "pages");
+    expect(reclone(PG_2_ANEW), [None, damaged, None], Reason::CopyNeeded, "0 of 1");
+    expect(reclone(PG_2_ANEW), [damaged, None, None], Reason::CopyNeeded, "pages");
     let mut it = Fixture::asking::<Reclone>(PG_2_ANEW);
     it.report([None, None, damaged]);
     it.expect(Reason::InProgress, "are deleted");
