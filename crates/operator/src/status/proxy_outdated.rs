@@ -64,7 +64,8 @@ fn sidecar_remedy(report: Option<&ProxyRevisions>, choices: Option<&Choices>) ->
     let image = choices
         .filter(|choices| choices.agent_revision >= SAFE)
         .map_or_else(|| "the operator's image".to_owned(), |it| format!("the image {}", it.agent_image));
-    let which = report.map_or_else(
+    // An older leader does not list side-cars that it takes for safe.
+    let which = report.filter(|report| !report.outdated_sidecars.is_empty()).map_or_else(
         || "the leader does not report side-cars yet".to_owned(),
         |report| format!("pods with such a side-car include {}", report.outdated_sidecars.join(", ")),
     );
