@@ -12,6 +12,7 @@ use crate::acts::context::Context;
 /// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
 /// alive. The leader's authority does not depend on it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FAST_READ_INTERVAL: Duration = Duration::from_millis(900);
 /// How often the record is read while no failover is in sight. A leader uses this interval while all its
 /// standbys confirm it. A standby uses it while it streams from the leader and suspects no failure.
@@ -59,6 +60,8 @@ impl RecordUpkeep {
                         error = format!("{error:#}"),
                         "the record could not be copied to the volume"
                     );
+                    // The next attempt begins when this task ends.
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }));
         }

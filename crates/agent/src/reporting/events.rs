@@ -91,7 +91,9 @@ impl ReportedEvents {
             .is_some_and(|(last, because)| *last == actions && Reason::are_alike(because, &decision.because));
         if !is_unchanged {
             let because = serde_json::to_string(&decision.because).unwrap_or_default();
-            if decision.because.iter().any(|why| matches!(why, Reason::ManyElectorates { .. })) {
+            if let Some(fault) = decision.volume.fault {
+                tracing::warn!(?actions, because, ?fault, "decided, with a faulty volume");
+            } else if decision.because.iter().any(|why| matches!(why, Reason::ManyElectorates { .. })) {
                 tracing::warn!(?actions, because, "decided, but older electorates accumulate in the record");
             } else {
                 tracing::info!(?actions, because, "decided");
