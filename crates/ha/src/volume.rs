@@ -85,6 +85,7 @@ impl VolumeNews {
         self.fault.is_some_and(Fault::disables)
     }
 
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -76,6 +76,7 @@ awaited! {
 
 impl Awaited {
     /// What the member waits for, in the words of a PostgreSQL administrator. "It" is the member.
+    #[expect(clippy::too_many_lines, reason = "a table with one entry for each variant")]
     pub const fn sentence(self) -> &'static str {
         match self {
             Self::AnsweredSwap => {

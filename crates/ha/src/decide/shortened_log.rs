@@ -69,8 +69,8 @@ pub(super) fn awaits_voters(
 ) -> bool {
     let record = ctx.record();
     let since = *ctx.memory.could_win_since.get_or_insert(ctx.now);
-    let voters = record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
-    let patience = voters
+    let recorded = record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
+    let patience = recorded
         .filter(|voter| votes.get(voter).is_none_or(|vote| vote.position > end))
         .filter_map(|voter| patience_for(ctx, voter))
         .max();

@@ -93,7 +93,8 @@ async fn attempt_until_done(context: &Context, import: &Import, binaries: &Binar
         }
         turn::publish(context).await;
         let began = Instant::now();
-        let attempting = async { attempt::run_attempt(context, settings, import, &objects?, binaries).await };
+        let attempting =
+            async { Box::pin(attempt::run_attempt(context, settings, import, &objects?, binaries)).await };
         let Err(error) = Box::pin(attempting).await else { break };
         tracing::warn!(error = format!("{error:#}"), "an attempt at the import has failed");
         if let Some(bytes) =

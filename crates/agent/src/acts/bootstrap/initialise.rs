@@ -92,7 +92,7 @@ async fn create_data_directory(
     match settings.origin() {
         Origin::Empty => create_empty(context, attempt, &attempt.sql, binaries).await?,
         Origin::Restore(from) => {
-            if !try_restore(context, attempt, from, binaries).await? {
+            if !Box::pin(try_restore(context, attempt, from, binaries)).await? {
                 tracing::info!("the repository has no backup of this cluster, so it is created empty");
                 // An optional restore reads the files only now, so that a missing one cannot delay a recovery.
                 let sql = init_sql::read_files(context, &settings.init.sql).await?;
@@ -103,7 +103,7 @@ async fn create_data_directory(
             // A restore waits for lower ordinals, which may themselves be waiting for this member's import.
             let is_restored = match restore {
                 Some(from) if restore::finds_backup(context, settings, from).await? => {
-                    try_restore(context, attempt, from, binaries).await?
+                    Box::pin(try_restore(context, attempt, from, binaries)).await?
                 }
                 _ => false,
             };
