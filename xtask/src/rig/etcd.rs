@@ -57,7 +57,7 @@ fn restore(layout: &RigLayout, bump: bool) -> Result<()> {
         let Some(component) = process::running(layout, name) else { continue };
         component.signal(Signal::KILL);
         let failure = format!("{name} does not die");
-        command::wait_until(KILL_TIMEOUT, Duration::from_millis(20), &failure, || Ok(!component.alive()))?;
+        command::wait_until(KILL_TIMEOUT, Duration::from_millis(20), &failure, || Ok(component.has_ended()))?;
     }
     cache::remove(&layout.path("etcd"))?;
     fs::rename(restored, layout.path("etcd")).context("replacing etcd's data")?;

@@ -40,6 +40,11 @@ impl ProcessIdentity {
         Self::of(self.pid) == Some(self)
     }
 
+    /// Whether its ports and files are free. The first thread can be a zombie while others still hold them.
+    pub(super) fn has_ended(self) -> bool {
+        !self.alive() && fs::read_dir(format!("/proc/{}/task", self.pid)).map_or(0, Iterator::count) <= 1
+    }
+
     /// Sends a signal. The pidfd is opened before the identity is checked, so a reused PID is never signaled.
     pub(crate) fn signal(self, signal: Signal) {
         let Some(pid) = Pid::from_raw(self.pid) else { return };
