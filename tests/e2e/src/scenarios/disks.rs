@@ -6,6 +6,8 @@ pub(super) mod power;
 pub(super) mod stalls;
 
 use anyhow::{Context, Result, ensure};
+use api::VolumeFault;
+use api::conditions::types::VOLUME_FAULTY;
 use api::names::paths;
 use futures::future::try_join_all;
 use serde_json::json;
@@ -19,7 +21,6 @@ use crate::world::{E2eWorld, now};
 use crate::{judge, wait};
 
 const MEMBERS: usize = 3;
-const VOLUME_FAULTY: &str = "VolumeFaulty";
 
 /// A cluster whose volumes can be hurt, with a client that writes all the time and outlives reboots.
 struct DiskTrial<'a> {
@@ -86,18 +87,18 @@ impl<'a> DiskTrial<'a> {
     }
 
     /// Waits until the member's status has this fault, and the condition names the member. Returns its message.
-    async fn expect_fault(&self, member: &Victim, fault: &str) -> Result<String> {
+    async fn expect_fault(&self, member: &Victim, fault: VolumeFault) -> Result<String> {
         let is_reported = |seen: &ClusterSnapshot| {
-            json!(seen.member_status(&member.pod))["volumeFault"] == fault
+            seen.member_status(&member.pod).and_then(|it| it.volume_fault) == Some(fault)
                 && seen
                     .condition(VOLUME_FAULTY)
                     .is_some_and(|it| it.status == "True" && it.message.contains(&member.pod))
         };
-        let what = format!("{} is reported as {fault}", member.pod);
+        let what = format!("{} is reported as {fault:?}", member.pod);
         let seen = self.cluster.wait_until(self.world, &what, HANG_LIMIT, is_reported).await?;
         ensure!(!is_healthy(&seen), "{what}, but the cluster as healthy: {seen}");
         let message = &seen.condition(VOLUME_FAULTY).context("the condition is missing")?.message;
-        self.world.say(format!("{fault}: {message}"));
+        self.world.say(message);
         Ok(message.clone())
     }
 

@@ -1,6 +1,7 @@
 //! One byte of WAL or of a table goes bad.
 
 use anyhow::{Context, Result, ensure};
+use api::VolumeFault;
 use api::requests::{Request as _, Switchover};
 
 use super::DiskTrial;
@@ -62,7 +63,7 @@ pub(crate) async fn damage_pages(world: &E2eWorld) -> Result<()> {
     trial.wait_for_answer(standby, &format!("SELECT pg_last_wal_replay_lsn() >= '{end}'"), "t").await?;
 
     damage_page(&trial, standby).await?;
-    trial.expect_fault(standby, "PagesDamaged").await?;
+    trial.expect_fault(standby, VolumeFault::PagesDamaged).await?;
     // The request is refused, or carried out after the repair.
     let epoch = trial.before.epoch().context("there is no record")?;
     cluster.patch(world, &Switchover { epoch, to: Some(standby.pod.clone()) }.patch()).await?;

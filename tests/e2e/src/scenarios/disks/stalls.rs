@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use api::VolumeFault;
 use futures::future::try_join_all;
 use serde_json::json;
 
@@ -25,7 +26,7 @@ pub(crate) async fn hang_leader(world: &E2eWorld) -> Result<()> {
     let since = now();
     MemberDisk::of(world, &trial.leader).await?.hang(world).await?;
     expect_failover(&trial, since).await?;
-    trial.expect_fault(&trial.leader, "Stalled").await?;
+    trial.expect_fault(&trial.leader, VolumeFault::Stalled).await?;
     trial.finish().await
 }
 
@@ -34,7 +35,7 @@ pub(crate) async fn fail_leader(world: &E2eWorld) -> Result<()> {
     let since = now();
     MemberDisk::of(world, &trial.leader).await?.fail(world).await?;
     expect_failover(&trial, since).await?;
-    let message = trial.expect_fault(&trial.leader, "IoError").await?;
+    let message = trial.expect_fault(&trial.leader, VolumeFault::IoError).await?;
     ensure!(message.contains("I/O error"), "the condition does not name the error: {message}");
     let status = json!(trial.cluster.snapshot(world).await?.status()).to_string();
     ensure!(!status.contains("is gone"), "the status says that data is gone: {status}");
@@ -59,7 +60,7 @@ pub(crate) async fn hang_all(world: &E2eWorld) -> Result<()> {
     let disks = try_join_all(trial.members().map(|member| MemberDisk::of(world, member))).await?;
     try_join_all(disks.iter().map(|disk| disk.hang(world))).await?;
     tokio::time::sleep(STALL).await;
-    trial.expect_fault(&trial.leader, "Stalled").await?;
+    trial.expect_fault(&trial.leader, VolumeFault::Stalled).await?;
     trial.heal().await?;
     tokio::time::sleep(AFTERMATH).await;
     ensure_undisturbed(&trial, &copies).await?;
