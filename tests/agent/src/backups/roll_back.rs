@@ -32,7 +32,8 @@ pub(super) async fn over_a_switchover(cluster: &BackedUpCluster) -> anyhow::Resu
     cluster.switch_over("pg-0", "pg-1").await?;
     cluster.request_backup("second", "full");
     cluster.wait_for_backups(2).await?;
-    expect_refusal_after_roll_back(cluster, objects, "00000002.history").await
+    // The election after the snapshot began timeline 2, and the switchover timeline 3.
+    expect_refusal_after_roll_back(cluster, objects, "00000003.history").await
 }
 
 /// Kills the only member, copies its volume, and returns the [`OBJECTS`].
