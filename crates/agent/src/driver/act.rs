@@ -75,7 +75,7 @@ impl Driver {
         };
         let tokens: Vec<FenceToken> = actions.iter().filter_map(token_of).collect();
         let context = Arc::clone(&self.context);
-        let run = move |actions| async move { acts::run_actions(&context, actions).await };
+        let run = move |actions| async move { Box::pin(acts::run_actions(&context, actions)).await };
         if !actions.is_empty() && !self.act_slot.offer_actions(actions, now, run) {
             // The act did not start, so keep its fence token for the next try.
             for fence in tokens {

@@ -55,7 +55,7 @@ pub(crate) async fn initialise(context: &Context) -> anyhow::Result<()> {
         bail!(why);
     }
     context.promise.update(|promise| promise.bootstrap = Bootstrap::Unrecorded).await?;
-    match create_data_directory(context, &attempt, &binaries).await {
+    match Box::pin(create_data_directory(context, &attempt, &binaries)).await {
         Ok(identifier) => {
             context.memory.failed_attempt.forget();
             context.promise.update(move |promise| promise.system_identifier = Some(identifier)).await?;
