@@ -85,7 +85,7 @@ enum RigCommand {
     },
     /// Inject a fault into a volume of the storage class `sized`, or undo it.
     Volume {
-        /// The name of the PersistentVolume.
+        /// The name of the persistent volume.
         name: String,
         #[command(subcommand)]
         action: volume::VolumeAction,

@@ -15,4 +15,3 @@ mod rejecting_standby;
 pub(crate) mod server_facts;
 mod session_pool;
 pub(crate) mod stopped_server;
-mod stopped_server_cache;

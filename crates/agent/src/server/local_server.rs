@@ -18,7 +18,7 @@ use super::measured_volume::MeasuredVolume;
 use super::postmaster::Postmaster;
 use super::server_facts::SharedServerFacts;
 use super::session_pool::{PooledSession, SessionPool};
-use super::stopped_server_cache::StoppedServerCache;
+use super::stopped_server::cache::StoppedServerCache;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::cluster_config::ClusterConfigWatch;
 use crate::protocol_state::promise::PromiseStore;

@@ -4,13 +4,15 @@
 //! until the control file changes, as it does with every start, rewind and clone. Never cache the state of a
 //! server that may still write its control file.
 
+pub(super) mod cache;
+
 use std::time::Duration;
 
 use ha::{Bootstrap, Postgres, Stopped, Timeline};
 use postgres::command::controldata::ClusterState;
 use postgres::command::waldump::WalReader;
 
-use super::stopped_server_cache::DataDirectoryStamp;
+use self::cache::DataDirectoryStamp;
 use crate::server::local_server::LocalServer;
 
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
