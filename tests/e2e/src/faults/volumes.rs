@@ -75,7 +75,7 @@ impl SmallDisk {
     }
 }
 
-/// The name of the PersistentVolume.
+/// The name of the persistent volume.
 pub(super) async fn name_of(world: &E2eWorld, victim: &Victim) -> Result<String> {
     let claim = names::data_claim(&victim.pod);
     let claims: Api<PersistentVolumeClaim> = world.api(&victim.namespace);

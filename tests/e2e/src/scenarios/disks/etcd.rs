@@ -24,7 +24,7 @@ pub(crate) async fn restore_and_reboot(world: &E2eWorld) -> Result<()> {
     trial.cut_all_power().await?;
     faults::restore_etcd(world, PLAINLY).await?;
     expect_repair(&trial, &newest).await?;
-    fail_over_and_finish(trial).await
+    Box::pin(fail_over_and_finish(trial)).await
 }
 
 pub(crate) async fn restore_under_pods(world: &E2eWorld) -> Result<()> {
@@ -32,7 +32,7 @@ pub(crate) async fn restore_under_pods(world: &E2eWorld) -> Result<()> {
     let newest = change_leader(&trial).await?;
     faults::restore_etcd(world, PLAINLY).await?;
     expect_repair(&trial, &newest).await?;
-    fail_over_and_finish(trial).await
+    Box::pin(fail_over_and_finish(trial)).await
 }
 
 /// Clients notice nothing here, but an outdated record would block the next election.
@@ -45,7 +45,7 @@ pub(crate) async fn restore_with_same_leader(world: &E2eWorld) -> Result<()> {
     let newest = trial.heal().await?.record.context("there is no record")?;
     faults::restore_etcd(world, AS_ADVISED).await?;
     expect_repair(&trial, &newest).await?.ensure_no_failover_since(&trial.before)?;
-    fail_over_and_finish(trial).await
+    Box::pin(fail_over_and_finish(trial)).await
 }
 
 /// The silent member could have the newest copy, so no record may be rebuilt without it.
