@@ -93,9 +93,11 @@ fn power_off(world: &mut World, members: &[usize], seconds: u64) {
 }
 
 fn hung_leader(world: &mut World, leader: usize, _: &[usize]) -> Result<(), &'static str> {
-    world.hang_volume(leader, 40 * SECOND);
+    // Killed processes linger, so in asynchronous mode the lease must end first (A1).
+    let lease = world.api.record.lease_millis.map_or(0, |millis| millis.div_ceil(1000));
+    world.hang_volume(leader, (40 + lease) * SECOND);
     // The slowest clock and the slowest election of the model are well beyond real ones.
-    within(world, 35, |world| another_serves(world, leader))
+    within(world, 35 + lease, |world| another_serves(world, leader))
         .ok_or("nobody replaces a leader whose volume hangs")
 }
 
