@@ -126,6 +126,10 @@ impl Promise {
         }
         let new_term = self.last_record.as_ref().is_none_or(|kept| kept.epoch < record.epoch);
         self.last_record = Some(record.clone());
+        // The first leader's volume has gone back to before its first start. An election may need its seal.
+        if self.bootstrap == Bootstrap::Unrecorded && record.names(me) && record.shows_a_primary() {
+            self.bootstrap = Bootstrap::Member;
+        }
         let this_life = |leader: &LeaderId| leader.member() == *me && leader.boot == boot;
         if let Some(leader) = record.leader.as_ref().filter(|leader| this_life(leader))
             && (new_term || !self.led.as_ref().is_some_and(this_life))

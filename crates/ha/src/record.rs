@@ -260,6 +260,11 @@ impl Record {
         self.leader.as_ref().is_some_and(|leader| leader.member() == *member)
     }
 
+    /// Whether this record proves that a primary has run.
+    pub fn shows_a_primary(&self) -> bool {
+        self.fence_xid.is_some() || self.electorates.iter().any(|it| !it.members.is_empty())
+    }
+
     /// Whether a major upgrade has replaced the system with this identifier.
     pub fn is_former_system(&self, identifier: u64) -> bool {
         self.upgraded.as_ref().is_some_and(|upgraded| upgraded.former.contains(&identifier))

@@ -24,7 +24,7 @@ pub(super) fn may_resume(ctx: &DecisionContext<'_>, stopped: &Stopped) -> bool {
     let (promise, record) = (&ctx.view.promise, ctx.record());
     // Every later start raises the epoch, so an older state of the volume has no such seal.
     let is_sealed_stop = stopped.end.is_some() && promise.sealed_below > record.epoch;
-    let has_never_served = promise.bootstrap == Bootstrap::Unrecorded && record.fence_xid.is_none();
+    let has_never_served = promise.bootstrap == Bootstrap::Unrecorded && !record.shows_a_primary();
     ctx.names_this_life()
         || is_sealed_stop
         || has_never_served

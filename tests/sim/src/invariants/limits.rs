@@ -65,8 +65,11 @@ impl World {
         let Some((_, shortened_at)) = self.disks.as_ref().and_then(|disks| disks.shortened) else { return };
         let Some(winner) = self.members.get(m) else { return };
         let is_alone = winner.settings.electable.iter().all(|name| *name == winner.name);
+        let looks_unused = winner.promise.bootstrap == ha::Bootstrap::Unrecorded && !old.shows_a_primary();
         if purpose == Purpose::LeadOn && is_alone && self.has_lost_wal_of(m, old) {
             self.reach(Limit::OnlyElectable);
+        } else if purpose == Purpose::LeadOn && looks_unused && self.has_lost_wal_of(m, old) {
+            self.reach(Limit::NoIntactVoter);
         } else if purpose == Purpose::Win && !self.holds_all(winner) {
             if !self.has_intact_voter(old) {
                 self.reach(Limit::NoIntactVoter);
