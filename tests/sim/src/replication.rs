@@ -37,6 +37,7 @@ const TIMEOUT: u64 = 5 * SECOND;
 impl World {
     /// A walreceiver tries to connect to the upstream in `primary_conninfo`.
     pub fn connect(&mut self, m: usize, pg: u64) {
+        self.overwrite_forgotten_damage(m);
         let Some(member) = self.members.get(m).filter(|member| member.pg_life() == Some(pg)) else { return };
         let Some(standby) = member.standby() else { return };
         let (Some(upstream), None) = (standby.upstream.clone(), standby.conn) else { return };

@@ -91,6 +91,17 @@ impl World {
         member.promise.damaged_wal_end.map(|_| readable)
     }
 
+    /// A restarted server takes a bad record for the end of its log, and streams from there.
+    pub(crate) fn overwrite_forgotten_damage(&mut self, m: usize) {
+        let Some(member) = self.members.get(m) else { return };
+        if member.standby().is_some_and(|it| it.upstream.is_some() && it.received.is_none())
+            && member.agent().is_some_and(|agent| !agent.volume.remembers)
+            && member.promise.damaged_wal_end.is_none()
+        {
+            self.cut_at_damage(m);
+        }
+    }
+
     /// Whether a winner's replay reaches the elected position. Otherwise its promotion fails.
     pub(crate) fn replays_to_elected_end(&mut self, m: usize, life: u64) -> bool {
         let (waits, now) = (self.world_rules.replay_before_promotion, self.now);
