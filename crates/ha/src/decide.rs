@@ -233,10 +233,14 @@ fn observe(ctx: &mut DecisionContext<'_>) {
             ctx.memory.repair = None;
         }
     }
+    // A write that this member has missed may have cancelled one switchover before the next was announced.
+    let generation_seen = std::mem::replace(&mut ctx.memory.generation_seen, record.generation);
+    let has_missed_write = record.generation.saturating_sub(generation_seen) > 1;
+    if (record.handover.is_none() || has_missed_write) && !record.names(&view.member) {
+        ctx.memory.switchover_since = None;
+    }
     if record.handover.is_some() {
         ctx.memory.switchover_since.get_or_insert(now);
-    } else if !record.names(&view.member) {
-        ctx.memory.switchover_since = None;
     }
     if view.terminating && ctx.memory.terminating_since.is_none() {
         ctx.memory.terminating_since = Some(now);

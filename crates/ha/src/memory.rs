@@ -81,6 +81,8 @@ pub struct Memory {
     pub(crate) standbys: BTreeMap<Incarnation, StreamHealth>,
     /// When this member first saw a switchover in the record, or first wanted to start a switchover.
     pub(crate) switchover_since: Option<Instant>,
+    /// The generation of the record at the previous decision.
+    pub(crate) generation_seen: u64,
     /// When the leader of this epoch first reported where the WAL of its stopped PostgreSQL ends.
     pub(crate) ended_since: Option<(Epoch, Instant)>,
     /// When the last switchover failed.
