@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use ha::{Epoch, FenceToken, Gate, Names, Position};
-use postgres::command::stall::run_unless_stalled;
+use postgres::command::stall::{Sample, run_unless_stalled};
 use postgres::command::waldump::WalReader;
 use postgres::failover::promote::in_recovery;
 use postgres::server::has_processed_requests;
@@ -82,7 +82,8 @@ pub(super) async fn promote(
         "the postmaster does not confirm the pg_hba.conf that keeps clients out"
     );
     // Its replay cannot be watched, so read the whole backlog instead.
-    ensure!(Box::pin(find_end_of_log(context)).await? == end, "the WAL can no longer be read up to {end}");
+    let readable = run_unless_stalled(Box::pin(find_end_of_log(context)), || note_reading(context)).await??;
+    ensure!(readable == end, "the WAL can no longer be read up to {end}");
     give_up_damaged_wal(context).await?;
     set_outgoing_gate(context, GateState::Closed).await?;
     plant_history(&context.server, end, fence.timeline()).await?;
@@ -105,6 +106,15 @@ pub(super) async fn promote(
         context.server.postmaster.kill_all().await?;
     }
     promoted
+}
+
+/// A winner that shows no progress gives up its term. The reader ends by itself if it stalls.
+fn note_reading(context: &Context) -> Sample {
+    context.act_progress.note("reading WAL", 0, None);
+    if !context.server.faults.probes.history().is_late(crate::clock::now()) {
+        context.act_progress.note_activity();
+    }
+    Sample::unknown()
 }
 
 async fn promote_by_signal(context: &Context) -> anyhow::Result<()> {
