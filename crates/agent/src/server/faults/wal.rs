@@ -80,7 +80,7 @@ pub(super) async fn watch_replay(server: Arc<LocalServer>) {
         let at = standing.map(|(at, _)| at);
         polls = if std::mem::replace(&mut before, at) == at { (polls + 1) % POLLS_PER_READ } else { 0 };
         let Some((at, flushed)) = standing.filter(|_| polls == 1) else { continue };
-        match examine_twice(&server, at, flushed).await {
+        match examine_off_thread(server.clone(), at, flushed).await {
             Ok(WalAt::Damage { .. }) if unreplayed(&server).is_some_and(|(now, _)| now == at) => {
                 tracing::warn!(%at, %flushed, "replay stands at a WAL record that cannot be read");
                 server.faults.wal.lock().is_suspect = true;
@@ -90,6 +90,15 @@ pub(super) async fn watch_replay(server: Arc<LocalServer>) {
             Err(error) => tracing::debug!(error = format!("{error:#}"), "the WAL could not be examined"),
         }
     }
+}
+
+/// Replay may stand because the volume hangs, and the reader's calls must not block the main loop then.
+async fn examine_off_thread(server: Arc<LocalServer>, at: Position, flushed: Lsn) -> anyhow::Result<WalAt> {
+    let examine = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(examine_twice(&server, at, flushed))
+    };
+    tokio::task::spawn_blocking(examine).await?
 }
 
 /// The replay position and the flush position, while a running standby without known damage has a backlog.
