@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_new_cluster("logical-slots::switchover", holds_up_a_switchover).with_kind("long major=17"),
         on_new_cluster("logical-slots::forced", is_lost_in_a_forced_promotion).with_kind("long major=17"),
         on_new_cluster("logical-slots::old-version", ends_with_its_leader).with_kind("long major=15"),
+        on_new_cluster("logical-slots::outage", outlives_an_outage).with_kind("long major=15"),
         on_new_cluster("logical-slots::switched-off", prevents_switching_off).with_kind("long major=17"),
         on_new_cluster("logical-slots::halt", guards::waits_for_a_clone).with_kind("long major=17"),
         on_new_cluster("logical-slots::careless", guards::survives_careless_consumers)
@@ -94,6 +95,16 @@ async fn ends_with_its_leader(cluster: &TestCluster) -> Result<()> {
     finish_switchover(cluster, "pg-0", "pg-1").await?;
     wait_until_true(cluster, "pg-0", HAS_NO_SLOT).await?;
     expect_blocker(cluster, consumer).await
+}
+
+/// Before 17 only the leader has the slot, so it must win the election that its restart needs.
+async fn outlives_an_outage(cluster: &TestCluster) -> Result<()> {
+    let copied = start_with_slot(cluster).await?;
+    add_standby(cluster).await?;
+    restart_all(cluster);
+    wait_for_commits(cluster).await?;
+    ensure!(cluster.record().is_some_and(|it| it.timeline.0 > 1), "the leader resumed without an election");
+    expect_rows_after(cluster, "pg-0", &SlotConsumer::start(cluster)?, copied).await
 }
 
 async fn prevents_switching_off(cluster: &TestCluster) -> Result<()> {

@@ -27,6 +27,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_three("bad-wal-twice", bad_wal_on_both_standbys),
         on_three("bad-page-standby", async |it| bad_page(it, "pg-1").await),
         on_three("bad-page-leader", async |it| bad_page(it, "pg-0").await),
+        on_three("interrupted-repair", interrupted_repair),
         on_three("restarted-agents", restarted_agents_do_not_wait),
     ];
     let short = [
@@ -136,8 +137,9 @@ async fn damage_backlog(cluster: &TestCluster, names: &[&str]) -> Result<()> {
     names.iter().try_for_each(|name| flip_byte(&cluster.member(name).layout.wal().join(file), offset))
 }
 
-async fn bad_page(cluster: &TestCluster, name: &str) -> Result<()> {
-    const COUNT: &str = "SELECT count(*)::text FROM public.pages";
+const COUNT: &str = "SELECT count(*)::text FROM public.pages";
+
+async fn damage_page(cluster: &TestCluster, name: &str) -> Result<()> {
     let (primary, member) = (cluster.member("pg-0"), cluster.member(name));
     sql(primary, "CREATE TABLE public.pages AS SELECT generate_series(1, 1000000)").await?;
     sql(primary, "VACUUM FREEZE ANALYZE public.pages").await?;
@@ -148,6 +150,28 @@ async fn bad_page(cluster: &TestCluster, name: &str) -> Result<()> {
     let file = sql(member, "SELECT pg_relation_filepath('public.pages')").await?;
     flip_byte(&member.layout.data().join(file), 86_000)?;
     ensure!(sql(member, COUNT).await.is_err(), "the page is not damaged");
+    Ok(())
+}
+
+async fn interrupted_repair(cluster: &TestCluster) -> Result<()> {
+    let member = cluster.member("pg-1");
+    let has_partial_copy = || member.layout.unfinished_data().exists();
+    damage_page(cluster, "pg-1").await?;
+    until("the clone", || has_partial_copy().then_some(()).ok_or("not begun".to_owned())).await?;
+    member.kill();
+    ensure!(has_partial_copy(), "the clone was too fast to interrupt");
+    // Without a leader, no new clone can begin and remove the partial copy.
+    let others = [cluster.member("pg-2"), cluster.member("pg-0")];
+    others.into_iter().for_each(LocalMember::kill);
+    member.start();
+    until("free space", || (!has_partial_copy()).then_some(()).ok_or("a partial copy".to_owned())).await?;
+    others.into_iter().for_each(LocalMember::start);
+    wait_for_answer(member, COUNT, "1000000").await?;
+    verify_all(cluster).await
+}
+
+async fn bad_page(cluster: &TestCluster, name: &str) -> Result<()> {
+    damage_page(cluster, name).await?;
     wait_for_fault(cluster, name, Some("PagesDamaged")).await?;
     for member in &cluster.members {
         wait_for_answer(member, COUNT, "1000000").await?;
