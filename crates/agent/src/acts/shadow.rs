@@ -207,8 +207,7 @@ pub(super) async fn clone_unless_held(
     };
     let outcome = tokio::select! { biased; outcome = clone => outcome, held = held => held };
     if outcome.is_err() && ensure_not_held(context).is_err() {
-        let unfinished = context.server.layout.unfinished_data();
-        tokio::task::spawn_blocking(move || durable::remove_tree(&unfinished)).await??;
+        super::repair::clone::remove_unfinished(&context.server.layout).await?;
     }
     outcome
 }

@@ -42,6 +42,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Starts a standby without an upstream. A rewound directory is the exception: it needs WAL to become
 /// consistent, so it streams from the leader that it was rewound to.
 pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
+    if context.promise.get().page_damage.is_some() {
+        // What an interrupted repair has copied would leave no room for the next one.
+        super::repair::clone::remove_unfinished(&context.server.layout).await?;
+    }
     launch_standby(context).await?;
     wait_until_up(context).await?;
     if context.image_check.is_pending() && !context.server.rejects_connections().await {

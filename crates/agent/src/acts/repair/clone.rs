@@ -84,8 +84,7 @@ pub(crate) async fn replace_damaged(context: &Context, from: &Upstream) -> anyho
     let record = ensure_replaceable(context, from).await?;
     finish_interrupted_removal(&context.server.layout).await?;
     if let Err(error) = copy_leader(context, from).await {
-        let unfinished = context.server.layout.unfinished_data();
-        tokio::task::spawn_blocking(move || postgres::files::durable::remove_tree(&unfinished)).await??;
+        remove_unfinished(&context.server.layout).await?;
         let note =
             |promise: &mut Promise| promise.page_damage.iter_mut().for_each(|it| it.clone_failed = true);
         context.promise.update(note).await?;
@@ -94,6 +93,12 @@ pub(crate) async fn replace_damaged(context: &Context, from: &Upstream) -> anyho
     let identifier = check_system_identifier(context, &record).await?;
     remove_present_directory(context, false).await?;
     install_copy(context, &record, identifier).await
+}
+
+pub(crate) async fn remove_unfinished(layout: &postgres::Layout) -> anyhow::Result<()> {
+    let unfinished = layout.unfinished_data();
+    tokio::task::spawn_blocking(move || postgres::files::durable::remove_tree(&unfinished)).await??;
+    Ok(())
 }
 
 /// Reads the record again and checks that the leader's data may replace this member's.
