@@ -25,6 +25,7 @@ const FAULT_PHASE: u64 = 60 * SECOND;
 const BRIEF_FAULT_PHASE: u64 = 25 * SECOND;
 /// How long the cluster may take to recover after the last fault (L1).
 const RECOVERY: u64 = 60 * SECOND;
+const PAGE_REPAIR: u64 = 15 * SECOND;
 /// How long a recovered cluster may take for its last changes, such as adding a member to the electorate.
 const SETTLING: u64 = 5 * SECOND;
 /// After `SETTLING`, the cluster must write nothing to the API server for this long (L2).
@@ -214,7 +215,10 @@ fn recovers_early(world: &mut World) -> bool {
             return true;
         }
     }
-    run_until(world, end);
+    // Damaged pages are repaired last, and a leader's switchover may first have to wait for its back-off.
+    run_until(world, end - PAGE_REPAIR);
+    let repairs_late = world.members.iter().any(|member| member.promise.page_damage.is_some());
+    run_until(world, if repairs_late { end + PAGE_REPAIR } else { end });
     false
 }
 
@@ -269,9 +273,9 @@ pub(crate) fn run_until(world: &mut World, until: u64) {
 /// Checks that nobody writes to the API server during `QUIET`, and that the epoch stays the same (L2, L3).
 /// Asynchronous mode may write the record, to renew the lease. Returns how often the record was written.
 fn late_writes(world: &mut World) -> u64 {
-    run_until(world, FAULT_PHASE + RECOVERY + SETTLING);
+    run_until(world, world.now + SETTLING);
     let (record, by_operators, epoch) = (world.api.version, operator_writes(world), world.api.record.epoch);
-    run_until(world, FAULT_PHASE + RECOVERY + SETTLING + QUIET);
+    run_until(world, world.now + QUIET);
     let (late, by_operators) = (world.api.version - record, operator_writes(world) - by_operators);
     let judged = if world.settings.mode == DurabilityMode::Quorum { late } else { 0 };
     if world.violation.is_none() && judged + by_operators > 0 {
