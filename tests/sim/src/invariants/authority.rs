@@ -31,6 +31,8 @@ pub(super) struct Confirmed {
     at: u64,
     /// For each peer, by incarnation, the last time that it could confirm the primary.
     by: BTreeMap<Incarnation, u64>,
+    /// The last time that a message could reach each peer. A frozen agent confirms it after the thaw.
+    reached: BTreeMap<Incarnation, u64>,
 }
 
 impl World {
@@ -52,12 +54,17 @@ impl World {
                 .confirmed
                 .remove(&m)
                 .filter(|known| known.lives == lives)
-                .unwrap_or_else(|| Confirmed { lives, at: now, by: BTreeMap::new() });
+                .unwrap_or_else(|| Confirmed { lives, at: now, ..Confirmed::default() });
             match self.electorates_of(m) {
                 None => known.at = now,
                 Some((epoch, electorates)) => {
+                    for (other, member) in self.members.iter().enumerate() {
+                        if !member.zombie && member.agent_life().is_some() && self.net.passes(m, other) {
+                            known.reached.insert(member.promise.incarnation, now);
+                        }
+                    }
                     for volume in self.answering(m, epoch) {
-                        known.by.insert(volume, now);
+                        known.by.extend(known.reached.get_key_value(&volume));
                     }
                     let newest = electorates.iter().filter_map(|(members, acks)| {
                         let mut at: Vec<u64> =
@@ -117,7 +124,6 @@ impl World {
                 && member.promise.sealed_below <= epoch
                 && member.agent_life().is_some()
                 && member.agent_frozen <= self.now
-                && self.net.passes(m, *other)
                 && self.net.passes(*other, m)
         };
         self.members
