@@ -20,6 +20,9 @@ const UPGRADE: &str = "upgrade-pause";
 /// Selects the benchmark to run.
 #[derive(Args)]
 pub(crate) struct Arguments {
+    /// The Cargo profile of the programs on the rig. `rig` builds much faster, and runs slower.
+    #[arg(long, default_value = "release", value_parser = ["release", "rig"])]
+    profile: String,
     #[command(subcommand)]
     benchmark: Benchmark,
 }
@@ -67,6 +70,7 @@ fn is_offline(arguments: &[String]) -> bool {
 
 /// Starts the rig if necessary, deploys this checkout, and runs the benchmark. An interrupted run is resumed.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
+    let profile = &arguments.profile;
     let (task, arguments) = match &arguments.benchmark {
         Benchmark::Failover { arguments } => ("failover", arguments),
         Benchmark::Backup { arguments } => ("backup-speed", arguments),
@@ -82,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         return run_program(program.arg(task).args(arguments));
     }
     let _rig = StartedRig::unless_running(None, &["--fsync"])?;
-    program.envs(end_to_end::prepare("release")?);
+    program.envs(end_to_end::prepare(profile)?);
     let names_major =
         |argument: &String| argument.contains("\"version\"") || argument.contains("rig.test/pg:");
     let majors = arguments.iter().any(names_major).then_some("majors");
