@@ -142,7 +142,10 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     let restarting = !leaving && is_planned;
     ctx.out.released = ctx.excludes_older_lives() && !restarting;
     let may_resume = ctx.excludes_older_lives() && shortened_log::may_resume(ctx, stopped);
-    if leaving && stopped.clean && stopped.end.is_some() && may_resume {
+    // A volume that only looks unused may hold an old record, and the next life would take its seal for a proof.
+    let may_seal =
+        may_resume && (ctx.names_this_life() || view.promise.bootstrap == crate::Bootstrap::Member);
+    if leaving && stopped.clean && stopped.end.is_some() && may_seal {
         ctx.because(Reason::HandingOver);
         if view.promise.sealed_below <= record.epoch {
             ctx.order(ServerAction::Seal { below: record.epoch.next() });

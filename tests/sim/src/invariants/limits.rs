@@ -68,8 +68,10 @@ impl World {
         let looks_unused = winner.promise.bootstrap == ha::Bootstrap::Unrecorded && !old.shows_a_primary();
         if purpose == Purpose::LeadOn && is_alone && self.has_lost_wal_of(m, old) {
             self.reach(Limit::OnlyElectable);
-        } else if purpose == Purpose::LeadOn && looks_unused && self.has_lost_wal_of(m, old) {
-            self.reach(Limit::NoIntactVoter);
+        } else if purpose == Purpose::LeadOn && (looks_unused || !self.is_shortened(winner)) {
+            if !(self.holds_all(winner) || self.has_intact_voter(old)) {
+                self.reach(Limit::NoIntactVoter);
+            }
         } else if purpose == Purpose::Win && !self.holds_all(winner) {
             if !self.has_intact_voter(old) {
                 self.reach(Limit::NoIntactVoter);
