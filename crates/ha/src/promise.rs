@@ -111,7 +111,7 @@ impl Promise {
     }
 
     /// Stores `record` if it supersedes `last_record`. If `record` names the current life (`me` and `boot`)
-    /// as leader, also stores this life in `led`.
+    /// as leader, also stores this life in `led`. So it does with an earlier life that won a new term.
     ///
     /// `led` changes even if this life never gets to lead. Suppose that it wins an election, but learns of
     /// its win too late to promote. The next election must still satisfy the electorate of that term, and may
@@ -131,9 +131,14 @@ impl Promise {
             self.bootstrap = Bootstrap::Member;
         }
         let this_life = |leader: &LeaderId| leader.member() == *me && leader.boot == boot;
-        if let Some(leader) = record.leader.as_ref().filter(|leader| this_life(leader))
-            && (new_term || !self.led.as_ref().is_some_and(this_life))
-        {
+        let Some(leader) = record.leader.as_ref().filter(|leader| leader.member() == *me) else { return };
+        let replaces = if this_life(leader) {
+            new_term || !self.led.as_ref().is_some_and(this_life)
+        } else {
+            // That life has won, and ended before it could store the record.
+            new_term && self.led.as_ref().is_some_and(|led| !this_life(led) && led.boot != leader.boot)
+        };
+        if replaces {
             self.led = Some(leader.clone());
         }
     }
@@ -165,9 +170,8 @@ mod tests {
         record.widen(Electorate::new(me.clone(), std::collections::BTreeSet::new(), 0));
         let mut promise = Promise::new(Incarnation(1), "cluster");
         promise.led = Some(leader(&me, Boot(1)));
-        let before = promise.led.clone();
         promise.keep(&record, &me, Boot(3));
-        assert_eq!(promise.led, before, "another life has won");
+        assert_eq!(promise.led, record.leader, "a life has won and not stored it");
         promise.last_record = None;
         promise.keep(&record, &me, Boot(2));
         assert_eq!(promise.led, record.leader);

@@ -23,6 +23,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::rolled-back-to-initdb", Tier::Check, "--volumes --seeds 1 --from 3981"),
     ("protocol::shortened-winner", Tier::Check, "--volumes --seeds 1 --from 9014"),
     ("protocol::sealed-after-rollback", Tier::Check, "--volumes --seeds 1 --from 13594"),
+    ("protocol::unstored-win", Tier::Check, "--volumes --seeds 1 --from 2583"),
     ("protocol::late-switchover", Tier::Check, "--volumes --asynchronous --proxies --seeds 1 --from 158"),
     ("protocol::more-volumes", Tier::Long, "--volumes --seeds 2000 --from 61"),
     ("protocol::volumes-asynchronous", Tier::Long, "--volumes --asynchronous --proxies --seeds 500"),
