@@ -172,7 +172,7 @@ mod tests {
         promise.led = Some(leader(&me, Boot(1)));
         promise.keep(&record, &me, Boot(3));
         assert_eq!(promise.led, record.leader, "a life has won and not stored it");
-        promise.last_record = None;
+        (promise.last_record, promise.led) = (None, Some(leader(&me, Boot(1))));
         promise.keep(&record, &me, Boot(2));
         assert_eq!(promise.led, record.leader);
         if let Some(led) = &mut promise.led {
