@@ -178,7 +178,8 @@ impl Mutation {
             "an older write of the same epoch than one seen before is believed (§2)",
             |r, _| r.switch_off(Rule::NewestGeneration),
         )
-        .focused(&["record"]).serving(Serves::Redundancy("announce-lease")),
+        .focused(&["record"])
+        .serving(Serves::Redundancy("announce-lease")),
         safety(
             "deaf-to-newer-writes",
             "a member swaps although a peer has seen a later write (§2); its own memory of the record is the backup rule",
@@ -450,7 +451,7 @@ impl Mutation {
             "the operator gives up a volume by a restored Lease, without asking the leader (K14)",
             |_, w| w.give_up_asks_leader = false,
         )
-        .focused(&["node", "record"]).serving(Serves::Redundancy("outdated-record-stays")),
+        .focused(&["node", "record", "leave"]),
         safety(
             "rebuild-without-all",
             "a lost record is put back without members that are silent, or whose volume is another one (§2)",
