@@ -21,7 +21,7 @@ mod missing_clusters;
 #[cfg(test)]
 mod tests;
 
-use backoff::Backoff;
+use backoff::{Backoff, WatchBackoff};
 
 /// Counts from the last answer of the API server. With a limit on the total time, a slow API server would
 /// keep every reconciliation from reaching its last steps.
@@ -71,7 +71,8 @@ pub async fn run_controller<R: Reconciler>(
     metrics: ReconcileMetrics,
     stopped: impl Future<Output = ()> + Send + Sync + 'static,
 ) {
-    let controller = reconciler.watch(&client, namespace.as_deref()).graceful_shutdown_on(stopped);
+    let controller = reconciler.watch(&client, namespace.as_deref());
+    let controller = controller.trigger_backoff(WatchBackoff).graceful_shutdown_on(stopped);
     let cache = controller.store();
     let runner = Arc::new(Runner { reconciler, metrics, backoff: Backoff::default() });
     let results = controller.run(

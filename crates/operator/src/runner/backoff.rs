@@ -32,6 +32,22 @@ impl Backoff {
     }
 }
 
+/// The failure of one watch pauses all watches of its controller, and a restarted API server fails each of them
+/// once. Growing pauses would then add up to minutes without any event.
+pub(super) struct WatchBackoff;
+
+impl Iterator for WatchBackoff {
+    type Item = Duration;
+
+    fn next(&mut self) -> Option<Duration> {
+        Some(Duration::from_secs(1))
+    }
+}
+
+impl kube::runtime::utils::Backoff for WatchBackoff {
+    fn reset(&mut self) {}
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
