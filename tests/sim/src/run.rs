@@ -25,7 +25,7 @@ const FAULT_PHASE: u64 = 60 * SECOND;
 const BRIEF_FAULT_PHASE: u64 = 25 * SECOND;
 /// How long the cluster may take to recover after the last fault (L1).
 const RECOVERY: u64 = 60 * SECOND;
-const PAGE_REPAIR: u64 = 15 * SECOND;
+const LATE_REPAIR: u64 = 15 * SECOND;
 /// How long a recovered cluster may take for its last changes, such as adding a member to the electorate.
 const SETTLING: u64 = 5 * SECOND;
 /// After `SETTLING`, the cluster must write nothing to the API server for this long (L2).
@@ -216,9 +216,14 @@ fn recovers_early(world: &mut World) -> bool {
         }
     }
     // Damaged pages are repaired last, and a leader's switchover may first have to wait for its back-off.
-    run_until(world, end - PAGE_REPAIR);
+    run_until(world, end - LATE_REPAIR);
     let repairs_late = world.members.iter().any(|member| member.promise.page_damage.is_some());
-    run_until(world, if repairs_late { end + PAGE_REPAIR } else { end });
+    run_until(world, if repairs_late { end + LATE_REPAIR } else { end });
+    // After a late election, a former leader with a shortened log still waits for another copy before its clone.
+    let awaits_clone = |member: &Member| member.standby().is_some() && member.promise.wrote.is_some();
+    if world.members.iter().any(Member::has_open_gate) && world.members.iter().any(awaits_clone) {
+        run_until(world, end + LATE_REPAIR);
+    }
     false
 }
 
