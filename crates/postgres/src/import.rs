@@ -9,9 +9,12 @@ mod foreign;
 pub mod globals;
 mod plan;
 mod progress;
+mod restore_errors;
 mod schema;
 pub mod survey;
 mod target;
+
+use std::pin::Pin;
 
 use jiff::Timestamp;
 
@@ -53,7 +56,10 @@ impl ImportPlan {
         progress: &(dyn Fn(ImportProgress) + Send + Sync),
     ) -> Result<ImportReport, ImportError> {
         let reporter = ProgressReporter::new(progress);
-        let imported = Box::pin(self.run_steps(binaries, layout, &reporter)).await;
+        // The type is erased, because callers would exceed the compiler's recursion limit to prove it `Send`.
+        let steps: Pin<Box<dyn Future<Output = _> + Send>> =
+            Box::pin(self.run_steps(binaries, layout, &reporter));
+        let imported = steps.await;
         // A schema may contain passwords, so its dump does not stay for inspection.
         let removed = remove_work_files(layout).await;
         let report = imported.and_then(|report| Ok(removed.map(|()| report)?));
@@ -85,14 +91,15 @@ impl ImportPlan {
         reporter.set_total(copies.iter().map(DatabaseCopy::size).sum());
 
         let (mut baselines, mut skipped_grants) = (Vec::new(), Vec::new());
+        let mut catalog = globals::Changes { notes: survey.notes.clone(), ..globals::Changes::default() };
         for copy in &copies {
-            let outcome = Box::pin(copy.copy_database(reporter)).await?;
+            let outcome = Box::pin(copy.copy_database(reporter, &mut catalog)).await?;
             baselines.push(outcome.baseline);
             skipped_grants.extend(outcome.skipped_grants);
         }
 
         reporter.begin(ImportStep::Finish, None);
-        let mut catalog = Box::pin(globals::finish(layout, &survey)).await?;
+        let mut catalog = Box::pin(globals::finish(layout, &survey, catalog)).await?;
         skipped_grants.append(&mut catalog.dropped_grants);
         Ok(ImportReport {
             amounts: reporter.amounts(),

@@ -82,7 +82,7 @@ fn spawn(program: &PgProgram, stdin: Stdio, stdout: Stdio) -> Result<Child, Prog
 async fn wait_for(program: &PgProgram, mut child: Child) -> Result<(), ProgramError> {
     let mut tail = Tail::default();
     let keep = |line: &str| {
-        if program.shows(line) {
+        if let Some(line) = &program.shown(line) {
             tail.push(line);
         }
     };

@@ -43,12 +43,17 @@ pub struct PgProgram {
     path: PathBuf,
     args: Vec<OsString>,
     like_server: bool,
-    shown_lines: fn(&str) -> bool,
+    shown_lines: fn(&str) -> Option<String>,
 }
 
 impl PgProgram {
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), args: Vec::new(), like_server: false, shown_lines: |_| true }
+        Self {
+            path: path.into(),
+            args: Vec::new(),
+            like_server: false,
+            shown_lines: |line| Some(line.to_owned()),
+        }
     }
 
     #[must_use]
@@ -71,11 +76,11 @@ impl PgProgram {
 
     /// Ignores the other lines of standard error. Use this if the program may print secrets.
     #[must_use]
-    pub(crate) fn showing_only(self, shown_lines: fn(&str) -> bool) -> Self {
+    pub(crate) fn showing_only(self, shown_lines: fn(&str) -> Option<String>) -> Self {
         Self { shown_lines, ..self }
     }
 
-    pub(crate) fn shows(&self, line: &str) -> bool {
+    pub(crate) fn shown(&self, line: &str) -> Option<String> {
         (self.shown_lines)(line)
     }
 
@@ -152,9 +157,7 @@ impl PgProgram {
                 }
             };
             let read_err = each_line(err, |text| {
-                if !self.shows(text) {
-                    return;
-                }
+                let Some(text) = &self.shown(text) else { return };
                 tail.push(text);
                 steps::report(StepKind::Program, || format!("{} says {text}", self.name()));
                 line(text);

@@ -1,9 +1,12 @@
 //! Copies one database: first its schema on trial, and later all of it.
 
 pub(super) mod changes;
+mod comparison;
 mod dump;
 mod guard;
+mod inventory;
 mod rows;
+mod search_path;
 mod snapshot;
 mod tables;
 
@@ -18,6 +21,7 @@ use super::{ImportFailure, ImportPlan, globals};
 use crate::command::program::PgProgram;
 use crate::{Binaries, Layout};
 use changes::ChangeBaseline;
+use inventory::Inventory;
 use snapshot::LockedSnapshot;
 
 pub(super) struct DatabaseCopy<'a> {
@@ -66,27 +70,56 @@ impl<'a> DatabaseCopy<'a> {
         let dump =
             SchemaArchive::dump(self.pg_dump.clone().arg("--schema-only"), self.target, &self.functions);
         let archive = guard::unless_blocking(&self.source, Box::pin(dump)).await?;
+        let mut session = self.source.session().await?;
+        let tables = tables::list(&mut session, self.plan).await?;
+        let inventory = Inventory::of_source(&mut session, self.plan).await?;
+        session.close().await;
+        archive.restore_extensions(&self.database.contents.extension_owners).await?;
+        comparison::check_extension_tables(
+            &self.database.name,
+            &inventory,
+            &Inventory::of_copy(self.target).await?,
+        )?;
+        rows::run_before_schema(&rows::plan_pipes(&self.pg_dump, &self.target.pg_restore(), &tables, &[]))
+            .await?;
         archive.restore_tables().await?;
         archive.restore_indexes(self.jobs()).await?;
         self.views.with_settings(self.target, Box::pin(self.views.try_filling(self.target))).await?;
-        archive.restore_event_triggers().await?;
+        archive.restore_event_triggers(&self.database.contents.excluded_event_triggers).await?;
         self.target.drop_database().await
     }
 
     pub(super) async fn copy_database(
         &self,
         reporter: &ProgressReporter<'_>,
+        changes: &mut globals::Changes,
+    ) -> Result<CopiedDatabase, ImportFailure> {
+        match Box::pin(self.copy_and_compare(reporter, changes)).await {
+            Err(failure) => Err(self.target.classify(failure).await),
+            copied => copied,
+        }
+    }
+
+    async fn copy_and_compare(
+        &self,
+        reporter: &ProgressReporter<'_>,
+        changes: &mut globals::Changes,
     ) -> Result<CopiedDatabase, ImportFailure> {
         let name = Some(self.database.name.as_str());
         reporter.begin(ImportStep::Schema, name);
         self.create_database().await?;
-        let (archive, copied) =
+        let ((archive, copied), inventory) =
             guard::unless_blocking(&self.source, Box::pin(self.read_source(reporter))).await?;
         reporter.begin(ImportStep::Indexes, name);
         self.views.with_settings(self.target, Box::pin(archive.restore_indexes(self.jobs()))).await?;
         reporter.begin(ImportStep::Analysis, name);
         Box::pin(self.target.unless_stalled(self.target.analyse(self.jobs()))).await?;
-        archive.restore_event_triggers().await?;
+        self.views.with_settings(self.target, Box::pin(archive.fill_views())).await?;
+        archive.restore_event_triggers(&self.database.contents.excluded_event_triggers).await?;
+        let counting = Inventory::of_copy(self.target).await?.count_in_copy(self.target);
+        let copy = Box::pin(self.target.unless_stalled(counting)).await?;
+        comparison::compare(self.target.name, &inventory, &copy, changes)?;
+        comparison::compare_settings(self.source.settings(), self.target, changes).await?;
         Ok(copied)
     }
 
@@ -94,7 +127,7 @@ impl<'a> DatabaseCopy<'a> {
     async fn read_source(
         &self,
         reporter: &ProgressReporter<'_>,
-    ) -> Result<(SchemaArchive<'_>, CopiedDatabase), ImportFailure> {
+    ) -> Result<((SchemaArchive<'_>, CopiedDatabase), Inventory), ImportFailure> {
         let locks = snapshot::lock_tables(&self.source, self.plan).await?;
         // A baseline after the snapshot would hide the writes between the two.
         let baseline = ChangeBaseline::read(&self.source, &self.database.name, self.plan).await?;
@@ -105,10 +138,13 @@ impl<'a> DatabaseCopy<'a> {
         let copy = Box::pin(async {
             let definitions = pg_dump.clone().arg("--section=pre-data").arg("--section=post-data");
             let archive = SchemaArchive::dump(definitions, self.target, &self.functions).await?;
+            archive.restore_extensions(&self.database.contents.extension_owners).await?;
+            rows::run_before_schema(&pipes).await?;
             let skipped_grants = archive.restore_tables().await?;
             reporter.begin(ImportStep::Rows, Some(&self.database.name));
-            rows::with_progress(rows::run_pipes(pipes, self.jobs()), self.target, self.size, reporter)
-                .await?;
+            let rows =
+                rows::with_progress(rows::run_pipes(pipes, self.jobs()), self.target, self.size, reporter);
+            search_path::lend_during(self.source.settings(), self.target, Box::pin(rows)).await?;
             Ok((archive, CopiedDatabase { baseline, skipped_grants }))
         });
         snapshot.hold_during(copy, self.plan).await

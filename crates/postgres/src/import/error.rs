@@ -26,6 +26,11 @@ impl ImportError {
     pub fn is_in_copy(&self) -> bool {
         self.step >= ImportStep::Schema
     }
+
+    /// Whether another copy of the same rows would fail in the same way.
+    pub fn would_recur(&self) -> bool {
+        matches!(self.cause, ImportFailure::Refused(_) | ImportFailure::MissingRows { .. })
+    }
 }
 
 impl fmt::Display for ImportError {
@@ -36,8 +41,8 @@ impl fmt::Display for ImportError {
             ImportStep::Roles => "cannot copy the roles",
             ImportStep::Schema => "cannot copy the schema",
             ImportStep::Rows => "cannot copy the rows",
-            ImportStep::Indexes => "cannot build the indexes, constraints and materialized views",
-            ImportStep::Analysis => "cannot analyse the tables",
+            ImportStep::Indexes => "cannot build the indexes and constraints",
+            ImportStep::Analysis => "cannot complete the statistics, materialized views and comparison",
             ImportStep::Finish => "cannot finish the import",
         })?;
         self.database.as_ref().map_or(Ok(()), |database| write!(f, " of database \"{database}\""))
@@ -68,6 +73,10 @@ pub enum ImportFailure {
     MaterializedView { view: String, message: String },
     #[error("{}", with_remedy(&describe(.0)))]
     Program(ProgramError),
+    #[error("{}", with_remedy(&describe(.0)))]
+    Refused(ProgramError),
+    #[error("the copy of the {table} has {found} rows instead of {wanted}, so it is discarded")]
+    MissingRows { table: String, found: u64, wanted: u64 },
     #[error("the member's own server has stopped working")]
     Stalled(#[from] Stalled),
     #[error("a job of the import has ended unexpectedly")]

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) use remedies::with_remedy;
-pub(crate) use session::{ForeignDatabase, ForeignSession};
+pub(crate) use session::{ForeignDatabase, ForeignSession, ServerSetting};
 
 use crate::server::quoting::IdentifierError;
 use crate::settings::conninfo::quote_pair;
@@ -25,13 +25,16 @@ const SYSTEM_AUTHORITIES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
 /// Settings that all supported versions know. They override those of the source's roles and databases. The
-/// keepalives make the source release our locks if the member's node disappears. `money` keeps its stored value
-/// only if both servers use the same `lc_monetary`.
+/// keepalives make the source release our locks if the member's node disappears.
 const OPTIONS: &str = "-c default_transaction_read_only=on -c default_transaction_isolation=read\\ committed \
-    -c search_path=pg_catalog,pg_temp -c standard_conforming_strings=on -c quote_all_identifiers=off \
-    -c client_min_messages=error -c lc_monetary=C -c jit=off \
+    -c matriarch.has_options=on -c standard_conforming_strings=on -c quote_all_identifiers=off \
+    -c client_min_messages=error -c jit=off \
     -c statement_timeout=0 -c idle_in_transaction_session_timeout=0 \
     -c tcp_keepalives_idle=10 -c tcp_keepalives_interval=5 -c tcp_keepalives_count=10 -c tcp_user_timeout=60000";
+
+/// For all sessions but the one that reads the source's own values. `money` keeps its stored value only if both
+/// servers use the same `lc_monetary`.
+const PINNED: &str = "-c search_path=pg_catalog,pg_temp -c lc_monetary=C";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SslMode {
@@ -74,6 +77,11 @@ pub enum ForeignError {
     },
     #[error("cannot {what} on the source: no answer for {timeout:?}. Check its load and the network")]
     Silent { what: &'static str, timeout: Duration },
+    #[error(
+        "the source ignores the options of a connection, as a connection pooler does. A dump would change the \
+         settings of its other clients, so set host and port to the server itself"
+    )]
+    Pooler,
     /// Does not show the answer, which may contain password hashes.
     #[error("cannot {what} on the source: its answer has an unexpected form")]
     Answer { what: &'static str },
@@ -105,6 +113,15 @@ pub fn password_file_content(mut password: &[u8]) -> Result<Vec<u8>, UnusablePas
 }
 
 impl ForeignServer {
+    /// Trusts the public authorities in `bundle` where neither the user nor the image has any.
+    #[must_use]
+    pub fn or_public_authorities(mut self, bundle: PathBuf) -> Self {
+        if self.ssl_mode == SslMode::VerifyFull && self.trusted_authorities().is_none() && bundle.exists() {
+            self.authority = Some(bundle);
+        }
+        self
+    }
+
     /// `settings` are further startup options of the form `-c name=value`.
     fn conninfo(&self, database: &str, client_encoding: &str, settings: &[&str]) -> String {
         let mut pairs = Vec::new();

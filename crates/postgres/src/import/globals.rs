@@ -12,6 +12,7 @@ mod privileged;
 mod roles;
 mod settings;
 mod superuser;
+mod wide_rights;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    fn note_each(&mut self, database: &str, names: &[String], remark: &str) {
+    pub(super) fn note_each(&mut self, database: &str, names: &[String], remark: &str) {
         if !names.is_empty() {
             self.notes.push(format!("in the database {}, {remark}: {}", sql_name(database), listed(names)));
         }
@@ -69,13 +70,13 @@ pub fn is_skipped_role(name: &str) -> bool {
 
 /// Call this last. It ends the sessions that have logged in since [`create_roles`]. The application's role is
 /// left without a password, so that it gets that of its Secret.
-pub async fn finish(layout: &Layout, survey: &Survey) -> Result<Changes, ImportFailure> {
+pub async fn finish(
+    layout: &Layout,
+    survey: &Survey,
+    mut changes: Changes,
+) -> Result<Changes, ImportFailure> {
     let renaming = superuser::Renaming::of(survey);
-    let mut changes = Changes {
-        postgres_renamed_to: renaming.kept_name().map(str::to_owned),
-        notes: survey.notes.clone(),
-        ..Changes::default()
-    };
+    changes.postgres_renamed_to = renaming.kept_name().map(str::to_owned);
     let session = superuser::take_name_back(layout, &renaming).await?;
     owner::ensure_login(&session, survey).await?;
     roles::demote(&session, survey, &renaming, &mut changes).await?;
@@ -95,11 +96,20 @@ pub async fn finish(layout: &Layout, survey: &Survey) -> Result<Changes, ImportF
             owner::allow_migrations(&inside, survey, &database.target, &renaming, &mut changes).await?;
         }
         extensions::grant_to_former_owners(&inside, survey, database, &renaming).await?;
+        extensions::note_new_owners(&inside, survey, database, &renaming, &mut changes).await?;
         extensions::rename_in_cron_jobs(&inside, survey, &database.target, &renaming, &mut changes).await?;
         former_superusers::keep_objects_working(&inside, &database.target, &mut changes).await?;
-        privileged::note_remaining_access(&inside, &database.target, &mut changes).await?;
         database::mark_template(&session, database).await?;
     }
+    // Only now does the application's role have all its memberships.
+    for database in &survey.databases {
+        let inside = open_local(layout, &database.target).await?;
+        wide_rights::revoke_on_catalogs(&inside, &survey.owner, &mut changes).await?;
+        privileged::note_remaining_access(&inside, &database.target, &mut changes).await?;
+        wide_rights::note_code_that_ran(&inside, &database.target, &mut changes).await?;
+    }
+    wide_rights::revoke_all_data(&session, &survey.owner, &mut changes).await?;
+    wide_rights::note_attributes(&session, &survey.owner, owner_was_superuser, &mut changes).await?;
     for role in &placeholders {
         session.batch("drop a skipped role", &format!("DROP ROLE {}", quote_identifier(role)?)).await?;
     }

@@ -9,8 +9,9 @@ use tokio::task::JoinSet;
 
 use super::ImportFailure;
 use super::globals::BOOTSTRAP_ROLE;
+use super::restore_errors::without_values;
 use crate::command::process_work::ProcessWork;
-use crate::command::program::PgProgram;
+use crate::command::program::{PgProgram, ProgramError};
 use crate::command::stall::{Sample, StallDetector, Stalled};
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{ConnectError, SessionOptions, SqlError};
@@ -31,10 +32,13 @@ const RESTORE_OPTIONS: &str = "-c synchronous_commit=off -c default_transaction_
 /// Partitions are analysed with their parents, unless that would read from a foreign server.
 const TO_ANALYSE: &str = "
     WITH remote AS (SELECT pg_partition_root(oid) AS root FROM pg_class WHERE relkind = 'f' AND relispartition)
-    SELECT ARRAY(SELECT oid FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND NOT relisshared
+    SELECT ARRAY(SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND NOT relisshared
                     AND CASE WHEN pg_partition_root(oid) IN (TABLE remote) THEN relkind = 'r'
                              ELSE NOT relispartition END
                     AND oid >= 16384 ORDER BY relkind = 'p' DESC, relpages DESC)";
+
+const NEWLY_FILLED: &str = "SELECT ARRAY(SELECT oid FROM pg_class
+    WHERE relkind = 'm' AND relispopulated AND NOT EXISTS (SELECT FROM pg_statistic WHERE starelid = oid))";
 
 #[derive(Clone, Copy)]
 pub(super) struct TargetDatabase<'a> {
@@ -67,7 +71,7 @@ impl TargetDatabase<'_> {
         let program = PgProgram::new(self.binaries.program("pg_restore"));
         // Only with `--verbose` does it name the object that has failed.
         let options = ["--no-password", "--exit-on-error", "--no-tablespaces", "--verbose"];
-        let program = options.into_iter().fold(program, PgProgram::arg).showing_only(is_safe_to_show);
+        let program = options.into_iter().fold(program, PgProgram::arg).showing_only(without_values);
         program.option("--role", BOOTSTRAP_ROLE).option("--dbname", conninfo.join(" "))
     }
 
@@ -114,16 +118,32 @@ impl TargetDatabase<'_> {
         Ok(())
     }
 
+    pub(super) async fn analyse_views(&self) -> Result<(), ImportFailure> {
+        let session = self.session().await?.with_timeout(Duration::MAX);
+        let views: Vec<u32> = session.value("list the views to analyse", NEWLY_FILLED, &[]).await?;
+        Ok(analyse_tables(session, views.into(), Arc::default()).await?)
+    }
+
+    /// Tells a refusal of the data from a failure of the source or of the member, which may pass.
+    pub(super) async fn classify(&self, failure: ImportFailure) -> ImportFailure {
+        match failure {
+            ImportFailure::Program(error) if self.has_refused(&error).await => ImportFailure::Refused(error),
+            other => other,
+        }
+    }
+
+    async fn has_refused(&self, error: &ProgramError) -> bool {
+        let ProgramError::Failed { program, status, .. } = error else { return false };
+        // A crashed backend takes the server down with it.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        *program == self.pg_restore().name() && status.code().is_some() && self.session().await.is_ok()
+    }
+
     pub(super) async fn drop_database(&self) -> Result<(), ImportFailure> {
         let name = quote_identifier(self.name)?;
         let session = Session::open_database(self.layout, SUPERUSER, PATIENCE).await?;
         Ok(session.batch("drop the trial copy", &format!("DROP DATABASE {name} (FORCE)")).await?)
     }
-}
-
-/// The lines after an error quote the statement or the row, and with them the password of a user mapping.
-fn is_safe_to_show(line: &str) -> bool {
-    ["pg_restore: error: ", "pg_restore: from TOC entry "].iter().any(|start| line.starts_with(start))
 }
 
 async fn analyse_tables(

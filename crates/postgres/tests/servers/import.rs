@@ -1,8 +1,10 @@
 //! Tests imports between two servers of one major version. `tests/agent` has other versions and providers.
 
 mod contents;
+mod differences;
 mod failures;
 mod fixture;
 mod live_source;
 mod obstacles;
+mod rights;
 mod roles;

@@ -18,7 +18,7 @@ const EXCLUDED: &str = "
           SELECT false, extname FROM pg_extension WHERE extname = ANY ($2::text[])) excluded(is_schema, name)";
 
 /// A name in the encoding of its database, in which `pg_dump` reads patterns. Queries return it in Base64.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct EncodedName(Vec<u8>);
 
@@ -27,6 +27,12 @@ impl TryFrom<String> for EncodedName {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         base64::engine::general_purpose::STANDARD.decode(text.replace('\n', "")).map(Self)
+    }
+}
+
+impl EncodedName {
+    pub(super) fn lossy(&self) -> String {
+        String::from_utf8_lossy(&self.0).into_owned()
     }
 }
 
@@ -52,7 +58,7 @@ pub(super) fn pg_dump(binaries: &Binaries, source: &ForeignDatabase) -> PgProgra
         .option("--encoding", source.encoding())
         .option("--dbname", source.conninfo())
         // The failed query can list thousands of tables.
-        .showing_only(|line| !line.starts_with("pg_dump: detail: Query was: "))
+        .showing_only(|line| (!line.starts_with("pg_dump: detail: Query was: ")).then(|| line.to_owned()))
 }
 
 /// The options that leave out what the plan excludes from this database.

@@ -21,7 +21,8 @@ const ARRIVED: &str = "
     FROM pg_class WHERE CASE WHEN relkind = 'r' AND oid >= 16384 THEN pg_relation_size(oid) > 0 END";
 
 pub(super) struct RowPipes {
-    /// Runs first, because an extension's types may check values against its tables, such as `spatial_ref_sys`.
+    before_schema: Option<ProgramPipe>,
+    /// Runs first, because an extension's types may check values against its tables.
     configuration: Option<ProgramPipe>,
     large: Vec<ProgramPipe>,
     /// Copies all that the others do not, so that nothing can be forgotten.
@@ -40,16 +41,23 @@ pub(super) fn plan_pipes(
         reader: pg_restore.clone(),
     };
     let configuration: Vec<_> = all.iter().filter(|table| table.is_configuration).cloned().collect();
+    let (early, later): (Vec<_>, Vec<_>) =
+        configuration.iter().cloned().partition(SourceTable::precedes_schema);
     RowPipes {
-        configuration: (!configuration.is_empty()).then(|| pipe("--table", &configuration)),
+        before_schema: (!early.is_empty()).then(|| pipe("--table", &early)),
+        configuration: (!later.is_empty()).then(|| pipe("--table", &later)),
         large: large.chunks(1).map(|table| pipe("--table", table)).collect(),
         rest: pipe("--exclude-table-data", &[configuration.as_slice(), large].concat()),
     }
 }
 
+pub(super) async fn run_before_schema(pipes: &RowPipes) -> Result<(), ImportFailure> {
+    run_in_turn(Vec::from_iter(pipes.before_schema.clone()), 1).await
+}
+
 /// The first failure ends all pipes.
 pub(super) async fn run_pipes(pipes: RowPipes, jobs: usize) -> Result<(), ImportFailure> {
-    let RowPipes { configuration, large, rest } = pipes;
+    let RowPipes { configuration, large, rest, .. } = pipes;
     run_in_turn(Vec::from_iter(configuration), 1).await?;
     let rest = Box::pin(async { Ok(rest.run(PATIENCE).await?) });
     tokio::try_join!(run_in_turn(large, jobs), rest).map(drop)

@@ -4,7 +4,6 @@
 //! locks all tables before another takes the snapshot, and the locks must last until the last row is read.
 
 use std::collections::HashSet;
-use std::pin::pin;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -12,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
+use super::inventory::Inventory;
 use super::tables::{self, SourceTable, TableOid};
 use crate::import::foreign::{ForeignDatabase, ForeignError, ForeignSession, LOCK_PATIENCE};
 use crate::import::{ImportFailure, ImportPlan, printable};
@@ -92,18 +92,26 @@ impl LockedSnapshot {
         tables::find_large(&mut self.locker, &self.tables).await
     }
 
-    /// Runs `work`, and then ends the snapshot. Succeeds only if the locks have outlasted the work.
+    /// Runs `work` while it counts the snapshot's rows, and then ends the snapshot. Succeeds only if the locks have
+    /// outlasted both.
     pub(super) async fn hold_during<T>(
         mut self,
         work: impl Future<Output = Result<T, ImportFailure>>,
         plan: &ImportPlan,
-    ) -> Result<T, ImportFailure> {
+    ) -> Result<(T, Inventory), ImportFailure> {
         let (working, finished) = oneshot::channel::<()>();
         let work = async {
             let _working = working;
             work.await
         };
-        let (done, ()) = tokio::try_join!(work, self.ping_until(finished))?;
+        let exporter = &mut self.exporter;
+        let count = Box::pin(async {
+            let inventory = Inventory::of_source(exporter, plan).await?.count_on_source(exporter).await?;
+            ping_during(exporter, "keep the snapshot", async { Ok(finished.await.ok()) }).await?;
+            Ok(inventory)
+        });
+        let both = Box::pin(async { tokio::try_join!(work, count) });
+        let done = ping_during(&mut self.locker, "keep the tables locked", both).await?;
         self.locker.execute("keep the tables locked", "SELECT").await?;
         // `pg_dump` reads tables by name, and no lock on a table keeps its schema from being renamed.
         let now = tables::list(&mut self.locker, plan).await?;
@@ -115,14 +123,24 @@ impl LockedSnapshot {
         self.exporter.close().await;
         Ok(done)
     }
+}
 
-    /// Completes a ping that has begun, because a canceled statement would end its session.
-    async fn ping_until(&mut self, finished: oneshot::Receiver<()>) -> Result<(), ImportFailure> {
-        let mut finished = pin!(finished);
+/// Completes a ping that has begun, because a canceled statement would end its session.
+async fn ping_during<T>(
+    session: &mut ForeignSession,
+    what: &'static str,
+    work: impl Future<Output = Result<T, ImportFailure>>,
+) -> Result<T, ImportFailure> {
+    let (working, mut finished) = oneshot::channel::<()>();
+    let work = async {
+        let _working = working;
+        work.await
+    };
+    let ping = async {
         while tokio::time::timeout(PING_INTERVAL, &mut finished).await.is_err() {
-            self.locker.execute("keep the tables locked", "SELECT").await?;
-            self.exporter.execute("keep the snapshot", "SELECT").await?;
+            session.execute(what, "SELECT").await?;
         }
         Ok(())
-    }
+    };
+    Ok(tokio::try_join!(work, ping)?.0)
 }

@@ -45,6 +45,11 @@ pub(super) struct SourceTable {
 }
 
 impl SourceTable {
+    /// Whether definitions may need its rows: `geography(point, N)` looks N up when a table is created.
+    pub(super) fn precedes_schema(&self) -> bool {
+        self.is_configuration && self.name.lossy() == "spatial_ref_sys"
+    }
+
     pub(super) fn as_option(&self, option: &str) -> OsString {
         pattern_option(option, &[&self.schema, &self.name])
     }

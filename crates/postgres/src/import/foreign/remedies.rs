@@ -76,19 +76,34 @@ const REMEDIES: &[(&[&str], &str)] = &[
          member's volume stalls",
     ),
     (
-        &["from TOC entry"],
-        "If that object is at fault, correct or drop it on the source, or leave it out with excludeSchemas or \
-         excludeExtensions. A function that it calls must qualify names with their schema, or SET search_path",
+        &["could not create unique index"],
+        "The source has duplicates that its index hides, as after a change of the C library. Find them there with \
+         enable_indexscan, enable_indexonlyscan and enable_bitmapscan off, remove them, and REINDEX",
+    ),
+    (
+        &["violates check constraint", "violates foreign key constraint"],
+        "Correct those rows on the source, or add the constraint anew as NOT VALID",
     ),
 ];
 
 /// The printable message, followed by what the user can do.
 pub(crate) fn with_remedy(message: &str) -> String {
     let found = REMEDIES.iter().find(|(phrases, _)| phrases.iter().any(|phrase| message.contains(phrase)));
+    let found = found.map(|(_, remedy)| *remedy).or_else(|| remedy_for_unknown_name(message));
     let message = printable(&message.replace('\t', ""));
     match found {
-        Some((_, remedy)) if message.ends_with(['.', '?']) => format!("{message} {remedy}"),
-        Some((_, remedy)) => format!("{message}. {remedy}"),
+        Some(remedy) if message.ends_with(['.', '?']) => format!("{message} {remedy}"),
+        Some(remedy) => format!("{message}. {remedy}"),
         None => message,
     }
+}
+
+fn remedy_for_unknown_name(message: &str) -> Option<&'static str> {
+    let remedy = if message.contains("SQL function ") {
+        "A restore has an empty search_path: on the source, give that function one with ALTER FUNCTION … SET search_path"
+    } else {
+        "That object needs one which is excluded, or which this version lacks. Correct or drop it on the source, or \
+         change excludeSchemas or excludeExtensions"
+    };
+    (message.contains("from TOC entry") && message.contains("does not exist")).then_some(remedy)
 }

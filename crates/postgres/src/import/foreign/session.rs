@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::psql::Psql;
-use super::{ForeignError, ForeignServer};
+use super::{ForeignError, ForeignServer, PINNED};
 use crate::server::quoting::{IdentifierError, quote_literal};
 use crate::steps::{self, StepKind};
 use crate::{Binaries, Major};
@@ -19,15 +19,29 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(50);
 /// Queries read only the catalog. Keepalives detect a lost server much earlier.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-const FACTS: &str =
-    "SELECT jsonb_build_object('is_standby', pg_is_in_recovery(), 'encoding', getdatabaseencoding(),
-                                               'is_linux', version() LIKE '%linux%');";
+/// Runs with the source's own search path, so every name is qualified.
+const FACTS: &str = "SELECT pg_catalog.jsonb_build_object(
+    'is_standby', pg_catalog.pg_is_in_recovery(), 'encoding', pg_catalog.getdatabaseencoding(),
+    'is_linux', pg_catalog.textlike(pg_catalog.version(), '%linux%'),
+    'marker', pg_catalog.current_setting('matriarch.has_options', true),
+    'settings', ARRAY(SELECT s FROM (SELECT name, setting AS value, source FROM pg_catalog.pg_settings
+                                      WHERE pg_catalog.texteq(context, 'user')) s));";
+
+/// A parameter that any session may change, as the importing role finds it.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct ServerSetting {
+    pub(crate) name: String,
+    pub(crate) value: String,
+    pub(crate) source: String,
+}
 
 #[derive(Debug, Clone, Deserialize)]
 struct ForeignFacts {
     is_standby: bool,
     is_linux: bool,
     encoding: String,
+    marker: Option<String>,
+    settings: Vec<ServerSetting>,
 }
 
 /// A database that has accepted a login, with the connection string that suits its server.
@@ -53,6 +67,10 @@ impl ForeignDatabase {
         let mut settings = disabled_timeouts(version_number);
         let conninfo = server.conninfo(database, "SQL_ASCII", &settings);
         let facts: ForeignFacts = ask_once(Psql::start(&psql, &conninfo)?, FACTS).await?;
+        if facts.marker.is_none() {
+            return Err(ForeignError::Pooler);
+        }
+        settings.push(PINNED);
         if version_number >= 140_000 && facts.is_linux {
             // Otherwise a session that waits for one lock keeps its others after its program was killed.
             settings.push("-c client_connection_check_interval=1000");
@@ -75,6 +93,10 @@ impl ForeignDatabase {
 
     pub(crate) fn conninfo(&self) -> &str {
         &self.conninfo
+    }
+
+    pub(crate) fn settings(&self) -> &[ServerSetting] {
+        &self.facts.settings
     }
 
     pub(crate) fn encoding(&self) -> &str {
@@ -166,9 +188,21 @@ impl ForeignSession {
         sql: &'static str,
         parameters: &[Value],
     ) -> Result<(), ForeignError> {
+        self.generated_rows::<Value>(what, sql, parameters, self.timeout).await.map(drop)
+    }
+
+    /// Like [`Self::execute_generated`], for a statement whose rows are JSON, and which may take `timeout`.
+    pub(crate) async fn generated_rows<T: DeserializeOwned>(
+        &mut self,
+        what: &'static str,
+        sql: &'static str,
+        parameters: &[Value],
+        timeout: Duration,
+    ) -> Result<Vec<T>, ForeignError> {
         // Newer versions of psql lose the SQLSTATE of a statement that `\gexec` runs.
         self.run_prepared(what, sql, parameters, " \\gset").await?;
-        self.execute(what, ":statement").await
+        let lines = self.psql.ask(what, ":statement;", timeout).await?;
+        lines.iter().filter(|line| !line.is_empty()).map(|line| parse(what, line)).collect()
     }
 
     pub(crate) async fn close(self) {

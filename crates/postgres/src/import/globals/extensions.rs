@@ -1,4 +1,4 @@
-//! Keeps extensions usable for the roles that owned them. A dump gives every extension to the superuser.
+//! Keeps extensions usable for the roles that owned them. The superuser gets those that they may not create here.
 
 use super::Changes;
 use super::superuser::Renaming;
@@ -19,22 +19,53 @@ pub(super) async fn grant_to_former_owners(
     const GRANTS: &str = "SELECT ARRAY(
         SELECT DISTINCT statement FROM pg_extension e
           JOIN pg_depend ON refclassid = 'pg_extension'::regclass AND refobjid = e.oid AND deptype = 'e'
-          JOIN pg_class c ON classid = 'pg_class'::regclass AND c.oid = objid AND relkind IN ('r', 'p', 'S'),
+          JOIN pg_class c ON classid = 'pg_class'::regclass AND c.oid = objid AND relkind IN ('r', 'p', 'S', 'v')
+                         AND pg_get_userbyid(relowner) <> $2::text::name,
                unnest(ARRAY[
                    CASE WHEN NOT has_schema_privilege($2::text::name, relnamespace, 'USAGE')
                         THEN format('GRANT USAGE ON SCHEMA %s TO %I', relnamespace::regnamespace, $2) END,
                    CASE WHEN extname <> 'pg_cron' THEN format('GRANT %s ON %s TO %I',
-                        CASE relkind WHEN 'S' THEN 'ALL' ELSE 'SELECT, INSERT, UPDATE, DELETE' END, c.oid::regclass, $2) END
+                        CASE relkind WHEN 'S' THEN 'ALL' WHEN 'v' THEN 'SELECT' ELSE 'SELECT, INSERT, UPDATE, DELETE' END,
+                        c.oid::regclass, $2) END
                ]) statement
          WHERE extname = $1::text::name AND statement IS NOT NULL)";
     for (extension, owner) in &database.contents.extension_table_owners {
         let name = renaming.final_name(owner);
-        if survey.roles.find(owner).is_some_and(|role| name == survey.owner || !role.has("SUPERUSER")) {
+        if stays_in_use(survey, owner, renaming) {
             for grant in session.value::<Vec<String>>(WHAT, GRANTS, &[extension, &name]).await? {
                 session.batch(WHAT, &grant).await?;
             }
         }
     }
+    Ok(())
+}
+
+/// Other superusers than the application's role can no longer log in.
+fn stays_in_use(survey: &Survey, role: &str, renaming: &Renaming) -> bool {
+    survey
+        .roles
+        .find(role)
+        .is_some_and(|it| renaming.final_name(role) == survey.owner || !it.has("SUPERUSER"))
+}
+
+pub(super) async fn note_new_owners(
+    session: &Session,
+    survey: &Survey,
+    database: &SurveyedDatabase,
+    renaming: &Renaming,
+    changes: &mut Changes,
+) -> Result<(), SqlError> {
+    const PASSED: &str = "SELECT ARRAY(SELECT extname::text FROM pg_extension
+        WHERE extname::text = ANY ($1::text[]) AND pg_get_userbyid(extowner) = current_user ORDER BY 1)";
+    let owned =
+        database.contents.extension_owners.iter().filter(|(_, owner)| stays_in_use(survey, owner, renaming));
+    let owned: Vec<_> = owned.map(|(extension, _)| extension).collect();
+    let passed: Vec<String> = session.value("list the superuser's extensions", PASSED, &[&owned]).await?;
+    changes.note_each(
+        &database.target,
+        &passed,
+        "these extensions now belong to the superuser, so update or drop them in `kubectl matriarch psql`",
+    );
     Ok(())
 }
 

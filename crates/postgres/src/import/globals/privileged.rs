@@ -100,7 +100,8 @@ pub(super) async fn note_remaining_access(
         SELECT ftrelid::regclass::text FROM pg_foreign_table, pg_options_to_table(ftoptions)
          WHERE option_name IN ('filename', 'program')
         UNION
-        SELECT oid::regclass::text FROM pg_class, unnest(relacl) item, aclexplode(ARRAY[item])
+        SELECT oid::regclass::text FROM pg_class,
+               unnest(relacl || ARRAY(SELECT unnest(attacl) FROM pg_attribute WHERE attrelid = oid)) item, aclexplode(ARRAY[item])
          WHERE relnamespace = 'pg_catalog'::regnamespace AND grantee <> relowner
            AND (relname IN ('pg_authid', 'pg_shadow') OR relkind = 'r' AND privilege_type <> 'SELECT')
         ORDER BY 1)";

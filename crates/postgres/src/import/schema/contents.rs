@@ -9,14 +9,22 @@ use std::path::Path;
 const EVENT_TRIGGERS: [&str; 3] =
     ["EVENT TRIGGER - ", "COMMENT - EVENT TRIGGER ", "SECURITY LABEL - EVENT TRIGGER "];
 
-/// Grants are given by the start of their entries, from `KIND` on.
+pub(super) const SCHEMAS: &str = "SCHEMA - ";
+const VIEW_ROWS: &str = "MATERIALIZED VIEW DATA ";
+
+/// Entries are given by their start, from `KIND` on.
 pub(super) enum EntryGroup {
-    /// All but event triggers and these grants. An entry of an unknown form belongs here, so it is never lost.
+    /// All but schemas, event triggers, the rows of views, and these. An entry of an unknown form belongs here, so
+    /// it is never lost.
     Ordinary {
         except: Vec<String>,
     },
-    Grants(Vec<String>),
-    EventTriggers,
+    Only(Vec<String>),
+    EventTriggers {
+        except: Vec<String>,
+    },
+    /// The rows of one materialized view, by its place in their order.
+    ViewRows(usize),
 }
 
 impl EntryGroup {
@@ -24,11 +32,14 @@ impl EntryGroup {
     /// because each large object can have an entry.
     pub(super) fn write_list(&self, all: &Path, chosen: &Path) -> io::Result<usize> {
         let mut output = BufWriter::new(File::create(chosen)?);
-        let mut count = 0;
+        let (mut count, mut place) = (0, 0);
         for line in BufReader::new(File::open(all)?).split(b'\n') {
             if let Some(id) = self.choose(&String::from_utf8_lossy(&line?)) {
-                writeln!(output, "{id}")?;
-                count += 1;
+                if !matches!(self, Self::ViewRows(wanted) if *wanted != place) {
+                    writeln!(output, "{id}")?;
+                    count += 1;
+                }
+                place += 1;
             }
         }
         output.flush()?;
@@ -41,9 +52,15 @@ impl EntryGroup {
         let is_among = |starts: &[String]| starts.iter().any(|start| entry.starts_with(start));
         let is_event_trigger = EVENT_TRIGGERS.iter().any(|start| entry.starts_with(start));
         let belongs = match self {
-            Self::Ordinary { except } => !is_event_trigger && !is_among(except),
-            Self::Grants(grants) => is_among(grants),
-            Self::EventTriggers => is_event_trigger,
+            Self::Ordinary { except } => {
+                !(is_event_trigger
+                    || entry.starts_with(SCHEMAS)
+                    || entry.starts_with(VIEW_ROWS)
+                    || is_among(except))
+            }
+            Self::Only(starts) => is_among(starts),
+            Self::EventTriggers { except } => is_event_trigger && !is_among(except),
+            Self::ViewRows(_) => entry.starts_with(VIEW_ROWS),
         };
         id.parse().ok().filter(|_| belongs)
     }
@@ -67,7 +84,7 @@ mod tests {
         let chosen =
             |group: EntryGroup| list.iter().filter_map(|line| group.choose(line)).collect::<Vec<_>>();
         assert_eq!(chosen(EntryGroup::Ordinary { except: grants.clone() }), [1, 3]);
-        assert_eq!(chosen(EntryGroup::Grants(grants)), [2]);
-        assert_eq!(chosen(EntryGroup::EventTriggers), [4, 5]);
+        assert_eq!(chosen(EntryGroup::Only(grants)), [2]);
+        assert_eq!(chosen(EntryGroup::EventTriggers { except: Vec::new() }), [4, 5]);
     }
 }

@@ -27,6 +27,8 @@ pub(crate) struct SourceContents {
     pub(crate) schemas: Vec<String>,
     /// Each extension with its schema.
     extensions: BTreeMap<String, String>,
+    /// Each extension with its owner, in the order of their creation.
+    pub(crate) extension_owners: Vec<(String, String)>,
     /// Pairs of an extension and a role that owns one of its tables.
     pub(crate) extension_table_owners: Vec<(String, String)>,
     /// The collations of `pg_catalog` that are in use, each with its locale.
@@ -36,6 +38,8 @@ pub(crate) struct SourceContents {
     /// The owners of event triggers and foreign-data wrappers, which only superusers can be given.
     pub(crate) privileged_owners: Vec<String>,
     pub(crate) enabled_event_triggers: Vec<String>,
+    /// How the entries start, in a table of contents, of the event triggers whose functions are excluded.
+    pub(crate) excluded_event_triggers: Vec<String>,
     unlogged_on_standby: Vec<String>,
     /// The foreign servers with a user mapping whose options may be hidden from the importing role.
     hidden_mappings: Vec<String>,
@@ -44,6 +48,10 @@ pub(crate) struct SourceContents {
 /// The size of excluded schemas comes from `relpages`, because the exact functions wait for locks.
 const CONTENTS: &str = "
     WITH excluded AS (SELECT oid FROM pg_namespace WHERE nspname::text = ANY ($1::text[])),
+         excluded_functions AS (
+             SELECT oid FROM pg_proc WHERE pronamespace IN (TABLE excluded)
+             UNION SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid
+                    WHERE classid = 'pg_proc'::regclass AND deptype = 'e' AND extname::text = ANY ($2::text[])),
          excluded_relations AS (SELECT oid, reltoastrelid FROM pg_class WHERE relnamespace IN (TABLE excluded))
     SELECT greatest(0, pg_database_size(current_database()) - current_setting('block_size')::int8 *
                (SELECT coalesce(sum(relpages), 0) FROM pg_class
@@ -69,7 +77,12 @@ const CONTENTS: &str = "
                  UNION SELECT pg_get_userbyid(fdwowner) FROM pg_foreign_data_wrapper) AS privileged_owners,
            ARRAY(SELECT evtname FROM pg_event_trigger WHERE evtenabled <> 'D' AND oid NOT IN
                    (SELECT objid FROM pg_depend WHERE classid = 'pg_event_trigger'::regclass AND deptype = 'e')
-                  ORDER BY 1) AS enabled_event_triggers,
+                    AND evtfoid NOT IN (TABLE excluded_functions) ORDER BY 1) AS enabled_event_triggers,
+           ARRAY(SELECT format(entry, evtname) FROM pg_event_trigger, unnest(ARRAY['EVENT TRIGGER - %s ',
+                        'COMMENT - EVENT TRIGGER %I ', 'SECURITY LABEL - EVENT TRIGGER %I ']) entry
+                  WHERE evtfoid IN (TABLE excluded_functions)) AS excluded_event_triggers,
+           ARRAY(SELECT jsonb_build_array(extname, pg_get_userbyid(extowner)) FROM pg_extension
+                  WHERE oid >= 16384 ORDER BY oid) AS extension_owners,
            ARRAY(SELECT nspname || '.' || relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
                   WHERE pg_is_in_recovery() AND relkind = 'r' AND relpersistence = 'u'
                     AND n.oid NOT IN (TABLE excluded) ORDER BY 1) AS unlogged_on_standby,
@@ -80,7 +93,13 @@ pub(super) async fn read(
     source: &mut ForeignSession,
     plan: &ImportPlan,
 ) -> Result<SourceContents, ForeignError> {
-    source.row("read the contents of a database", CONTENTS, &[json!(plan.exclude_schemas)]).await
+    source
+        .row(
+            "read the contents of a database",
+            CONTENTS,
+            &[json!(plan.exclude_schemas), json!(plan.exclude_extensions)],
+        )
+        .await
 }
 
 impl SourceContents {

@@ -76,6 +76,12 @@ pub enum Obstacle {
     )]
     RefusedExtension { database: String, name: String },
     #[error(
+        "a dump of the database {} would lose tables that were added to the extension {}, {} in all: on the source, \
+         run `{}`, which keeps their rows, and do the same for their sequences",
+        sql_name(.database), sql_name(.extension), .tables.len(), releases(.extension, .tables)
+    )]
+    AddedTables { database: String, extension: String, tables: Vec<(String, String)> },
+    #[error(
         "the image lacks the extensions {} of the database {}: set spec.image to one that has them, or {removal}",
         listed(.names), sql_name(.database)
     )]
@@ -91,7 +97,8 @@ pub enum Obstacle {
     )]
     NotPreloaded { database: String, names: Vec<String> },
     #[error(
-        "the image lacks the locales {} of the database {}: set spec.image to one that has them{}",
+        "the image lacks the locales {} of the database {}: set spec.image to one that has them{}. Or create \
+         the cluster with a similar locale and without an import, and copy the database by hand with pg_dump",
         listed(.locales), sql_name(.database), locale_recipe(.locales, .encoding)
     )]
     Locales { database: String, locales: Vec<String>, encoding: String },
@@ -178,6 +185,13 @@ pub(super) fn yaml_list(names: &[String]) -> String {
     format!("[{}]", names.iter().map(|name| yaml_name(name)).collect::<Vec<_>>().join(", "))
 }
 
+fn releases(extension: &str, tables: &[(String, String)]) -> String {
+    let release = |(schema, table): &(String, String)| {
+        format!("ALTER EXTENSION {} DROP TABLE {}.{}", sql_name(extension), sql_name(schema), sql_name(table))
+    };
+    tables.iter().take(MAX_NAMES).map(release).collect::<Vec<_>>().join("; ")
+}
+
 /// The line of a Dockerfile for those of `locales` that have the C library's form, such as `fr_FR.utf8`.
 fn locale_recipe(locales: &[String], encoding: &str) -> String {
     let command = |locale: &String| {
@@ -189,7 +203,9 @@ fn locale_recipe(locales: &[String], encoding: &str) -> String {
             _ => suffix,
         };
         let is_plain = locale.chars().all(|it| it.is_ascii_alphanumeric() || "_.@-".contains(it));
-        (is_plain && language.contains('_') && !charmap.is_empty())
+        // Windows spells languages out, as in `German_Germany.1252`.
+        let has_code = language.split_once('_').is_some_and(|(code, _)| code.len() <= 3);
+        (is_plain && has_code && !charmap.is_empty())
             .then(|| format!("localedef -i {language} -f {charmap} {locale}"))
     };
     let commands: Vec<_> = locales.iter().filter_map(command).take(MAX_NAMES).collect();

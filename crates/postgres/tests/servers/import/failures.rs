@@ -2,6 +2,8 @@
 
 use postgres::import::{ForeignServer, ImportStep, SslMode};
 use rustix::process::Signal;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, UnixStream};
 
 use super::fixture::{ImportLab, PASSWORD, message_of};
 use crate::common::{TIMEOUT, TestQueries, each_major, send_signal, wait_for_child, wait_gone};
@@ -19,6 +21,7 @@ each_major!(long_a_lost_program_or_lock_fails_the_import, async |lab| {
         send_signal(program(killed).await, Signal::KILL);
         let error = import.finish().await.unwrap_err();
         assert!(error.is_in_copy() && message_of(&error).contains(&format!("{killed} failed")));
+        assert!(!error.would_recur());
         wait_gone(other, TIMEOUT).await;
         lab.wait_until_source_is_left().await;
         lab.renew_target().await;
@@ -80,4 +83,50 @@ each_major!(long_the_check_gives_remedies_and_shows_no_password, async |lab| {
     assert!(message.contains("USER MAPPING shop SERVER other") && message.contains("\"removed\""));
     assert!(!message.contains("hush") && !lab.target.log().contains("hush"));
     assert!(!lab.target.layout.import_work().exists());
+});
+
+each_major!(long_a_failed_index_names_its_cause_and_no_value, async |lab| {
+    let mut lab = ImportLab::new(&lab).await;
+    let function = "CREATE OR REPLACE FUNCTION key(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS";
+    let table = "CREATE TABLE t AS SELECT unnest('{hush,HUSH}'::text[]) AS name; CREATE UNIQUE INDEX ON t (key(name))";
+    lab.application().await.sql(&format!("{function} 'BEGIN RETURN $1; END'; {table}")).await;
+    for (call, named, advice, wrong) in [
+        ("lower", "(public.key(name)) is duplicated", "duplicates", "search_path"),
+        ("key", "function public.key(text)", "search_path", "duplicates"),
+    ] {
+        lab.application().await.sql(&format!("{function} 'BEGIN RETURN {call}($1); END'")).await;
+        let error = lab.import().await.unwrap_err();
+        let message = message_of(&error);
+        assert!(error.would_recur() && message.contains(named) && message.contains(advice));
+        assert!(!message.contains(wrong) && !message.contains("hush"));
+        lab.renew_target().await;
+    }
+});
+
+each_major!(long_a_pooler_that_ignores_options_is_refused, async |lab| {
+    let mut lab = ImportLab::new(&lab).await;
+    let pooler = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = lab.source.layout.socket_directory().join(format!(".s.PGSQL.{}", lab.source.layout.port()));
+    let port = pooler.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = pooler.accept().await {
+            let length = client.read_u32().await.unwrap();
+            let mut startup = vec![0; usize::try_from(length).unwrap() - 4];
+            client.read_exact(&mut startup).await.unwrap();
+            let at = startup.windows(7).position(|name| name == b"options").unwrap();
+            startup[at..at + 7].copy_from_slice(b"ig.nore");
+            let mut server = UnixStream::connect(&socket).await.unwrap();
+            server.write_all(&[&length.to_be_bytes()[..], &startup].concat()).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    lab.plan.source = ForeignServer {
+        port,
+        user: "postgres".into(),
+        ssl_mode: SslMode::Disable,
+        ..lab.plan.source.clone()
+    };
+    lab.source.override_setting("log_statement = 'all'").await;
+    assert!(message_of(&lab.import().await.unwrap_err()).contains("pooler"));
+    assert!(!["SET ", "set_config", "DEALLOCATE"].iter().any(|change| lab.source.log().contains(change)));
 });

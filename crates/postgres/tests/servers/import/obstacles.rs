@@ -75,7 +75,7 @@ each_major!(the_printed_remedies_remove_all_obstacles, async |lab| {
 const FOREIGN: &str = "
     SET search_path = public;
     CREATE EXTENSION lo; UPDATE pg_extension SET extname = 'timescaledb' WHERE extname = 'lo';
-    CREATE COLLATION own (LOCALE = 'C'); UPDATE pg_collation SET collctype = 'tt_RU.utf8' WHERE collname = 'own';
+    CREATE COLLATION own (LOCALE = 'C'); UPDATE pg_collation SET collctype = 'tt_RU.utf8', collcollate = 'German_Germany.1252' WHERE collname = 'own';
     CREATE COLLATION pg_catalog.wa (LOCALE = 'C'); CREATE UNLOGGED TABLE cache (x text COLLATE wa);
     ALTER TABLE cache OWNER TO shop; UPDATE pg_collation SET collcollate = 'wa_BE.utf8' WHERE collname = 'wa'";
 
@@ -102,7 +102,7 @@ each_major!(long_mistyped_names_and_what_cannot_be_copied_are_obstacles, async |
         r#"excludeSchemas names "Public","#,
         r#"excludeExtensions names "set_usr","#,
         "uses the extension timescaledb",
-        "`RUN localedef -i tt_RU -f UTF-8 tt_RU.utf8 && localedef -i wa_BE -f UTF-8 wa_BE.utf8`",
+        "`RUN localedef -i tt_RU -f UTF-8 tt_RU.utf8 && localedef -i wa_BE -f UTF-8 wa_BE.utf8`. Or create",
         r#"unlogged tables "public.cache""#,
     ];
     expect(&lab, &parts).await;

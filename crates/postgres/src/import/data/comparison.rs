@@ -1,0 +1,93 @@
+//! Says how a copy differs from its source.
+
+use std::collections::BTreeMap;
+
+use super::inventory::Inventory;
+use crate::import::foreign::ServerSetting;
+use crate::import::globals::Changes;
+use crate::import::survey::{Obstacle, Obstacles};
+use crate::import::target::TargetDatabase;
+use crate::import::{ImportFailure, printable};
+
+/// A dump leaves an extension's tables to `CREATE EXTENSION`, also those that were added to it later.
+pub(super) fn check_extension_tables(
+    database: &str,
+    source: &Inventory,
+    trial: &Inventory,
+) -> Result<(), Obstacles> {
+    let (present, mut lost) = (trial.by_label(), BTreeMap::<_, Vec<_>>::new());
+    for table in source.objects.iter().filter(|it| !present.contains_key(&it.label)) {
+        if let Some((extension, name)) = table.extension.clone().zip(table.undumped.clone()) {
+            lost.entry(extension).or_default().push(name);
+        }
+    }
+    let obstacle =
+        |(extension, tables)| Obstacle::AddedTables { database: database.to_owned(), extension, tables };
+    let obstacles: Vec<_> = lost.into_iter().map(obstacle).collect();
+    if obstacles.is_empty() { Ok(()) } else { Err(Obstacles(obstacles)) }
+}
+
+/// Fails if a user's table lacks rows. An extension's rows may depend on its version.
+pub(super) fn compare(
+    database: &str,
+    source: &Inventory,
+    copy: &Inventory,
+    changes: &mut Changes,
+) -> Result<(), ImportFailure> {
+    let (present, wanted, found) = (copy.by_label(), source.rows(), copy.rows());
+    let (mut missing, mut other) = (Vec::new(), Vec::new());
+    for (label, object) in source.by_label() {
+        let name = label.lossy();
+        let Some(copied) = present.get(label) else {
+            missing.push(name);
+            continue;
+        };
+        if let Some((was, is)) =
+            object.version.as_ref().zip(copied.version.as_ref()).filter(|(was, is)| was != is)
+        {
+            other.push(format!("{name}: version {was} became {is}"));
+        }
+        match (wanted.get(label), found.get(label).copied().flatten().unwrap_or_default()) {
+            (Some(&Some(wanted)), found) if found < wanted && object.extension.is_none() => {
+                return Err(ImportFailure::MissingRows { table: printable(&name), found, wanted });
+            }
+            (Some(&Some(wanted)), found) if found != wanted => {
+                other.push(format!("{name}: {wanted} rows became {found}"));
+            }
+            (Some(None), _) => other.push(format!("{name}: unreadable on the source")),
+            _ => {}
+        }
+    }
+    changes.note_each(database, &missing, "the copy lacks these, so create those that you need");
+    changes.note_each(database, &other, "these may differ from the source");
+    Ok(())
+}
+
+/// Notes the source server's parameters that can change the answer of a query, and have another value here.
+pub(super) async fn compare_settings(
+    settings: &[ServerSetting],
+    target: TargetDatabase<'_>,
+    changes: &mut Changes,
+) -> Result<(), ImportFailure> {
+    // This session overrides some parameters, so their values come from the files.
+    const DIFFERENT: &str = "SELECT ARRAY(
+        SELECT format('%s: %s', name, theirs) FROM unnest($1::text[], $2::text[]) source (name, theirs)
+          JOIN pg_settings s USING (name)
+         WHERE category ~ '^(Client Connection Defaults|Version and Platform)'
+           AND theirs <> CASE WHEN s.source <> 'client' THEN setting ELSE coalesce(
+                   (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)
+                     ORDER BY seqno DESC LIMIT 1), boot_val) END
+         ORDER BY 1)";
+    let of_server = ["configuration file", "command line", "environment variable"];
+    let settings = settings.iter().filter(|it| of_server.contains(&it.source.as_str()));
+    let (names, values): (Vec<_>, Vec<_>) = settings.map(|it| (&it.name, &it.value)).unzip();
+    let session = target.session().await?;
+    let different: Vec<String> =
+        session.value("compare the parameters", DIFFERENT, &[&names, &values]).await?;
+    changes.note_each(
+        target.name,
+        &different,
+        "queries may answer differently until spec.postgres.parameters has the source's values",
+    );
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Keeps the application's role from password hashes and from other teams' data, which providers' administrators
+//! can often reach, and reports who still can.
+
+use super::Changes;
+use crate::Session;
+use crate::import::survey::{listed, sql_name};
+use crate::server::session::{SqlError, column};
+
+const WHAT: &str = "revoke rights beyond the application's data";
+
+pub(super) async fn revoke_on_catalogs(
+    session: &Session,
+    owner: &str,
+    changes: &mut Changes,
+) -> Result<(), SqlError> {
+    const GRANTS: &str = "
+        SELECT DISTINCT role::text, relname::text, format('REVOKE ALL ON %s FROM %I CASCADE', c.oid::regclass, role)
+          FROM pg_class c, unnest(relacl || ARRAY(SELECT unnest(attacl) FROM pg_attribute WHERE attrelid = c.oid)) item,
+               aclexplode(ARRAY[item]),
+               LATERAL (SELECT CASE grantee WHEN 0 THEN 'public' ELSE pg_get_userbyid(grantee) END) r (role)
+         WHERE relnamespace = 'pg_catalog'::regnamespace
+           AND CASE grantee WHEN 0 THEN relname IN ('pg_authid', 'pg_shadow')
+               ELSE grantee >= 16384 AND pg_has_role($1::text::name, grantee, 'MEMBER')
+                    AND (relkind = 'r' OR relname = 'pg_shadow')
+                    AND NOT has_table_privilege('public', c.oid, privilege_type) END
+         ORDER BY 1, 2";
+    revoke_each(session, GRANTS, owner, changes).await
+}
+
+pub(super) async fn revoke_all_data(
+    session: &Session,
+    owner: &str,
+    changes: &mut Changes,
+) -> Result<(), SqlError> {
+    const MEMBERSHIPS: &str = "
+        SELECT pg_get_userbyid(member)::text, roleid::regrole::text,
+               format('REVOKE %s FROM %s GRANTED BY %s CASCADE', roleid::regrole, member::regrole, grantor::regrole)
+          FROM pg_auth_members WHERE roleid IN ('pg_read_all_data'::regrole, 'pg_write_all_data'::regrole)
+           AND pg_has_role($1::text::name, member, 'MEMBER') ORDER BY 1, 2";
+    const HOLDERS: &str = "SELECT ARRAY(SELECT rolname::text FROM pg_roles WHERE oid >= 16384
+        AND (pg_has_role(oid, 'pg_read_all_data', 'MEMBER') OR pg_has_role(oid, 'pg_write_all_data', 'MEMBER')) ORDER BY 1)";
+    revoke_each(session, MEMBERSHIPS, owner, changes).await?;
+    let holders: Vec<String> = session.value(WHAT, HOLDERS, &[]).await?;
+    if !holders.is_empty() {
+        changes.notes.push(format!(
+            "through pg_read_all_data or pg_write_all_data, {} reach password hashes or the tables of every database: \
+             revoke that before other teams use this cluster",
+            listed(&holders)
+        ));
+    }
+    Ok(())
+}
+
+/// Each row of `query` has a role, a right, and the statement that revokes it.
+async fn revoke_each(
+    session: &Session,
+    query: &'static str,
+    owner: &str,
+    changes: &mut Changes,
+) -> Result<(), SqlError> {
+    for row in &session.rows(WHAT, query, &[&owner]).await? {
+        let text = |index| column::<String>(WHAT, row, index);
+        session.batch(WHAT, &text(2)?).await?;
+        changes.record_loss(&text(0)?, &text(1)?);
+    }
+    Ok(())
+}
+
+/// The application may rely on these attributes, so they stay.
+pub(super) async fn note_attributes(
+    session: &Session,
+    owner: &str,
+    was_superuser: bool,
+    changes: &mut Changes,
+) -> Result<(), SqlError> {
+    const KEPT: &str = "
+        SELECT array_remove(ARRAY[CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
+                                  CASE WHEN rolbypassrls THEN 'BYPASSRLS' END], NULL)
+          FROM pg_roles WHERE rolname = $1::text::name";
+    let kept: Vec<String> = session.value("read the owner's attributes", KEPT, &[&owner]).await?;
+    let owner = sql_name(owner);
+    if !kept.is_empty() {
+        changes.notes.push(format!(
+            "{owner} keeps {}, so no PostgresRole can be its member: unless the application needs that, run \
+             `ALTER ROLE {owner} NO{}`",
+            kept.join(" and "),
+            kept.join(" NO")
+        ));
+    }
+    if was_superuser {
+        changes.notes.push(format!(
+            "{owner} is no longer a superuser: create untrusted extensions with a PostgresDatabase, and run what else \
+             needs one in `kubectl matriarch psql`"
+        ));
+    }
+    Ok(())
+}
+
+/// A restore folds constants and checks constraints with its own rights.
+pub(super) async fn note_code_that_ran(
+    session: &Session,
+    database: &str,
+    changes: &mut Changes,
+) -> Result<(), SqlError> {
+    const OWNERS: &str = "SELECT ARRAY(
+        SELECT rolname::text FROM pg_roles WHERE NOT rolsuper AND oid IN (
+            SELECT proowner FROM pg_proc p WHERE provolatile = 'i' OR oid IN (SELECT refobjid FROM pg_depend
+                WHERE refclassid = 'pg_proc'::regclass AND classid = 'pg_constraint'::regclass)
+            UNION
+            SELECT coalesce(relowner, typowner) FROM pg_constraint
+              LEFT JOIN pg_class c ON c.oid = conrelid LEFT JOIN pg_type t ON t.oid = contypid,
+                   regexp_matches(conbin::text, 'funcid ([0-9]+)', 'g') id
+             WHERE id[1]::oid IN (SELECT oid FROM pg_proc WHERE provolatile = 'v'))
+         ORDER BY 1)";
+    let owners: Vec<String> = session.value("find the owners of code that has run", OWNERS, &[]).await?;
+    changes.note_each(
+        database,
+        &owners,
+        "functions of these roles may have run as superuser during the copy, so keep it only if you trust them",
+    );
+    Ok(())
+}

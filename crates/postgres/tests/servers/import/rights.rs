@@ -1,0 +1,38 @@
+//! Tests that the application's role cannot reach other teams' data through what it had on the source.
+
+use super::fixture::{ImportLab, PASSWORD};
+use crate::common::{TestQueries, each_major};
+
+const WIDE_RIGHTS: &str = "
+    CREATE ROLE admins IN ROLE pg_write_all_data ROLE shop; GRANT pg_read_all_data TO shop;
+    CREATE ROLE backups IN ROLE pg_read_all_data;
+    GRANT SELECT (rolname, rolpassword) ON pg_authid TO admins; GRANT SELECT (passwd) ON pg_shadow TO backups";
+
+each_major!(long_the_owner_reads_no_hashes_and_no_other_tables, async |lab| {
+    let lab = ImportLab::new(&lab).await;
+    lab.source.session_in("shop").await.sql(WIDE_RIGHTS).await;
+    let changes = lab.import().await.unwrap().catalog;
+    let copy = lab.target.session_in("shop").await;
+    copy.sql("CREATE TABLE public.theirs (); SET ROLE shop").await;
+    for statement in ["SELECT rolpassword FROM pg_authid", "TABLE public.theirs", "DELETE FROM public.theirs"]
+    {
+        let error = copy.batch("use a right", statement).await.expect_err(statement);
+        assert_eq!(error.code().unwrap().code(), "42501");
+    }
+    assert_eq!(changes.lost_rights["shop"], ["pg_read_all_data"]);
+    assert_eq!(changes.lost_rights["admins"], ["pg_authid", "pg_write_all_data"]);
+    let notes = changes.notes.join("\n");
+    assert!(notes.contains("backups") && notes.contains("pg_shadow"), "{notes}");
+});
+
+each_major!(long_the_report_says_what_a_former_superuser_keeps, async |lab| {
+    let mut lab = ImportLab::new(&lab).await;
+    lab.source.sql(&format!("ALTER ROLE postgres PASSWORD $${PASSWORD}$$")).await;
+    (lab.plan.source.user, lab.plan.owner) = ("postgres".into(), "app".into());
+    let notes = lab.import().await.unwrap().catalog.notes;
+    let kept = notes.iter().find(|note| note.contains("BYPASSRLS")).unwrap();
+    lab.target.sql(kept.split('`').nth(1).unwrap()).await;
+    let is_plain = "SELECT NOT (rolcreaterole OR rolbypassrls) FROM pg_roles WHERE rolname = 'app'";
+    assert!(lab.target.session().await.get::<bool>(is_plain).await);
+    assert!(notes.iter().any(|note| note.contains("no longer a superuser")), "{notes:?}");
+});
