@@ -3732,7 +3732,9 @@ spec:
                         type: boolean
                       checkOnly:
                         default: false
-                        description: Only lists the obstacles and estimates the pause. Even this replaces the members once.
+                        description: |-
+                          Only lists the obstacles and estimates the pause. Even this replaces the members once, and its
+                          switchover empties unlogged tables.
                         type: boolean
                       maxPause:
                         default: 20s
@@ -3751,6 +3753,16 @@ spec:
                         maximum: 19.0
                         minimum: 15.0
                         type: integer
+                      trustRoles:
+                        description: |-
+                          Roles whose functions and domains may run as the superuser in the upgrade and its check. Needed only if
+                          other namespaces share the cluster.
+                        items:
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        maxItems: 256
+                        type: array
                       withoutBackup:
                         default: false
                         description: Upgrades although the condition `BackupHealthy` is not true. There may then be no way back.
@@ -4863,7 +4875,9 @@ spec:
                     format: int64
                     type: integer
                   failure:
-                    description: Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
+                    description: |-
+                      Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
+                      Afterwards, the tables that it could not analyse.
                     type: string
                   from:
                     description: The old major version.
@@ -4940,7 +4954,9 @@ spec:
                     format: int64
                     type: integer
                   failure:
-                    description: Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
+                    description: |-
+                      Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
+                      Afterwards, the tables that it could not analyse.
                     type: string
                   finished:
                     description: The new major version, once all statistics are gathered.

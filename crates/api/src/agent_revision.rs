@@ -153,6 +153,7 @@ capabilities! {
     Import: 3, Unaffected, "import from a running server", ["bootstrap.import"];
     FaultyVolumes: 4, Awaited, "detect a faulty volume, and keep commits through it and through a restore of etcd",
         ["failover.volumeTimeout"];
+    UntrustedCode: 4, Reported, "look for code of teams that a major upgrade would run as superuser", ["update.major.trustRoles"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -32,7 +32,8 @@ pub struct MajorUpgrade {
         .message("update.major.maxPause: write a duration from 1s to 24h, such as 20s"))]
     pub max_pause: Duration,
 
-    /// Only lists the obstacles and estimates the pause. Even this replaces the members once.
+    /// Only lists the obstacles and estimates the pause. Even this replaces the members once, and its
+    /// switchover empties unlogged tables.
     #[serde(default)]
     pub check_only: bool,
 
@@ -44,6 +45,12 @@ pub struct MajorUpgrade {
     /// and admit duplicates until you rebuild them.
     #[serde(default)]
     pub accept_collation_change: bool,
+
+    /// Roles whose functions and domains may run as the superuser in the upgrade and its check. Needed only if
+    /// other namespaces share the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256), inner(length(min = 1, max = 63)))]
+    pub trust_roles: Vec<String>,
 }
 
 /// 10 seconds less than a session proxy holds statements by default.
@@ -60,6 +67,7 @@ impl MajorUpgrade {
             check_only: false,
             without_backup: false,
             accept_collation_change: false,
+            trust_roles: Vec::new(),
         }
     }
 }
@@ -88,6 +96,12 @@ pub struct UpgradeSettings {
     pub without_backup: bool,
     /// `update.major.acceptCollationChange`.
     pub accept_collation_change: bool,
+    /// `update.major.trustRoles`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trust_roles: Vec<String>,
+    /// Whether `spec.databaseNamespaces` names another namespace than the cluster's.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allows_other_namespaces: bool,
     /// Whether the leader looks for obstacles. False while members are being replaced.
     pub check: bool,
     /// Whether the leader may ask for consent to an attempt.

@@ -47,7 +47,7 @@ pub use rules::{Rule, Rules};
 pub use settings::{DurabilityMode, Forced, RequestedSwitchover, Settings, WhenShort};
 pub use types::{Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version};
 pub use upgrade::{
-    ConvertedCopy, GiveUp, StoppedRun, Upgrade, UpgradeNews, UpgradeOffer, UpgradeProgress, UpgradeStep,
+    AttemptStep, ConvertedCopy, GiveUp, StoppedRun, Upgrade, UpgradeNews, UpgradeOffer, UpgradeProgress,
     UpgradeView, Upgraded,
 };
 pub use view::{

@@ -72,11 +72,11 @@ pub struct ConvertedCopy {
 pub struct UpgradeProgress {
     /// The identifier of the new system.
     pub system_identifier: u64,
-    pub step: UpgradeStep,
+    pub step: AttemptStep,
 }
 
 impl UpgradeProgress {
-    pub(crate) fn step_in(self, attempt: &Upgrade) -> Option<UpgradeStep> {
+    pub(crate) fn step_in(self, attempt: &Upgrade) -> Option<AttemptStep> {
         (self.system_identifier == attempt.system_identifier).then_some(self.step)
     }
 }
@@ -84,7 +84,7 @@ impl UpgradeProgress {
 /// The last step that an agent has finished. `checkpoint` is where a checkpoint of the old system begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
-pub enum UpgradeStep {
+pub enum AttemptStep {
     /// The member has written a checkpoint to keep the pause short. No decision depends on it.
     Checkpointed,
     /// The leader has stopped cleanly, with this shutdown checkpoint.
@@ -160,7 +160,7 @@ impl UpgradeNews {
         *self == Self::default()
     }
 
-    pub(crate) fn step_in(&self, attempt: &Upgrade) -> Option<UpgradeStep> {
+    pub(crate) fn step_in(&self, attempt: &Upgrade) -> Option<AttemptStep> {
         self.progress?.step_in(attempt)
     }
 

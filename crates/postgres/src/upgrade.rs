@@ -22,6 +22,8 @@ mod relations;
 mod standby;
 mod suspect_indexes;
 mod trial;
+mod unicode;
+mod untrusted_code;
 
 use std::io;
 use std::path::PathBuf;
@@ -50,14 +52,17 @@ pub use programs::{Invocation, NewPrograms};
 pub use standby::{Proof, link, prepare_download, prove};
 pub use suspect_indexes::indexes_to_rebuild;
 pub use trial::{PreparedDirectory, Trial};
+pub use untrusted_code::{CodeTrust, UntrustedCode};
 
 /// What the leader needs to try or to convert its data.
 pub struct Converter<'a, P> {
     pub layout: &'a Layout,
     pub old: &'a Binaries,
     pub new: &'a P,
-    /// As they are rendered for the old server.
+    /// The old server's, but with the user's part that the new version will start with.
     pub settings: &'a ServerSettings,
+    /// The trial applies this. In a conversion, whoever starts the old server calls [`CodeTrust::check_private_server`].
+    pub trust: CodeTrust,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -84,6 +89,12 @@ pub enum UpgradeError {
     Archive(&'static str),
     #[error("this standby lacks the file {}, which the leader has", .0.display())]
     MissingRelation(PathBuf),
+    #[error(transparent)]
+    UntrustedCode(UntrustedCode),
+    #[error("the schemas of the database {0:?} were altered during each of several dumps")]
+    SchemasAltered(String),
+    #[error("pg_upgrade warns of a new version of Unicode, but its list of relations has an unknown format")]
+    UnicodeList,
     #[error("cannot compare the collations")]
     Collations(#[from] SurveyError),
     #[error(transparent)]

@@ -1,6 +1,8 @@
 //! Upgrades clusters to the next major version while a client writes.
 
 mod commits;
+mod consumers;
+mod definitions;
 mod faults;
 mod fixture;
 
@@ -23,7 +25,11 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_cluster("max-pause", 2, max_pause),
         on_cluster("check-only", 1, check_only),
         on_cluster("single-member", 1, single_member),
+        on_cluster("unicode-and-statistics", 1, definitions::unicode_and_statistics),
+        on_cluster("late-untrusted-code", 1, definitions::late_untrusted_code),
+        on_cluster("new-parameters", 1, definitions::new_parameters),
         commits::in_flight(),
+        consumers::leaving(),
     ]);
     trials
 }

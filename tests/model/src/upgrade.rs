@@ -7,7 +7,7 @@
 mod effects;
 
 use ha::{
-    ConvertedCopy, Position, Upgrade, UpgradeNews, UpgradeOffer, UpgradeProgress, UpgradeStep, UpgradeView,
+    AttemptStep, ConvertedCopy, Position, Upgrade, UpgradeNews, UpgradeOffer, UpgradeProgress, UpgradeView,
     Upgraded,
 };
 
@@ -179,9 +179,9 @@ impl ModelNews {
         let progress = self.progress.map(|(stage, at)| {
             let checkpoint = Position { timeline: timeline(at.timeline), lsn: lsn(at.end) };
             let step = match stage {
-                Stage::Stopped => UpgradeStep::Stopped { checkpoint },
-                Stage::Packed => UpgradeStep::Packed { checkpoint, end: checkpoint.lsn },
-                Stage::Proven => UpgradeStep::Proven { checkpoint },
+                Stage::Stopped => AttemptStep::Stopped { checkpoint },
+                Stage::Packed => AttemptStep::Packed { checkpoint, end: checkpoint.lsn },
+                Stage::Proven => AttemptStep::Proven { checkpoint },
             };
             UpgradeProgress { system_identifier: at.system.into(), step }
         });

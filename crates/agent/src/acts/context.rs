@@ -216,10 +216,21 @@ impl Context {
         names: &Names,
         access: GateState,
     ) -> anyhow::Result<ServerSettings> {
+        let usable = self.parameters.accepted_or(&self.settings()?.postgres);
+        self.configuration_with(&usable, upstream, names, access)
+    }
+
+    /// Like [`Self::configuration`], with other values of the user than those that this version has accepted.
+    pub(super) fn configuration_with(
+        &self,
+        usable: &PostgresSettings,
+        upstream: Option<&Upstream>,
+        names: &Names,
+        access: GateState,
+    ) -> anyhow::Result<ServerSettings> {
         let wanted = self.settings()?;
         let promise = self.promise.get();
-        let usable = self.parameters.accepted_or(&wanted.postgres);
-        let mut user = parse_user_parameters(&usable)?;
+        let mut user = parse_user_parameters(usable)?;
         if let Some(retention) = self.server.retention() {
             user = user.with_retention(retention);
         }
@@ -247,7 +258,7 @@ impl Context {
         hba.members = self.replicating_members();
         hba.superuser_over_network = usable.superuser_login == SuperuserLogin::Network;
         hba.user_lines =
-            hba_secret::lines_with_options(&usable, &self.cluster_config.hba_options_directory())?;
+            hba_secret::lines_with_options(usable, &self.cluster_config.hba_options_directory())?;
         let checks = wanted.restore.as_ref().is_some_and(|restore| !restore.checks.is_empty());
         if checks && promise.bootstrap == Bootstrap::Unrecorded {
             hba.checked = Some((wanted.init.database.clone(), wanted.init.owner.clone()));

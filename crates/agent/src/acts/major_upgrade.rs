@@ -19,7 +19,7 @@ mod state;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ha::{ConvertedCopy, Record, UpgradeProgress, UpgradeStep};
+use ha::{AttemptStep, ConvertedCopy, Record, UpgradeProgress};
 use postgres::Layout;
 use postgres::upgrade::{self, PreparedDirectory, Proof, VolumeFitness};
 use tokio::sync::watch;
@@ -85,7 +85,7 @@ impl SharedUpgrade {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn announce(&self, system_identifier: u64, step: UpgradeStep) {
+    fn announce(&self, system_identifier: u64, step: AttemptStep) {
         self.update(|state| state.progress = Some(UpgradeProgress { system_identifier, step }));
     }
 

@@ -87,7 +87,7 @@ impl LogicalSlotStatus {
             }
         };
         Some(format!(
-            "the logical slot {name} is lost, because {cause}; stop its consumer, run SELECT pg_drop_replication_slot('{name}'), and let the consumer copy its tables again"
+            "the logical slot {name} is lost, because {cause}; stop its consumer, run SELECT pg_drop_replication_slot('{name}'), and let the consumer copy its tables again; under another slot name it would skip rows"
         ))
     }
 }

@@ -37,6 +37,7 @@ pub struct UpgradeStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<UpgradeObstacle>,
     /// Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
+    /// Afterwards, the tables that it could not analyse.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// How long the cluster accepted no writes, in milliseconds, if that is known.
@@ -103,6 +104,7 @@ pub struct UpgradeReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<UpgradeObstacle>,
     /// Why the attempt was given up, if that is known. During `Finishing`, the last error of the analysis.
+    /// Afterwards, the tables that it could not analyse.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// How long the cluster accepted no writes, in milliseconds, if that is known.
@@ -178,6 +180,8 @@ pub enum ObstacleCode {
     SlotBehind,
     /// A collation in use has another version in the new image.
     Collation,
+    /// Code of a role that is not trusted could run as the superuser.
+    UntrustedCode,
     /// A backup is missing, is running or would not fit.
     Backup,
     /// The replay of a delayed standby is held.
@@ -209,6 +213,7 @@ impl ObstacleCode {
             Self::LogicalReplication => "LogicalReplication",
             Self::SlotBehind => "SlotBehind",
             Self::Collation => "Collation",
+            Self::UntrustedCode => "UntrustedCode",
             Self::Backup => "Backup",
             Self::ShadowHeld => "ShadowHeld",
             Self::Paused => "Paused",

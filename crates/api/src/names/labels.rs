@@ -78,6 +78,9 @@ pub const CERTIFICATES: &str = "matriarch.dev/certificates";
 pub const RESTARTED_AT: &str = "matriarch.dev/restarted-at";
 /// Annotation on a PostgresCluster: a new value gives a major upgrade a new check and another attempt.
 pub const UPGRADE_ATTEMPT: &str = "matriarch.dev/upgrade-attempt";
+/// Annotation on a PostgresCluster: the generation in which the plugin has written `update.major`. The risks that
+/// it accepts do not count for an upgrade that a later edit asks for.
+pub const UPGRADE_GENERATION: &str = "matriarch.dev/upgrade-generation";
 /// Annotation on a PostgresCluster: when the value changes, the operator replaces the CA (K10).
 pub const ROTATE_CA: &str = "matriarch.dev/rotate-ca";
 /// Annotation on a PostgresCluster: a list of members, such as `pg-1,pg-2`. A rotation of the certificate

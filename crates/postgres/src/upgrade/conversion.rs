@@ -11,6 +11,7 @@ use super::directories::{control_file, exclusively, flush_volume, refuse_if_conv
 use super::programs::private_socket;
 use super::relations::FileStamps;
 use super::suspect_indexes::FormerVersion;
+use super::unicode::UnicodeRelations;
 use super::{
     ArchiveDigest, Converter, Invocation, NewPrograms, PreparedDirectory, UpgradeError, UpgradeMarker,
 };
@@ -61,7 +62,9 @@ impl<P: NewPrograms> Converter<'_, P> {
         {
             return Err(UpgradeError::NotPrepared);
         }
-        let former = FormerVersion { major: self.old.major().0, collations: prepared.collations.clone() };
+        let unicode = exclusively(self.layout, UnicodeRelations::take_from_reports).await?;
+        let former =
+            FormerVersion { major: self.old.major().0, collations: prepared.collations.clone(), unicode };
         exclusively(self.layout, move |layout| {
             settings::copy_initdb_choices(&layout.data(), &layout.upgrade_data())?;
             Ok(FormerVersion::file(&layout.upgrade_data()).store(&former)?)

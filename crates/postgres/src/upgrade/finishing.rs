@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio_postgres::error::SqlState;
 
 use super::UpgradeError;
-use super::obstacles::{list_databases, texts, unless_dropped};
+use super::obstacles::{list_databases, name_some, texts, unless_dropped};
 use crate::{Layout, Session};
 
 /// `ANALYZE` reads a sample of bounded size, but one from each partition.
@@ -36,8 +36,19 @@ const OUTDATED_EXTENSIONS: &str = "
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Finished {
     pub outdated_extensions: Vec<String>,
-    /// Tables that were locked, or that `ANALYZE` has refused.
+    /// Tables that were locked, or that `ANALYZE` has refused, each with its SQLSTATE. The message could quote a row.
     pub unanalysed: Vec<String>,
+}
+
+impl Finished {
+    pub fn describe_unanalysed(&self) -> Option<String> {
+        (!self.unanalysed.is_empty()).then(|| {
+            format!(
+                "ANALYZE has failed for {}, so queries may be slow: run ANALYZE in these databases, and correct what it reports",
+                name_some(&self.unanalysed)
+            )
+        })
+    }
 }
 
 /// Needs a primary of the new version, and can be repeated.
@@ -103,7 +114,7 @@ async fn analyse(session: &Session, stage: &str, tables: &[String]) -> Result<Ve
             Some(code) if *code == SqlState::UNDEFINED_TABLE => {}
             Some(code) => {
                 tracing::warn!(table, code = code.code(), "a table cannot be analysed");
-                failed.push(table.clone());
+                failed.push(format!("{table} (SQLSTATE {})", code.code()));
             }
         }
     }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::types::ToSql;
 
-use super::UpgradeError;
 use super::directories::exclusively;
 use super::new_directory::TIMEOUT;
+use super::{UntrustedCode, UpgradeError};
 use crate::command::deadline::Deadline;
 use crate::files::durable::DurableError;
 use crate::files::volume::VolumeSpace;
@@ -49,6 +49,16 @@ pub enum DataObstacle {
          with the same extensions and the latest minor version"
     )]
     Restore { what: String, why: String },
+    #[error("the definitions of the database {database:?} could not be read: {why}")]
+    Dump { database: String, why: String },
+    #[error(
+        "the definitions of the database {database:?} cannot be read during an exclusive lock on {}: let that \
+         transaction end, and the check is repeated",
+        name_some(.tables)
+    )]
+    Locked { database: String, tables: Vec<String> },
+    #[error(transparent)]
+    UntrustedCode(UntrustedCode),
     #[error(
         "an upgrade from PostgreSQL 15 or 16 would lose the position of the {0}: drop it, and create it again afterwards"
     )]
@@ -58,6 +68,35 @@ pub enum DataObstacle {
          and confirm more often, or drop the slot"
     )]
     SlotBehind(String),
+}
+
+/// Joins as many names as fit into a message.
+pub(super) fn name_some(names: &[String]) -> String {
+    const MOST: usize = 8;
+    match names.split_at_checked(MOST) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+/// `pg_dump` reports a lock only as a timeout. A lock that is merely requested holds it up too.
+pub(super) async fn of_failed_dump(
+    layout: &Layout,
+    database: &str,
+    why: String,
+) -> Result<DataObstacle, UpgradeError> {
+    const LOCKED: &str = "
+        SELECT format('%s (%s)', relation::regclass, coalesce('process ' || pid, 'a prepared transaction'))
+        FROM pg_locks JOIN pg_class c ON c.oid = relation JOIN pg_database d ON d.oid = database
+        WHERE datname = current_database() AND locktype = 'relation' AND mode = 'AccessExclusiveLock'
+            AND relkind IN ('r', 'p') AND relpersistence <> 't' ORDER BY 1";
+    let session = Session::open_database(layout, database, TIMEOUT).await?;
+    let (database, tables) = (database.to_owned(), texts(&session, "list locked tables", LOCKED, &[]).await?);
+    Ok(if tables.is_empty() {
+        DataObstacle::Dump { database, why }
+    } else {
+        DataObstacle::Locked { database, tables }
+    })
 }
 
 /// The first column of each row.

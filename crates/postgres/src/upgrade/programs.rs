@@ -102,7 +102,12 @@ pub(super) fn private_socket(layout: &Layout) -> Layout {
     layout.clone().with_socket(layout.socket_directory().join("upgrade"), PRIVATE_PORT)
 }
 
-/// What such a server overrides of the rendered settings. A background worker or a login trigger could write
+/// Where `pg_upgrade` leaves its logs, dumps and lists.
+pub(super) fn reports_directory(layout: &Layout) -> PathBuf {
+    layout.upgrade_data().join("pg_upgrade_output.d")
+}
+
+/// What a private server overrides of the rendered settings. A background worker or a login trigger could write
 /// into files that both directories share.
 pub(super) fn private_options(major: Major) -> String {
     let since_17 =
@@ -129,7 +134,7 @@ impl<P: NewPrograms> Converter<'_, P> {
     /// `old_server` has the socket of the old server.
     pub(super) fn pg_upgrade(&self, old_server: &Layout) -> Invocation {
         self.program("pg_upgrade")
-            .flags("--link --no-sync")
+            .flags("--link --no-sync --retain")
             .option("--username", SUPERUSER)
             .path("--socketdir", private_socket(self.layout).socket_directory())
             .path("--old-bindir", &self.new.forwarders())
@@ -144,7 +149,7 @@ impl<P: NewPrograms> Converter<'_, P> {
     /// Runs a program for as long as its logs grow.
     pub(super) async fn run_program(&self, invocation: Invocation) -> Result<(), UpgradeError> {
         let (program, output) = (invocation.program.clone(), invocation.output.clone());
-        let reports = self.layout.upgrade_data().join("pg_upgrade_output.d");
+        let reports = reports_directory(self.layout);
         let logged = || {
             let printed = fs::metadata(&output).map_or(0, |file| file.len());
             Sample { position: Some(printed + bytes_below(&reports).unwrap_or(0)), patience: PATIENCE }

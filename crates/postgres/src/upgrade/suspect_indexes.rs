@@ -9,6 +9,7 @@ use super::UpgradeError;
 use super::new_directory::TIMEOUT;
 use super::obstacles::{list_databases, texts, unless_dropped};
 use super::trial::survey;
+use super::unicode::{self, UnicodeRelations};
 use crate::catalog::collations::CollationVersions;
 use crate::files::durable_file::DurableFile;
 use crate::{Layout, Session};
@@ -30,6 +31,8 @@ const TEXT_SEARCH_INDEXES: &str = "
 pub(super) struct FormerVersion {
     pub(super) major: u16,
     pub(super) collations: CollationVersions,
+    #[serde(default)]
+    pub(super) unicode: UnicodeRelations,
 }
 
 impl FormerVersion {
@@ -39,16 +42,22 @@ impl FormerVersion {
 }
 
 /// Each name begins with its database. Instead of too many, this returns a `REINDEX DATABASE` for each database.
+/// Other relations that depend on Unicode follow, each with its remedy.
 pub async fn indexes_to_rebuild(layout: &Layout) -> Result<Vec<String>, UpgradeError> {
-    let (mut indexes, collations) = match FormerVersion::file(&layout.data()).load()? {
-        Some(former) => (of_text_search(layout, former.major).await?, former.collations),
-        None => (BTreeSet::new(), CollationVersions::new()),
+    let (mut indexes, collations, relations) = match FormerVersion::file(&layout.data()).load()? {
+        Some(former) => (of_text_search(layout, former.major).await?, former.collations, former.unicode),
+        None => (BTreeSet::new(), CollationVersions::new(), UnicodeRelations::default()),
     };
     indexes.extend(survey(layout).await?.change_from(&collations).unwrap_or_default().indexes);
+    indexes.extend(relations.names(layout, unicode::INDEXES).await?);
+    let others = relations.names(layout, unicode::OTHER_RELATIONS).await?;
+    if !others.is_empty() {
+        tracing::warn!(?others, "these relations depend on the version of Unicode");
+    }
     if !indexes.is_empty() {
         tracing::warn!(?indexes, "these indexes can miss rows until they are rebuilt: run REINDEX");
     }
-    Ok(summarise(indexes).into_iter().collect())
+    Ok(summarise(indexes).into_iter().chain(others).collect())
 }
 
 /// `server` runs the new version.

@@ -12,6 +12,8 @@ use super::directories::{exclusively, start_afresh};
 use super::new_directory::TIMEOUT;
 use super::obstacles::{self, list_databases, unless_dropped};
 use super::programs::{private_options, private_socket};
+use super::unicode::{self, UnicodeRelations};
+use super::untrusted_code::SharedSnapshot;
 use super::{Converter, DataObstacle, NewPrograms, UpgradeError, excerpts, suspect_indexes};
 use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
 use crate::command::controldata::ControlData;
@@ -22,6 +24,7 @@ use crate::{Layout, Major, Session};
 
 /// About the size of the catalogs that `initdb` creates.
 const EMPTY_CATALOG_BYTES: u64 = 24 << 20;
+const MOST_DUMPS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Default)]
@@ -31,6 +34,12 @@ pub struct Trial {
     pub duration: Option<Duration>,
     /// About the size of the converted directory without the linked files. Known whenever `duration` is.
     pub catalog_bytes: Option<u64>,
+    /// The part of `catalog_bytes` in `pg_xact` and `pg_multixact`. `duration` does not include copying it.
+    pub transaction_bytes: u64,
+    /// `initdb` always does the same work, so this shows how busy the machine is.
+    pub initdb_duration: Duration,
+    /// The relations that `pg_upgrade` warns of, because the version of Unicode changes.
+    pub unicode_relations: BTreeSet<String>,
     pub collation_change: Option<CollationChange>,
     /// The indexes for which the new version folds case in another way.
     pub text_search_indexes: BTreeSet<String>,
@@ -101,7 +110,11 @@ impl<P: NewPrograms> Converter<'_, P> {
         let free = free_space(self.layout).await?;
         if free / 2 >= EMPTY_CATALOG_BYTES + 2 * old.segment.bytes() {
             tokio::select! {
-                rehearsed = Box::pin(self.rehearse(old, collations, trial)) => return rehearsed,
+                rehearsed = Box::pin(self.rehearse(old, collations, trial)) => {
+                    if trial.catalog_bytes.is_none_or(|bytes| bytes <= free / 2) {
+                        return rehearsed;
+                    }
+                }
                 short = wait_for_less_space(self.layout, free / 2) => short?,
             }
         }
@@ -119,9 +132,14 @@ impl<P: NewPrograms> Converter<'_, P> {
         if !trial.passes(self.create_directory(old).await, DataObstacle::Initdb)? {
             return Ok(());
         }
+        trial.initdb_duration = began.elapsed();
         self.configure_directory().await?;
         let checked = self.run_program(self.pg_upgrade(self.layout).flags("--check")).await;
         trial.passes(checked, DataObstacle::Check)?;
+        let relations = exclusively(self.layout, UnicodeRelations::take_from_reports).await?;
+        for query in [unicode::INDEXES, unicode::OTHER_RELATIONS] {
+            trial.unicode_relations.extend(relations.names(self.layout, query).await?);
+        }
 
         let private = private_socket(self.layout);
         let postgres = self
@@ -140,7 +158,8 @@ impl<P: NewPrograms> Converter<'_, P> {
                 let databases =
                     exclusively(self.layout, |layout| Ok(bytes_below(&layout.upgrade_data().join("base"))?))
                         .await?;
-                trial.catalog_bytes = Some(databases + 2 * old.segment.bytes());
+                trial.transaction_bytes = exclusively(self.layout, measure_transactions).await?;
+                trial.catalog_bytes = Some(databases + trial.transaction_bytes + 2 * old.segment.bytes());
                 trial.collation_change = survey(&private).await?.change_from(collations);
                 trial.text_search_indexes =
                     suspect_indexes::of_text_search(&private, self.old.major().0).await?;
@@ -168,16 +187,54 @@ impl<P: NewPrograms> Converter<'_, P> {
         if !trial.passes(self.restore_roles().await, roles)? {
             return Ok(false);
         }
-        let mut is_complete = true;
+        let (known, is_trust_limited) = (trial.obstacles.len(), self.trust.is_limited(self.layout).await?);
         for name in list_databases(self.layout).await? {
-            let restored = self.restore_database(&name).await;
-            if restored.is_err() && !list_databases(self.layout).await?.contains(&name) {
+            let restored = Box::pin(self.try_database(&name, is_trust_limited)).await;
+            if !matches!(restored, Ok(None)) && !list_databases(self.layout).await?.contains(&name) {
                 continue;
             }
-            let what = format!("the database {name:?}");
-            is_complete &= trial.passes(restored, |why| DataObstacle::Restore { what, why })?;
+            trial.obstacles.extend(restored?);
         }
-        Ok(is_complete)
+        Ok(trial.obstacles.len() == known)
+    }
+
+    async fn try_database(
+        &self,
+        name: &str,
+        is_trust_limited: bool,
+    ) -> Result<Option<DataObstacle>, UpgradeError> {
+        let dumped = if is_trust_limited {
+            self.dump_if_trusted(name).await
+        } else {
+            self.dump_database(name, None).await
+        };
+        match dumped {
+            Err(UpgradeError::UntrustedCode(code)) => return Ok(Some(DataObstacle::UntrustedCode(code))),
+            Err(UpgradeError::Failed { excerpt, .. }) => {
+                return obstacles::of_failed_dump(self.layout, name, excerpt).await.map(Some);
+            }
+            other => other?,
+        }
+        match self.restore_database(name).await {
+            Err(UpgradeError::Failed { excerpt, .. }) => {
+                Ok(Some(DataObstacle::Restore { what: format!("the database {name:?}"), why: excerpt }))
+            }
+            other => other.map(|()| None),
+        }
+    }
+
+    async fn dump_if_trusted(&self, name: &str) -> Result<(), UpgradeError> {
+        for _ in 0..MOST_DUMPS {
+            let snapshot = SharedSnapshot::export(self.layout, name).await?;
+            if let Some(code) = self.trust.find_untrusted(&snapshot.session, name).await? {
+                return Err(UpgradeError::UntrustedCode(code));
+            }
+            let dumped = self.dump_database(name, Some(&snapshot.name)).await;
+            if !snapshot.has_altered_schemas().await? {
+                return dumped;
+            }
+        }
+        Err(UpgradeError::SchemasAltered(name.to_owned()))
     }
 
     /// Leaves out tablespaces here and below, because the new server would write into their directories.
@@ -195,9 +252,9 @@ impl<P: NewPrograms> Converter<'_, P> {
         self.run_program(restore).await
     }
 
-    async fn restore_database(&self, name: &str) -> Result<(), UpgradeError> {
+    async fn dump_database(&self, name: &str, snapshot: Option<&str>) -> Result<(), UpgradeError> {
         let major = self.new.major();
-        let dump = self
+        let mut dump = self
             .program("pg_dump")
             .connected_to(self.layout)
             .database(name)
@@ -208,7 +265,12 @@ impl<P: NewPrograms> Converter<'_, P> {
             })
             .flags("--binary-upgrade --quote-all-identifiers --no-tablespaces --lock-wait-timeout=10000")
             .flags("--verbose --no-sync --format=custom --file=database.dump");
-        self.run_program(dump).await?;
+        dump.args.extend(snapshot.map(|name| format!("--snapshot={name}")));
+        self.run_program(dump).await
+    }
+
+    async fn restore_database(&self, name: &str) -> Result<(), UpgradeError> {
+        let major = self.new.major();
         let restore = self
             .program("pg_restore")
             .connected_to(&private_socket(self.layout))
@@ -239,6 +301,10 @@ async fn wait_for_start(server: &Layout) -> Result<(), ConnectError> {
             opened => return opened.map(drop),
         }
     }
+}
+
+fn measure_transactions(layout: &Layout) -> Result<u64, UpgradeError> {
+    Ok(bytes_below(&layout.data().join("pg_xact"))? + bytes_below(&layout.data().join("pg_multixact"))?)
 }
 
 async fn free_space(layout: &Layout) -> Result<u64, UpgradeError> {

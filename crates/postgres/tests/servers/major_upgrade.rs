@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use ha::{Lsn, Position, Timeline};
 use postgres::settings::HbaLine;
-use postgres::upgrade::{self, Converter, DataObstacle, Invocation, NewPrograms, UpgradeError};
+use postgres::upgrade::{self, CodeTrust, Converter, DataObstacle, Invocation, NewPrograms, UpgradeError};
 use postgres::verification::amcheck::Amcheck;
 use postgres::{Major, server::quoting::quote_identifier, settings::WalLevel};
 
@@ -38,6 +38,7 @@ pub(crate) fn converter(member: &PgMember) -> Converter<'_, PgLab> {
         old: &member.lab.binaries,
         new: &member.lab,
         settings: &member.settings,
+        trust: CodeTrust::default(),
     }
 }
 
@@ -68,6 +69,7 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
 
     let trial = converter(&one).trial().await.unwrap();
     assert_eq!((trial.obstacles, trial.collation_change), (Vec::new(), None));
+    assert!(trial.transaction_bytes >= 2 * 8192 && Some(trial.initdb_duration) < trial.duration);
     let volume = upgrade::VolumeFitness::probe(&two.layout).await;
     assert_eq!(volume.obstacle(trial.catalog_bytes.unwrap()), None);
     let prepared = trial.prepared.unwrap();
@@ -224,4 +226,110 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
         matches!(trial.obstacles[..], [DataObstacle::DatabaseName(_), DataObstacle::Initdb(_)]),
         "{trial:?}"
     );
+});
+
+each_major!(a_trial_names_a_locked_table, async |lab| {
+    const CANCEL: &str = "SELECT count(pg_cancel_backend(pid)) > 0 FROM pg_stat_activity
+        WHERE application_name = 'pg_dump' AND pg_blocking_pids(pid) <> '{}'";
+    let one = PgMember::primary(&lab, 1).await;
+    one.sql("CREATE TABLE public.invoices (x int)").await;
+    let (migration, session) = (one.client().await, one.session().await);
+    migration.batch_execute("BEGIN; LOCK public.invoices").await.unwrap();
+    let shorten_the_wait = async {
+        while !session.get::<bool>(CANCEL).await {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+        std::future::pending().await
+    };
+    let programs = converter(&one);
+    let trial = tokio::select! {
+        trial = Box::pin(programs.trial()) => trial.unwrap(),
+        never = shorten_the_wait => never,
+    };
+    let message = trial.obstacles[0].to_string();
+    assert!(message.contains("public.invoices") && !message.contains("drop"), "{message}");
+});
+
+/// `alarm` fails whenever the superuser runs it.
+const CODE_OF_A_TEAM: &str = "
+    CREATE ROLE team; CREATE SCHEMA s AUTHORIZATION team; SET ROLE team; SET search_path = s;
+    CREATE FUNCTION alarm() RETURNS int IMMUTABLE LANGUAGE plpgsql
+        AS $$BEGIN ASSERT current_user = 'team', 'ran as superuser'; RETURN 1; END$$;
+    CREATE TABLE t (x int, y int GENERATED ALWAYS AS (x + alarm()) STORED);
+    CREATE FUNCTION in_check(int, int) RETURNS bool RETURN true;
+    CREATE OPERATOR === (FUNCTION = in_check, LEFTARG = int, RIGHTARG = int);
+    CREATE TABLE parent (x int CHECK (x === 1)) PARTITION BY LIST (x);
+    CREATE FUNCTION in_statistics(int) RETURNS int STABLE RETURN 1;
+    CREATE STATISTICS ratio ON (in_statistics(x)) FROM t;
+    CREATE FUNCTION in_domain() RETURNS bool VOLATILE RETURN true;
+    CREATE DOMAIN calling AS int CHECK (in_domain());
+    CREATE DOMAIN querying AS text CHECK (query_to_xml(VALUE, true, true, '') IS NOT NULL);
+
+    CREATE DOMAIN harmless AS text CHECK (VALUE ~ '^a' AND length(VALUE) IN (1, 2));
+    CREATE TYPE span AS RANGE (SUBTYPE = float8);
+    CREATE AGGREGATE total(int) (SFUNC = int4pl, STYPE = int);
+    CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+    CREATE TRIGGER touch BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION touch()";
+
+each_major!(a_trial_runs_the_code_of_a_team_only_if_that_is_trusted, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
+    one.sql(CODE_OF_A_TEAM).await;
+    one.sql(
+        r#"CREATE ROLE matriarch_resources;
+           COMMENT ON ROLE matriarch_resources IS '{"objects": {"uid": {"namespace": "other"}}}'"#,
+    )
+    .await;
+    let mut programs = converter(&one);
+    let trial = programs.trial().await.unwrap();
+    let [DataObstacle::UntrustedCode(code)] = &trial.obstacles[..] else { panic!("{trial:?}") };
+    let expected = [
+        "function s.alarm()",
+        "function s.in_check(integer,integer)",
+        "function s.in_domain()",
+        "function s.in_statistics(integer)",
+        "type s.calling",
+        "type s.querying",
+    ];
+    assert_eq!(code.objects, expected);
+
+    programs.trust.roles.clone_from(&code.owners);
+    let trial = programs.trial().await.unwrap();
+    let [DataObstacle::Restore { why, .. }] = &trial.obstacles[..] else { panic!("{trial:?}") };
+    assert!(why.contains("ran as superuser"), "{why}");
+});
+
+/// Runs statements between the search for untrusted code and the dump of the database `postgres`.
+struct BeforeDump<'a>(&'a PgLab, postgres::Session, std::sync::Mutex<Vec<&'static str>>);
+
+impl NewPrograms for BeforeDump<'_> {
+    fn major(&self) -> Major {
+        self.0.binaries.major()
+    }
+
+    fn forwarders(&self) -> PathBuf {
+        self.0.forwarders()
+    }
+
+    async fn run(&self, invocation: Invocation) -> io::Result<bool> {
+        if invocation.program == "pg_dump" && invocation.args.iter().any(|it| it == "dbname='postgres'") {
+            let statements = self.2.lock().unwrap().remove(0);
+            self.1.batch("change the definitions", statements).await.unwrap();
+        }
+        self.0.run(invocation).await
+    }
+
+    fn end_all(&self) -> impl Future<Output = io::Result<()>> + Send {
+        self.0.end_all()
+    }
+}
+
+each_major!(a_trial_restores_only_what_it_has_searched, async |lab| {
+    const RENAME: &str = "ALTER SCHEMA public RENAME TO other; ALTER SCHEMA other RENAME TO public";
+    let one = PgMember::primary(&lab, 1).await;
+    let new = BeforeDump(&lab, one.session().await, vec![RENAME, CODE_OF_A_TEAM].into());
+    let trust = CodeTrust { allows_other_namespaces: true, ..CodeTrust::default() };
+    let programs =
+        Converter { layout: &one.layout, old: &lab.binaries, new: &new, settings: &one.settings, trust };
+    assert_eq!(programs.trial().await.unwrap().obstacles, []);
+    assert!(new.2.lock().unwrap().is_empty(), "the rename has brought no second dump");
 });

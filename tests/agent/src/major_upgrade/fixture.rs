@@ -32,7 +32,7 @@ pub(crate) const REMOVE_NEWER_OPTIONS: &str = "UPDATE pg_attribute SET attoption
 pub(super) struct UpgradingCluster {
     next: RefCell<BTreeMap<String, RunningNext>>,
     pub(super) cluster: Arc<TestCluster>,
-    old_major: u16,
+    pub(super) old_major: u16,
     image: NextImage,
     /// Counts the user's edits, and serves as their digest.
     edits: Cell<u32>,

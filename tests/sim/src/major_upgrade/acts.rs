@@ -1,6 +1,6 @@
 //! The driver's acts for an upgrade. Each runs in steps, and a fault may follow every step.
 
-use ha::{Boot, ConvertedCopy, Lsn, Position, ServerAction, StopMode, UpgradeProgress, UpgradeStep};
+use ha::{AttemptStep, Boot, ConvertedCopy, Lsn, Position, ServerAction, StopMode, UpgradeProgress};
 
 use super::directories::Conversion;
 use crate::event::Event;
@@ -39,7 +39,7 @@ pub(super) enum Step {
 /// What follows a step that has succeeded.
 enum Then {
     Step(Step),
-    Report(UpgradeStep),
+    Report(AttemptStep),
     End,
 }
 
@@ -122,7 +122,7 @@ impl World {
             member.upgrade_driver()?.act.take_if(|act| act.due <= now && !is_stopping)?;
         let then = if is_full || self.has_mishap() { None } else { self.run_step(m, step, system) };
         self.say(|| format!("pg-{m} {step:?} {}", if then.is_some() { "is done" } else { "fails" }));
-        match then.or_else(|| step.reports_failure().then_some(Then::Report(UpgradeStep::Failed)))? {
+        match then.or_else(|| step.reports_failure().then_some(Then::Report(AttemptStep::Failed)))? {
             Then::Step(next) => self.schedule_step(m, next, system)?,
             Then::Report(step) => {
                 let progress = UpgradeProgress { system_identifier: system?, step };
@@ -146,7 +146,7 @@ impl World {
             }
             Step::ReadCheckpoint => {
                 let data = member.data.as_ref().filter(|data| data.clean)?;
-                Some(Then::Report(UpgradeStep::Stopped { checkpoint: start_of_last_record(&data.wal) }))
+                Some(Then::Report(AttemptStep::Stopped { checkpoint: start_of_last_record(&data.wal) }))
             }
             Step::DisableOld => self.disable_old(m).map(|()| Then::Step(Step::Pack)),
             Step::Pack => self.pack(m, system?).map(Then::Report),
@@ -197,20 +197,20 @@ impl World {
         Some(())
     }
 
-    fn pack(&mut self, m: usize, system_identifier: u64) -> Option<UpgradeStep> {
+    fn pack(&mut self, m: usize, system_identifier: u64) -> Option<AttemptStep> {
         let record = self.id();
         let member = self.members.get_mut(m)?;
-        let UpgradeStep::Stopped { checkpoint } = member.upgrade_driver()?.progress?.step else {
+        let AttemptStep::Stopped { checkpoint } = member.upgrade_driver()?.progress?.step else {
             return None;
         };
         let old = member.data.as_ref()?;
         let copy = ConvertedCopy { major: old.major + 1, system_identifier };
         let end = member.conversion.insert(Conversion::of(old, checkpoint, copy, record)).wal.position().lsn;
-        Some(UpgradeStep::Packed { checkpoint, end })
+        Some(AttemptStep::Packed { checkpoint, end })
     }
 
     /// Unblocks replay and makes a restartpoint. A standby that lacks the end of the log finds an older one.
-    fn prove(&mut self, m: usize) -> Option<UpgradeStep> {
+    fn prove(&mut self, m: usize) -> Option<AttemptStep> {
         let now = self.now;
         let member = self.members.get_mut(m).filter(|it| it.pg_frozen.max(it.unanswered_until) <= now)?;
         let standby = member.standby_mut()?;
@@ -218,7 +218,7 @@ impl World {
         (standby.stall, standby.silent_until) = (None, 0);
         let data = member.data.as_mut()?;
         (data.wal.flushed, data.restartpoint) = (data.wal.end(), data.wal.end());
-        Some(UpgradeStep::Proven { checkpoint: start_of_last_record(&data.wal) })
+        Some(AttemptStep::Proven { checkpoint: start_of_last_record(&data.wal) })
     }
 
     fn link(&mut self, m: usize, from: Boot, system: u64) -> Option<()> {

@@ -4,7 +4,7 @@
 //! protocol cancels them at `maxPause`.
 
 use anyhow::{Context as _, ensure};
-use ha::{Position, UpgradeStep, Upstream};
+use ha::{AttemptStep, Position, Upstream};
 use postgres::command::controldata::ClusterState;
 use postgres::upgrade::{self, Converter};
 
@@ -26,7 +26,7 @@ pub(crate) async fn stop_leader(context: &Context, system: u64) -> anyhow::Resul
 
         let control = context.server.read_control_file(&context.server.binaries()?).await?;
         ensure!(control.state == ClusterState::ShutDown, "PostgreSQL did not stop cleanly");
-        Ok(UpgradeStep::Stopped {
+        Ok(AttemptStep::Stopped {
             checkpoint: Position { timeline: control.timeline, lsn: control.checkpoint },
         })
     };
@@ -42,7 +42,7 @@ async fn convert_and_pack(
     context: &Context,
     system: u64,
     checkpoint: Position,
-) -> anyhow::Result<UpgradeStep> {
+) -> anyhow::Result<AttemptStep> {
     let Context { server, upgrade: shared, .. } = context;
     let _directory = shared.directory.lock().await;
     let major = stored_attempt(context, system)?.major;
@@ -55,8 +55,9 @@ async fn convert_and_pack(
     }
 
     let (layout, old, settings) = (&server.layout, server.binaries()?, check::server_settings(context)?);
-    let new = shared.next.open(&old, &server.postmaster).await?;
-    let programs = Converter { layout, old: &old, new: &new, settings: &settings };
+    let trust = check::code_trust(context)?;
+    let new = shared.next.open(&old, &server.postmaster, layout, &trust).await?;
+    let programs = Converter { layout, old: &old, new: &new, settings: &settings, trust };
     let conversion = timed("pg_upgrade", programs.convert(&prepared, checkpoint)).await?;
     timed("notes", continuity::write_notes(context, major, checkpoint)).await?;
     let converted = timed("pack", conversion.pack(layout)).await?;
@@ -64,7 +65,7 @@ async fn convert_and_pack(
     let (path, digest) = (layout.upgrade_archive(), converted.archive);
     context.channel.offer_archive(Some(ArchiveOffer { system_identifier: system, path, digest }));
     shared.read_marker(layout)?;
-    Ok(UpgradeStep::Packed { checkpoint, end: converted.end })
+    Ok(AttemptStep::Packed { checkpoint, end: converted.end })
 }
 
 /// Proves that this standby's files are those of the leader at its shutdown checkpoint.
@@ -72,7 +73,7 @@ pub(crate) async fn prove(context: &Context, system: u64, checkpoint: Position) 
     let step = async {
         let proof = upgrade::prove(&context.server.layout, checkpoint).await?;
         context.upgrade.results().proof = Some(proof);
-        Ok(UpgradeStep::Proven { checkpoint })
+        Ok(AttemptStep::Proven { checkpoint })
     };
     announce_outcome(context, system, Box::pin(step).await)
 }
@@ -107,7 +108,7 @@ fn stored_attempt(context: &Context, system: u64) -> anyhow::Result<ha::Upgrade>
 fn announce_outcome(
     context: &Context,
     system: u64,
-    outcome: anyhow::Result<UpgradeStep>,
+    outcome: anyhow::Result<AttemptStep>,
 ) -> anyhow::Result<()> {
     let step = outcome.inspect_err(|error| announce_failure(context, system, error))?;
     context.upgrade.announce(system, step);
@@ -118,5 +119,5 @@ fn announce_failure(context: &Context, system: u64, error: &anyhow::Error) {
     if let Some(record) = context.protocol.last_known_record() {
         context.upgrade.update(|state| state.note_failure(&record, format!("{error:#}")));
     }
-    context.upgrade.announce(system, UpgradeStep::Failed);
+    context.upgrade.announce(system, AttemptStep::Failed);
 }

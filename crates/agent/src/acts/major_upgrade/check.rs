@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use api::MemberSettings;
 use api::major_upgrade::{UpgradeObstacle, UpgradeReport, UpgradeSettings};
-use ha::{Names, StoppedRun, UpgradeOffer, UpgradeStep};
+use api::{MemberSettings, RefusalCode};
+use ha::{AttemptStep, Names, StoppedRun, UpgradeOffer};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use postgres::settings::{GateState, ServerSettings};
-use postgres::upgrade::{Converter, Trial};
+use postgres::upgrade::{CodeTrust, Converter, Trial};
 use tokio::time::{Instant, timeout};
 
 use super::{UpgradeState, millis, obstacles, timed};
@@ -141,16 +141,34 @@ async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
     shared.results().prepared = None;
     ensure!(!shared.read_marker(&server.layout)?, "the files of the last attempt are not removed yet");
     let (old, settings) = (server.binaries()?, server_settings(context)?);
-    let new = shared.next.open(&old, &server.postmaster).await?;
-    let programs = Converter { layout: &server.layout, old: &old, new: &new, settings: &settings };
+    let trust = code_trust(context)?;
+    let new = shared.next.open(&old, &server.postmaster, &server.layout, &trust).await?;
+    let programs = Converter { layout: &server.layout, old: &old, new: &new, settings: &settings, trust };
     let trial = Box::pin(programs.trial()).await?;
     shared.results().prepared.clone_from(&trial.prepared);
     Ok(trial)
 }
 
+/// The new version starts with the spec's values, even if the old one has refused them.
 /// The gate is open, so that the new version has to accept the user's `hba` lines.
 pub(super) fn server_settings(context: &Context) -> anyhow::Result<ServerSettings> {
-    context.configuration(None, &Names::Placeholder, GateState::Open)
+    let wanted = &context.settings()?.postgres;
+    // The new version would then fall back on values that no trial has seen.
+    ensure!(
+        context.parameters.refusal_code(wanted) != Some(RefusalCode::HbaSecret),
+        "spec.postgres.hbaSecret is refused; correct what the condition SpecValid names"
+    );
+    context.configuration_with(wanted, None, &Names::Placeholder, GateState::Open)
+}
+
+pub(super) fn code_trust(context: &Context) -> anyhow::Result<CodeTrust> {
+    let settings = context.settings()?;
+    let wanted = settings.upgrade.as_ref().context("the upgrade was cancelled")?;
+    Ok(CodeTrust {
+        cluster_namespace: settings.cluster.namespace.clone(),
+        allows_other_namespaces: wanted.allows_other_namespaces,
+        roles: wanted.trust_roles.clone(),
+    })
 }
 
 /// Returns whether there is no obstacle. `is_new` means that the trial has not been reported before.
@@ -239,7 +257,7 @@ pub(super) async fn write_checkpoints(context: &Context, system: u64) {
             "no checkpoint before the upgrade: the pause may be longer"
         );
     }
-    context.upgrade.announce(system, UpgradeStep::Checkpointed);
+    context.upgrade.announce(system, AttemptStep::Checkpointed);
 }
 
 #[cfg(test)]

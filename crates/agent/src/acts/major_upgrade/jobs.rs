@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::major_upgrade::{UpgradeReport, UpgradeSettings};
-use ha::{Decision, Gate, Instant, Reason, Record, Role, UpgradeStep, View};
+use ha::{AttemptStep, Decision, Gate, Instant, Reason, Record, Role, View};
 use tokio::task::JoinHandle;
 
 use super::state::is_committed;
@@ -123,7 +123,7 @@ fn job_of_leader(wanted: &UpgradeSettings, record: &Record, run: u64) -> Option<
 
 fn job_of_standby(view: &View, record: &Record) -> Option<UpgradeJob> {
     let asked = view.peers.get(&record.leader.as_ref()?.name)?.announcement.upgrade.progress?;
-    let is_due = asked.step == UpgradeStep::Checkpointed
+    let is_due = asked.step == AttemptStep::Checkpointed
         && view.upgrade.progress != Some(asked)
         && view.role != Role::Shadow;
     is_due.then_some(UpgradeJob::Checkpoint { system: asked.system_identifier })
@@ -173,8 +173,12 @@ async fn finish(context: &Context, digest: &str, major: i32) -> anyhow::Result<(
     if !found.unanalysed.is_empty() {
         tracing::warn!(unanalysed = ?found.unanalysed, "some statistics are missing: run ANALYZE there");
     }
-    let report =
-        UpgradeReport { finished: Some(major), outdated_extensions: found.outdated_extensions, ..early };
+    let report = UpgradeReport {
+        finished: Some(major),
+        failure: found.describe_unanalysed(),
+        outdated_extensions: found.outdated_extensions,
+        ..early
+    };
     context.upgrade.update(|state| state.report = report.within_limits());
     Ok(())
 }

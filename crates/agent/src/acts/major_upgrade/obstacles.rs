@@ -9,17 +9,27 @@ use postgres::upgrade::{self, DataObstacle, Trial, VolumeFitness};
 use crate::acts::context::Context;
 use crate::peers::peer_presence::is_present;
 
-/// What the stop, the standbys' linking and the commit add to the conversion.
+/// What the stop, the standbys' linking, the commit and the start add to `pg_upgrade` on an idle machine.
 const OVERHEAD: Duration = Duration::from_secs(5);
+/// On a busy machine these steps slow down as `initdb` does, which otherwise takes about a second.
+const OVERHEAD_IN_INITDBS: u32 = 5;
+/// An assumed rate for files that are copied, flushed, packed, sent and unpacked, one after the other.
+const COPIED_BYTES_PER_MILLI: u64 = 50_000;
+
+/// The part of the pause that `maxPause` limits.
+fn estimate_conversion(trial: &Trial) -> Option<Duration> {
+    Some(trial.duration? + Duration::from_millis(trial.transaction_bytes / COPIED_BYTES_PER_MILLI) + OVERHEAD)
+}
 
 pub(super) fn estimate_pause(trial: &Trial) -> Option<Duration> {
-    trial.duration.map(|duration| duration + OVERHEAD)
+    let slow_start = (trial.initdb_duration * OVERHEAD_IN_INITDBS).saturating_sub(OVERHEAD);
+    Some(estimate_conversion(trial)? + slow_start)
 }
 
 pub(super) fn of_trial(trial: &Trial, wanted: &UpgradeSettings) -> Vec<UpgradeObstacle> {
     let mut found: Vec<_> = trial.obstacles.iter().map(of_data).collect();
     let allowed = Duration::from_millis(wanted.max_pause_ms);
-    if let Some(estimate) = estimate_pause(trial).filter(|estimate| *estimate > allowed) {
+    if let Some(estimate) = estimate_conversion(trial).filter(|estimate| *estimate > allowed) {
         let message = format!(
             "the conversion would take about {}s, but spec.update.major.maxPause is {allowed:?}: raise it, and \
              spec.proxy.holdTimeout with it",
@@ -43,6 +53,15 @@ pub(super) fn of_trial(trial: &Trial, wanted: &UpgradeSettings) -> Vec<UpgradeOb
         );
         found.push(UpgradeObstacle::new(ObstacleCode::Collation, message));
     }
+    if let Some(first) = trial.unicode_relations.first().filter(|_| !wanted.accept_collation_change) {
+        let message = format!(
+            "the new version has another version of Unicode, so indexes, constraints and partitions that depend on it \
+             can miss rows and admit duplicates ({} in all, such as {first}): set \
+             spec.update.major.acceptCollationChange, and rebuild what status.upgrade.indexesToRebuild lists afterwards",
+            trial.unicode_relations.len()
+        );
+        found.push(UpgradeObstacle::new(ObstacleCode::Collation, message));
+    }
     found
 }
 
@@ -53,7 +72,10 @@ fn of_data(obstacle: &DataObstacle) -> UpgradeObstacle {
         DataObstacle::LogicalReplication(_) => ObstacleCode::LogicalReplication,
         DataObstacle::EarlyMinor => ObstacleCode::WrongImage,
         DataObstacle::SlotBehind(_) => ObstacleCode::SlotBehind,
+        DataObstacle::UntrustedCode(_) => ObstacleCode::UntrustedCode,
         DataObstacle::DatabaseName(_)
+        | DataObstacle::Dump { .. }
+        | DataObstacle::Locked { .. }
         | DataObstacle::Initdb(_)
         | DataObstacle::Check(_)
         | DataObstacle::Settings(_)
@@ -176,6 +198,18 @@ mod tests {
         assert_eq!(codes(true, None, 1), [ObstacleCode::Member]);
         assert_eq!(codes(false, Some(19), 1), [ObstacleCode::Member, ObstacleCode::WrongImage]);
         assert_eq!(codes(true, Some(18), 60), [ObstacleCode::Member; 2]);
+    }
+
+    #[test]
+    fn the_pause_grows_with_the_load_and_with_the_state_of_transactions() {
+        let estimates = |initdb, transaction_bytes| {
+            let (duration, initdb_duration) = (Some(Duration::from_secs(10)), Duration::from_secs(initdb));
+            let trial = Trial { duration, transaction_bytes, initdb_duration, ..Trial::default() };
+            [estimate_conversion(&trial), estimate_pause(&trial)].map(|it| it.unwrap().as_secs())
+        };
+        assert_eq!(estimates(1, 0), [15, 15]);
+        assert_eq!(estimates(4, 0), [15, 30]);
+        assert_eq!(estimates(1, 2_000_000_000), [55, 55]);
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl UpgradeState {
         let failure = failure.filter(|(digest, _)| *digest == wanted.digest && found.finished.is_none());
         let report = UpgradeReport {
             digest: wanted.digest.clone(),
-            failure: failure.map(|(_, why)| why),
+            failure: failure.map(|(_, why)| why).or(found.failure),
             pause_ms: self.pause.filter(|_| is_committed).map(millis),
             ..found
         };

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use postgres::steps::{self, StepKind};
-use postgres::upgrade::{Invocation, NewPrograms};
-use postgres::{Binaries, Major};
+use postgres::upgrade::{CodeTrust, Invocation, NewPrograms, UpgradeError};
+use postgres::{Binaries, Layout, Major};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -39,6 +39,8 @@ pub enum NextError {
     Lock(#[source] io::Error),
     #[error("cannot end the server that pg_upgrade has started")]
     OldServer(#[source] PostmasterError),
+    #[error(transparent)]
+    Refused(Box<UpgradeError>),
 }
 
 /// A handle to this pod's container `next`, which need not exist.
@@ -60,13 +62,21 @@ impl NextContainer {
     }
 
     /// Waits until the programs of former sessions are gone.
-    pub async fn open(&self, old: &Binaries, postmaster: &Postmaster) -> Result<NextSession, NextError> {
+    pub async fn open(
+        &self,
+        old: &Binaries,
+        postmaster: &Postmaster,
+        layout: &Layout,
+        trust: &CodeTrust,
+    ) -> Result<NextSession, NextError> {
         let major = self.major().await?;
         self.end_programs(postmaster).await?;
         let old = OldImage {
             binaries: old.clone(),
             postmaster: postmaster.clone(),
             log_directory: self.log_directory.clone(),
+            layout: layout.clone(),
+            trust: trust.clone(),
         };
         Ok(NextSession { container: self.clone(), major, old, end: watch::Sender::new(()) })
     }
@@ -159,7 +169,7 @@ async fn run_program(
         }
         let received = tokio::select! {
             received = keeper.receive::<FromKeeper>() => received,
-            error = old_programs.serve() => Err(error),
+            error = old_programs.serve() => return Err(error),
         };
         said = received.map_err(NextError::Unreachable)?;
     }

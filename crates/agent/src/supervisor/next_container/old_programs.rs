@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use postgres::Binaries;
 use postgres::command::program::PgProgram;
+use postgres::upgrade::CodeTrust;
+use postgres::{Binaries, Layout};
 use tokio::net::UnixListener;
 
+use super::client::NextError;
 use super::forwarder::FORWARDED_PROGRAMS;
 use super::messages::{ForwardedCall, ForwardedOutput, MessageStream};
 use super::pg_ctl::PgCtlRequest;
@@ -22,6 +24,8 @@ pub(super) struct OldImage {
     pub(super) binaries: Binaries,
     pub(super) postmaster: Postmaster,
     pub(super) log_directory: PathBuf,
+    pub(super) layout: Layout,
+    pub(super) trust: CodeTrust,
 }
 
 /// Dropping this stops the server that it has started.
@@ -45,23 +49,31 @@ impl OldPrograms {
         &self.socket
     }
 
-    /// Returns only if the socket fails. `pg_upgrade` makes one call at a time.
-    pub(super) async fn serve(&mut self) -> io::Error {
+    /// Returns only if the socket fails, or the program must not go on. `pg_upgrade` makes one call at a time.
+    pub(super) async fn serve(&mut self) -> NextError {
         loop {
             let forwarder = match self.listener.accept().await {
                 Ok((stream, _)) => MessageStream::new(stream),
-                Err(error) => return error,
+                Err(error) => return NextError::Unreachable(error),
             };
-            if let Err(error) = self.answer(forwarder).await {
-                tracing::debug!(%error, "a forwarder has gone");
+            match self.answer(forwarder).await {
+                Ok(()) => {}
+                Err(NextError::Unreachable(error)) => tracing::debug!(%error, "a forwarder has gone"),
+                Err(error) => return error,
             }
         }
     }
 
-    async fn answer(&mut self, mut forwarder: MessageStream) -> io::Result<()> {
-        let call: ForwardedCall = forwarder.receive().await?;
+    async fn answer(&mut self, mut forwarder: MessageStream) -> Result<(), NextError> {
+        let call: ForwardedCall = forwarder.receive().await.map_err(NextError::Unreachable)?;
+        let was_running = self.server.is_some();
         let output: ForwardedOutput = self.execute(&call).await.map_err(|error| format!("{error:#}"));
-        forwarder.send(&output).await
+        if self.server.is_some() && !was_running {
+            // `pg_upgrade` waits for this answer, so it has dumped nothing yet.
+            let searched = Box::pin(self.image.trust.check_private_server(&self.image.layout)).await;
+            searched.map_err(|error| NextError::Refused(Box::new(error)))?;
+        }
+        forwarder.send(&output).await.map_err(NextError::Unreachable)
     }
 
     async fn execute(&mut self, call: &ForwardedCall) -> anyhow::Result<String> {

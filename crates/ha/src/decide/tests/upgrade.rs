@@ -4,7 +4,7 @@
 use super::*;
 use crate::settings::Forced;
 use crate::upgrade::{
-    ConvertedCopy, GiveUp, Upgrade, UpgradeNews, UpgradeOffer, UpgradeProgress, UpgradeStep,
+    AttemptStep, ConvertedCopy, GiveUp, Upgrade, UpgradeNews, UpgradeOffer, UpgradeProgress,
 };
 
 const OLD: u64 = 70;
@@ -12,12 +12,12 @@ const NEW: u64 = 80;
 const ATTEMPT: Upgrade = Upgrade { major: 18, system_identifier: NEW, max_pause_millis: 20_000, run: None };
 const COPY: ConvertedCopy = ConvertedCopy { major: 18, system_identifier: NEW };
 const STOP: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
-const PACKED: UpgradeStep = UpgradeStep::Packed { checkpoint: STOP, end: Lsn(900) };
+const PACKED: AttemptStep = AttemptStep::Packed { checkpoint: STOP, end: Lsn(900) };
 const CONVERTED: UpgradeNews = UpgradeNews { next_major: None, progress: None, converted: Some(NEW) };
 
 type Change = fn(&mut View);
 
-fn news(step: UpgradeStep) -> UpgradeNews {
+fn news(step: AttemptStep) -> UpgradeNews {
     UpgradeNews { progress: Some(UpgradeProgress { system_identifier: NEW, step }), ..UpgradeNews::default() }
 }
 
@@ -122,11 +122,11 @@ fn an_asynchronous_commit_needs_all_electable_members_and_moves_the_written_posi
 #[test]
 fn the_commit_waits_briefly_for_a_reporting_member() {
     let (mut view, mut memory) = (packed(begun()), leaders_memory());
-    let upgrade = news(UpgradeStep::Proven { checkpoint: STOP });
+    let upgrade = news(AttemptStep::Proven { checkpoint: STOP });
     hear(&mut view, Announcement { passive: true, upgrade, ..sent_by(3) });
     assert_eq!(purpose(&decide_after(0, &mut memory, &view)), None);
     assert_eq!(purpose(&decide_after(3, &mut memory, &view)), Some(Purpose::CommitUpgrade));
-    peer_mut(&mut view, 3).announcement.upgrade = news(UpgradeStep::Failed);
+    peer_mut(&mut view, 3).announcement.upgrade = news(AttemptStep::Failed);
     assert_eq!(purpose(&leader_decides(&view)), Some(Purpose::CommitUpgrade));
 }
 
@@ -135,9 +135,9 @@ fn a_leader_that_has_given_up_never_commits() {
     let cases: [(Change, u64, GiveUp); 5] = [
         (|view| view.terminating = true, 0, GiveUp::Terminating),
         (|view| view.upgrade.wanted = None, 0, GiveUp::Cancelled),
-        (|view| view.upgrade.progress = news(UpgradeStep::Failed).progress, 0, GiveUp::StepFailed),
+        (|view| view.upgrade.progress = news(AttemptStep::Failed).progress, 0, GiveUp::StepFailed),
         (
-            |view| peer_mut(view, 2).announcement.upgrade = news(UpgradeStep::Failed),
+            |view| peer_mut(view, 2).announcement.upgrade = news(AttemptStep::Failed),
             0,
             GiveUp::MemberFailed { member: id(2).name },
         ),
@@ -174,12 +174,12 @@ fn a_standby_links_only_with_the_proof_and_the_stored_attempt() {
     let mut view = member(1, begun(), standby(None, Some(upstream(0, 1))));
     view.role = Role::Reporting;
     hear(&mut view, Announcement { upgrade: news(PACKED), ..sent_by(0) });
-    view.upgrade.progress = news(UpgradeStep::Proven { checkpoint: at(2, 100) }).progress;
+    view.upgrade.progress = news(AttemptStep::Proven { checkpoint: at(2, 100) }).progress;
     assert_eq!(
         first_decision(&view).actions,
         [ServerAction::Prove { system_identifier: NEW, checkpoint: STOP }.into()]
     );
-    view.upgrade.progress = news(UpgradeStep::Proven { checkpoint: STOP }).progress;
+    view.upgrade.progress = news(AttemptStep::Proven { checkpoint: STOP }).progress;
     assert_eq!(
         first_decision(&view).actions,
         [ServerAction::Link { system_identifier: NEW, from: upstream(0, 1) }.into()]

@@ -13,7 +13,7 @@ use crate::decision::Reason;
 use crate::record::{LeaderId, Record};
 use crate::rules::Rule;
 use crate::types::{Instant, Lsn, MemberName, Timeline};
-use crate::upgrade::{GiveUp, Upgrade, UpgradeStep, Upgraded};
+use crate::upgrade::{AttemptStep, GiveUp, Upgrade, Upgraded};
 use crate::view::{Gate, Postgres, Primary};
 use crate::wait_reasons::Awaited;
 
@@ -105,8 +105,8 @@ pub(super) fn converts(ctx: &mut DecisionContext<'_>) -> bool {
     }
     let is_stopped = matches!(view.postgres, Postgres::Stopped(_));
     match own_step(ctx, attempt) {
-        Some(UpgradeStep::Packed { end, .. }) => commit_when_converted(ctx, attempt, end),
-        Some(UpgradeStep::Stopped { checkpoint }) => {
+        Some(AttemptStep::Packed { end, .. }) => commit_when_converted(ctx, attempt, end),
+        Some(AttemptStep::Stopped { checkpoint }) => {
             ctx.wait_for(Awaited::Conversion);
             if is_stopped && !view.upgrade.needs_revert && is_stored(ctx, attempt) {
                 ctx.order(ServerAction::Convert { system_identifier: attempt.system_identifier, checkpoint });
@@ -119,7 +119,7 @@ pub(super) fn converts(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-fn own_step(ctx: &DecisionContext<'_>, attempt: &Upgrade) -> Option<UpgradeStep> {
+fn own_step(ctx: &DecisionContext<'_>, attempt: &Upgrade) -> Option<AttemptStep> {
     ctx.view.upgrade.progress?.step_in(attempt)
 }
 
@@ -152,16 +152,16 @@ fn cause_to_give_up(ctx: &DecisionContext<'_>, attempt: &Upgrade) -> Option<Give
     if view.upgrade.wanted != Some(attempt.major) {
         return Some(GiveUp::Cancelled);
     }
-    if step == Some(UpgradeStep::Failed) || matches!(view.postgres, Postgres::Standby(_)) {
+    if step == Some(AttemptStep::Failed) || matches!(view.postgres, Postgres::Standby(_)) {
         return Some(GiveUp::StepFailed);
     }
     let awaited = unconverted(ctx, attempt);
     let mut failed =
-        ctx.fresh_peers().filter(|said| said.upgrade.step_in(attempt) == Some(UpgradeStep::Failed));
+        ctx.fresh_peers().filter(|said| said.upgrade.step_in(attempt) == Some(AttemptStep::Failed));
     if let Some(said) = failed.find(|said| awaited.contains(&said.member.name)) {
         return Some(GiveUp::MemberFailed { member: said.member.name.clone() });
     }
-    let is_packed = matches!(step, Some(UpgradeStep::Packed { .. }));
+    let is_packed = matches!(step, Some(AttemptStep::Packed { .. }));
     let unconverted = if is_packed { awaited.into_iter().collect() } else { Vec::new() };
     (ctx.now >= deadline(ctx, attempt)).then_some(GiveUp::TooSlow { unconverted })
 }
@@ -187,7 +187,7 @@ fn waits_for_passive_member(ctx: &mut DecisionContext<'_>, attempt: &Upgrade) ->
     let since = ctx.memory.attempt.as_mut().map_or(now, |known| *known.ready_since.get_or_insert(now));
     let until = since.after(PASSIVE_GRACE).min(deadline(ctx, attempt).before(TIME_FOR_COMMIT));
     let is_linking = |said: &Announcement| {
-        matches!(said.upgrade.step_in(attempt), Some(UpgradeStep::Proven { .. }))
+        matches!(said.upgrade.step_in(attempt), Some(AttemptStep::Proven { .. }))
             && !said.upgrade.is_converted_in(attempt)
     };
     ctx.wake_at(until);

@@ -9,7 +9,7 @@ use crate::action::ServerAction;
 use crate::decide::context::DecisionContext;
 use crate::decision::Reason;
 use crate::rules::Rule;
-use crate::upgrade::{Upgrade, UpgradeStep};
+use crate::upgrade::{AttemptStep, Upgrade};
 use crate::view::{Postgres, Role, Upstream};
 
 use super::is_stored;
@@ -44,16 +44,16 @@ fn is_fit(ctx: &DecisionContext<'_>) -> bool {
 fn next_step(ctx: &DecisionContext<'_>, attempt: &Upgrade) -> Option<ServerAction> {
     let said = &ctx.leader_peer()?.announcement;
     let (checkpoint, is_packed) = match said.upgrade.step_in(attempt)? {
-        UpgradeStep::Stopped { checkpoint } => (checkpoint, false),
-        UpgradeStep::Packed { checkpoint, .. } => (checkpoint, true),
+        AttemptStep::Stopped { checkpoint } => (checkpoint, false),
+        AttemptStep::Packed { checkpoint, .. } => (checkpoint, true),
         _ => return None,
     };
     let system_identifier = attempt.system_identifier;
     let own = ctx.view.upgrade.progress.and_then(|progress| progress.step_in(attempt));
-    if own == Some(UpgradeStep::Failed) {
+    if own == Some(AttemptStep::Failed) {
         return None;
     }
-    if own != Some(UpgradeStep::Proven { checkpoint }) && ctx.holds(Rule::ProofBeforeLink) {
+    if own != Some(AttemptStep::Proven { checkpoint }) && ctx.holds(Rule::ProofBeforeLink) {
         return Some(ServerAction::Prove { system_identifier, checkpoint });
     }
     let from = Upstream {

@@ -1,0 +1,79 @@
+//! Upgrades clusters whose definitions or parameters need more than `pg_upgrade` does.
+
+use anyhow::{Result, ensure};
+use api::major_upgrade::ObstacleCode;
+use serde_json::json;
+
+use super::faults;
+use super::fixture::{REMOVE_NEWER_OPTIONS, UpgradingCluster, session};
+
+pub(super) async fn unicode_and_statistics(upgrading: &UpgradingCluster) -> Result<()> {
+    const TABLES: &str = "
+        CREATE TABLE public.words (w text CHECK (w IS NORMALIZED));
+        CREATE UNIQUE INDEX normal ON public.words (normalize(w));
+        CREATE TABLE public.people AS SELECT 0 AS x;
+        CREATE STATISTICS public.broken ON (1 / x) FROM public.people";
+    upgrading.execute(TABLES).await?;
+    upgrading.execute(REMOVE_NEWER_OPTIONS).await?;
+    // `pg_upgrade` cannot ask an older server for its version of Unicode.
+    let has_list = upgrading.old_major >= 17;
+    upgrading.request(&json!({"mayBegin": false, "acceptCollationChange": false}));
+    let checked = || upgrading.report().filter(|it| it.checked_at.is_some());
+    let obstacles = upgrading.wait_for("the check ends", checked).await?.obstacles;
+    let is_named = obstacles.iter().any(|it| {
+        it.code == ObstacleCode::Collation
+            && it.message.contains("Unicode")
+            && it.message.contains("app.public.normal")
+    });
+    ensure!(is_named == has_list, "{obstacles:?}");
+
+    upgrading.request(&json!({}));
+    let report = upgrading
+        .wait_for("the upgrade ends", || upgrading.report().filter(|it| it.finished.is_some()))
+        .await?;
+    for name in ["app.public.normal", "app.public.words"] {
+        ensure!(!has_list || report.indexes_to_rebuild.iter().any(|it| it.starts_with(name)), "{report:?}");
+    }
+    ensure!(report.failure.as_ref().is_some_and(|it| it.contains("app.public.people")), "{report:?}");
+    ensure!(!upgrading.leader()?.layout.data().join("pg_upgrade_output.d").exists(), "the dumps are left");
+    Ok(())
+}
+
+/// A team creates its function after the last trial.
+pub(super) async fn late_untrusted_code(upgrading: &UpgradingCluster) -> Result<()> {
+    const FUNCTION: &str = "
+        CREATE ROLE team;
+        CREATE FUNCTION public.late() RETURNS int IMMUTABLE RETURN 1;
+        ALTER FUNCTION public.late OWNER TO team";
+    let begun = faults::BEGIN.hold(upgrading, upgrading.leader()?);
+    upgrading.request(&json!({"allowsOtherNamespaces": true}));
+    let held = upgrading.wait_for("the attempt begins", || begun.try_recv().ok()).await?;
+    upgrading.execute(FUNCTION).await?;
+    drop(held);
+    upgrading.verify_on_old_version().await?;
+    let failure = upgrading.wait_for("the failure is reported", || upgrading.report()?.failure).await?;
+    ensure!(failure.contains("public.late()"), "{failure}");
+
+    upgrading.request(&json!({"trustRoles": ["team"]}));
+    upgrading.verify_on_new_version().await
+}
+
+/// One edit asks for the upgrade, and replaces a parameter that only the old version accepts.
+pub(super) async fn new_parameters(upgrading: &UpgradingCluster) -> Result<()> {
+    let ((old, old_value), new) = match upgrading.old_major {
+        ..17 => (("old_snapshot_threshold", "-1"), "io_combine_limit"),
+        17 => (("log_connections", "tr"), "vacuum_max_eager_freeze_failure_rate"),
+        _ => (("escape_string_warning", "off"), "wal_sender_shutdown_timeout"),
+    };
+    upgrading.cluster.change_settings(&json!({"postgres": {"parameters": {old: old_value}}}));
+    let obstacles = upgrading.check().await?.obstacles;
+    ensure!(obstacles.iter().any(|it| it.message.contains(old)), "{obstacles:?}");
+
+    upgrading.cluster.change_settings(&json!({"postgres": {"parameters": {old: null, new: "1"}}}));
+    upgrading.request(&json!({}));
+    upgrading.verify_on_new_version().await?;
+    let query = "SELECT setting FROM pg_settings WHERE name = $1";
+    let value: String = session(upgrading.leader()?).await?.value("read a parameter", query, &[&new]).await?;
+    ensure!(value == "1", "{new} is {value}");
+    Ok(())
+}
