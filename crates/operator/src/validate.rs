@@ -72,6 +72,7 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
         cluster.map(|cluster| with_volume_sizes(observed, cluster)).map(|cluster| ValidatedCluster {
             observed_pools: observed.facts.pools.clone(),
             observed_upgrade: observed.facts.upgrade.clone(),
+            upgrade_endangers_slots: major_upgrade::endangers_slots(observed, &cluster.choices),
             has_proxy: cluster.has_proxy || proxy::is_draining(observed),
             has_ready_standby: ready.count() > 1,
             may_be_async: cluster.may_be_async || may_still_be_async(observed),
@@ -186,6 +187,7 @@ pub fn validate_spec(
     refusals.extend(proxy::find_refusals(&name, spec, pod_template.as_ref().and_then(Option::as_ref)));
     let ((choices, image), pod_template) = refusals.finish(choices.zip(pod_template))?;
     major_upgrade::check_container_name(spec, &choices, pod_template.as_ref())?;
+    major_upgrade::check_accepted_risks(cluster, earlier)?;
     Ok(ValidatedCluster {
         identity: identity.unwrap_or(&uid).to_owned(),
         generation: cluster.metadata.generation.unwrap_or_default(),
@@ -200,6 +202,7 @@ pub fn validate_spec(
         pools: spec.pools.iter().map(|it| pool::validate(spec, it)).collect(),
         observed_pools: Vec::new(),
         observed_upgrade: None,
+        upgrade_endangers_slots: false,
         has_proxy: spec.proxy.is_some(),
         has_ready_standby: false,
         may_be_async: spec.durability.mode == api::DurabilityMode::Async,

@@ -232,8 +232,11 @@ pub(crate) struct Upgrade {
     /// Accept that text may sort differently, which risks duplicate keys until you rebuild the indexes.
     #[arg(long)]
     pub(crate) accept_collation_change: bool,
+    /// Accept that functions of these roles can run as the superuser. Separate them by commas.
+    #[arg(long, value_name = "ROLES", value_delimiter = ',')]
+    pub(crate) trust_roles: Vec<String>,
     /// Stay on the old version, if that is still possible.
-    #[arg(long, conflicts_with_all = ["to", "image", "check", "max_pause", "without_backup", "accept_collation_change"])]
+    #[arg(long, conflicts_with_all = ["to", "image", "check", "max_pause", "without_backup", "accept_collation_change", "trust_roles"])]
     cancel: bool,
     /// Do not ask for confirmation.
     #[arg(short, long)]

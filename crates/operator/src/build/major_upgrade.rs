@@ -70,7 +70,15 @@ pub(super) fn decide(observed: &ObservedCluster, cluster: &ValidatedCluster, mem
         let report = observed.cluster.status.as_ref().and_then(|status| status.upgrade_report.as_ref());
         let report = report.filter(|it| may_begin && it.digest == plan.digest && it.obstacles.is_empty());
         let consent = report.and_then(|report| report.request.clone());
-        UpgradeSettings { check, may_begin, consent, ..settings(target, major, &plan.digest) }
+        let allows_other_namespaces =
+            cluster.spec.database_namespaces.iter().any(|it| *it != cluster.namespace);
+        UpgradeSettings {
+            allows_other_namespaces,
+            check,
+            may_begin,
+            consent,
+            ..settings(target, major, &plan.digest)
+        }
     });
     members.upgrade = Some(plan);
 }
@@ -88,6 +96,7 @@ fn settings(target: &UpgradeTarget, major: &MajorUpgrade, digest: &str) -> Upgra
         max_pause_ms: major.max_pause.as_millis(),
         without_backup: major.without_backup,
         accept_collation_change: major.accept_collation_change,
+        trust_roles: major.trust_roles.clone(),
         ..UpgradeSettings::default()
     }
 }
@@ -102,11 +111,13 @@ fn make_plan(
     // These inputs must never change, or a new operator would repeat a failed attempt.
     let options =
         json!([major.max_pause, major.check_only, major.without_backup, major.accept_collation_change]);
+    let options = if major.trust_roles.is_empty() { options } else { json!([options, major.trust_roles]) };
     let attempt = observed.cluster.annotations().get(labels::UPGRADE_ATTEMPT);
     let digest =
         short_digest(&json!([target.hash_suffix(), options, cluster.restarted_at, attempt]).to_string());
     let mut obstacles = obstacles::of_roll_out(cluster, members, target);
     obstacles.extend(obstacles::of_volumes(observed));
+    obstacles.extend(obstacles::of_slots(observed, cluster));
     let preparation = if !obstacles.is_empty() {
         Preparation::Impossible
     } else if members.progress == Progress::Settled && are_members_prepared(&observed.facts, target) {

@@ -1,7 +1,7 @@
 //! Builds `status.upgrade`, and what the conditions say about a major upgrade.
 
 use api::{
-    Duration, PoolRole,
+    Duration, PoolRole, RefusalCode,
     conditions::{reasons, types},
     major_upgrade::{
         ObstacleCode, UpgradeObstacle, UpgradeReport, UpgradeStatus, UpgradeStep as Step, image_command,
@@ -128,8 +128,10 @@ fn gather_results(
     let is_finished = report.finished == Some(target.to);
     let newest =
         |reported: Vec<String>, known| if is_finished || !reported.is_empty() { reported } else { known };
-    let failure = if stage.is_committed() {
-        report.failure.filter(|_| stage == Stage::Analysing)
+    let failure = if is_finished || stage == Stage::Analysing {
+        report.failure
+    } else if stage.is_committed() {
+        before.failure.filter(|_| before.step == Step::Done)
     } else {
         report.failure.or(before.failure)
     };
@@ -232,6 +234,12 @@ impl StatusInputs<'_> {
     pub(super) fn upgrade_pause(&self) -> Option<&str> {
         self.observed.present_leader()?;
         self.upgrade.as_ref().filter(|it| is_pause(it.step)).map(|it| it.message.as_str())
+    }
+
+    /// Whether the check judges what the old version refuses with `code`. It may be meant for the new one.
+    pub(super) fn is_left_to_upgrade(&self, code: RefusalCode) -> bool {
+        matches!(code, RefusalCode::Parameters | RefusalCode::Hba | RefusalCode::Settings)
+            && self.upgrade.as_ref().is_some_and(|it| !matches!(it.step, Step::Done | Step::Cancelling))
     }
 
     /// Says where an upgrade stands that is not done.

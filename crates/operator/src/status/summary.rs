@@ -60,6 +60,7 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
 fn are_current_parameters_refused(inputs: &StatusInputs<'_>) -> bool {
     inputs.reported_members().iter().any(|member| {
         member.observed_generation >= inputs.observed.cluster.metadata.generation
-            && older_messages::refusal(member).is_some_and(|(code, _)| code != RefusalCode::HbaSecret)
+            && older_messages::refusal(member)
+                .is_some_and(|(code, _)| code != RefusalCode::HbaSecret && !inputs.is_left_to_upgrade(code))
     })
 }

@@ -37,6 +37,8 @@ pub struct ValidatedCluster {
     /// The state of these pools, and of removed pools whose members have not ended yet.
     pub observed_pools: Vec<PoolFacts>,
     pub observed_upgrade: Option<ObservedUpgrade>,
+    /// Whether the roll-out before a major upgrade could lose a logical slot.
+    pub upgrade_endangers_slots: bool,
     pub pod_template: Option<PodTemplateSpec>,
     /// Why `pod_template` is refused. If this is set, members keep the last pod template that worked.
     pub pod_template_refusal: Option<String>,

@@ -3,8 +3,9 @@
 //! A leader may commit at any moment while pods have the container `next`. So a target stays until that
 //! container is gone, whatever the spec says meanwhile.
 
-use api::{Capability, PostgresClusterSpec, names};
+use api::{Capability, PostgresCluster, PostgresClusterSpec, names};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
+use kube::ResourceExt as _;
 
 use super::{
     choices::{EarlierChoices, missing_image},
@@ -105,11 +106,47 @@ pub(super) fn check_container_name(
     Ok(())
 }
 
+/// A GitOps tool sets `version` back, but leaves the fields that only the plugin has written (decision 109).
+pub(super) fn check_accepted_risks(
+    cluster: &PostgresCluster,
+    earlier: &EarlierChoices,
+) -> Result<(), SpecRefusal> {
+    let without_target = earlier.choices.as_ref().filter(|it| it.upgrade.is_none());
+    let Some(major) = without_target.and_then(|it| cluster.spec.upgrade_from(it.version)) else {
+        return Ok(());
+    };
+    let written_in = cluster.annotations().get(names::labels::UPGRADE_GENERATION);
+    if written_in.is_none_or(|it| it.parse().ok() >= cluster.metadata.generation) {
+        return Ok(());
+    }
+    let risks = [
+        (major.without_backup, "withoutBackup"),
+        (major.accept_collation_change, "acceptCollationChange"),
+        (!major.trust_roles.is_empty(), "trustRoles"),
+    ];
+    let accepted = risks.into_iter().find(|(is_accepted, _)| *is_accepted);
+    accepted.map_or(Ok(()), |(_, field)| Err(SpecRefusal::RiskOfEarlierUpgrade { field }))
+}
+
+/// Once the leader has the container `next`, it is taking that away which would need a switchover.
+pub(super) fn endangers_slots(observed: &ObservedCluster, choices: &Choices) -> bool {
+    let Some(target) = choices.pending_upgrade() else { return false };
+    let cluster = &observed.cluster;
+    let may_have_slots = match cluster.status.as_ref().and_then(|it| it.logical_slots.as_ref()) {
+        Some(slots) => slots.iter().any(|slot| slot.ends_with_leader && slot.lost.is_none()),
+        None => cluster.spec.logical_replication.enabled && target.from < 17,
+    };
+    let leader_lacks_next = observed.present_leader().is_some_and(|leader| {
+        observed.pods_with_next(target).iter().all(|pod| pod.metadata.uid.as_ref() != Some(&leader.uid))
+    });
+    may_have_slots && (leader_lacks_next || observed.sets_with_next(target).is_empty())
+}
+
 impl ValidatedCluster {
     /// The upgrade for which pods should have the container `next` now.
     pub fn upgrade_to_prepare(&self) -> Option<&UpgradeTarget> {
         let target = self.choices.pending_upgrade().filter(|target| target.request(&self.spec).is_some());
-        target.filter(|_| self.members_support(Capability::MajorUpgrade))
+        target.filter(|_| self.members_support(Capability::MajorUpgrade) && !self.upgrade_endangers_slots)
     }
 
     /// Says that a cancellation came after the commit. The rest of the spec still applies.

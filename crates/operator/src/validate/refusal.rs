@@ -29,6 +29,11 @@ pub enum SpecRefusal {
     #[error("image: {image} is the present image, of PostgreSQL {from}; write one of PostgreSQL {to}")]
     UpgradeToSameImage { image: String, from: i32, to: i32 },
     #[error(
+        "update.major.{field}: may be left over from an earlier `kubectl matriarch upgrade`; remove it, or accept the risk again by repeating that command or removing the annotation {}",
+        api::names::labels::UPGRADE_GENERATION
+    )]
+    RiskOfEarlierUpgrade { field: &'static str },
+    #[error(
         "version: the existing volumes have PostgreSQL {from}; write {from} and its image, and upgrade once the cluster runs"
     )]
     UpgradeOfUnknownImage { from: i32 },

@@ -78,19 +78,24 @@ async fn confirm_unless_interrupted(warning: String, word: String) -> Result<boo
 async fn request(cluster: &Cluster, arguments: &cli::Upgrade, goal: Goal, to: i32) -> Result<Outcome> {
     let mut patch = spec_patch(arguments, goal, to);
     let attempt = jiff::Timestamp::now().to_string();
-    patch["metadata"] = json!({"annotations": {names::labels::UPGRADE_ATTEMPT: attempt}});
+    let generation = cluster.object.metadata.generation.map(|it| (it + 1).to_string());
+    patch["metadata"] = json!({"annotations": {
+        names::labels::UPGRADE_ATTEMPT: attempt,
+        names::labels::UPGRADE_GENERATION: generation,
+    }});
     cluster.patch(patch).await?;
     let watch = UpgradeWatch::new(goal, to).ignoring_result_in(&cluster.object);
     follow_to_end(cluster, watch, arguments.operation.waiting).await
 }
 
-/// Each command writes both acceptances of a risk, so that none is left over from an earlier one.
+/// Each command writes all acceptances of a risk, so that none is left over from an earlier one.
 fn spec_patch(arguments: &cli::Upgrade, goal: Goal, to: i32) -> Value {
     let mut spec = json!({"version": to, "update": {"major": {
         "to": to,
         "checkOnly": goal == Goal::Check,
         "withoutBackup": arguments.without_backup,
         "acceptCollationChange": arguments.accept_collation_change,
+        "trustRoles": arguments.trust_roles,
     }}});
     if let Some(max_pause) = arguments.max_pause {
         spec["update"]["major"]["maxPause"] = json!(max_pause);
@@ -127,7 +132,8 @@ async fn cancel(cluster: &Cluster, from: i32, waiting: Waiting) -> Result<Outcom
     if cluster.object.spec.image.is_some() {
         spec["image"] = json!(former_image(cluster).await?);
     }
-    cluster.patch(json!({"spec": spec})).await?;
+    let metadata = json!({"annotations": {names::labels::UPGRADE_GENERATION: null}});
+    cluster.patch(json!({"metadata": metadata, "spec": spec})).await?;
     follow("the cancellation", waiting, async || {
         Ok(progress::of_cancellation(&cluster.reread().await?, from))
     })

@@ -87,3 +87,23 @@ fn each_command_asks_for_another_attempt() {
     });
     assert_ne!(first, second);
 }
+
+#[test]
+fn accepted_risks_are_tied_to_their_command() {
+    let mock = answering(&[]);
+    mock.expect(0, "upgrade --to 18 --yes --no-wait --trust-roles a,b", "requested");
+    mock.expect(0, "upgrade --to 18 --yes --no-wait", "requested");
+    assert_eq!(written(&mock, "/update/major/trustRoles"), [json!(["a", "b"]), json!([])]);
+    assert_eq!(
+        mock.patches.lock().unwrap()[0]["metadata"]["annotations"]["matriarch.dev/upgrade-generation"],
+        "2"
+    );
+}
+
+#[test]
+fn emptied_and_unanalysed_tables_are_mentioned() {
+    let mut mock = answering(&["Checked", "Done"]);
+    mock.expect(1, "upgrade --to 18 --check", "empties unlogged tables");
+    mock.upgrades[1]["failure"] = json!("app.public.people");
+    mock.expect(0, "upgrade --to 18 --yes", "app.public.people");
+}

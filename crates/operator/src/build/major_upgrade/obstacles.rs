@@ -8,7 +8,7 @@ use api::{
 };
 
 use crate::{
-    build::DesiredMembers,
+    build::{DesiredMembers, logical_slots::name_slots},
     dereference::{ObservedCluster, facts::template_hash, major_upgrade::UpgradeTarget},
     validate::cluster::ValidatedCluster,
 };
@@ -49,6 +49,19 @@ pub(super) fn of_roll_out(
         UpgradeObstacle::new(Code::PodSettings, message)
     }));
     found
+}
+
+pub(super) fn of_slots(observed: &ObservedCluster, cluster: &ValidatedCluster) -> Option<UpgradeObstacle> {
+    cluster.upgrade_endangers_slots.then(|| {
+        let Some(slots) = name_slots(observed.cluster.logical_slots().iter().filter(|it| it.lost.is_none())) else {
+            let message = "the leader has not reported its logical slots yet; if this lasts, see status.members";
+            return UpgradeObstacle::new(Code::Member, message);
+        };
+        let message = format!(
+            "before PostgreSQL 17, neither an upgrade nor the switchover of its check keeps {slots}; let each consumer catch up, drop its slot, and create that again afterwards"
+        );
+        UpgradeObstacle::new(Code::LogicalReplication, message)
+    })
 }
 
 /// A fault also holds up the roll-out of the container `next`.

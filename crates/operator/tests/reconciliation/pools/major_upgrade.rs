@@ -330,3 +330,75 @@ fn finishing_shows_the_indexes_and_only_the_present_failure() {
     it.report(json!({"finished": 18}));
     assert_eq!((it.upgrade().step, it.upgrade().failure.as_deref()), (Step::Done, None));
 }
+
+#[test]
+fn tables_without_statistics_stay_in_the_status() {
+    let mut it = Model::prepared(&json!([]));
+    it.commit();
+    it.report(json!({"finished": 18, "failure": "app.public.people"}));
+    it.cluster.status.as_mut().unwrap().upgrade_report = None;
+    it.settle();
+    assert_eq!((it.upgrade().step, it.upgrade().failure.as_deref()), (Step::Done, Some("app.public.people")));
+}
+
+#[test]
+fn a_check_replaces_no_leader_whose_slot_would_end_with_it() {
+    let settle_with_slot = |it: &mut Model| {
+        it.deleted.clear();
+        for _ in 0..20 {
+            it.cluster.status.as_mut().unwrap().logical_slots =
+                parse(json!([{"name": "feed", "endsWithLeader": true}]));
+            it.step();
+        }
+        assert!(it.deleted.is_empty(), "{:?}", it.deleted);
+    };
+    let mut it = Model::with_pools(&json!([]));
+    it.edit(&request());
+    settle_with_slot(&mut it);
+    it.assert_condition("UpgradeBlocked", "True", "the logical slot feed");
+    it.settle();
+    assert_eq!(it.images("pg-0"), [OLD, NEW]);
+    // Taking `next` away again would need a switchover too.
+    settle_with_slot(&mut it);
+}
+
+#[test]
+fn risks_that_the_plugin_has_accepted_end_with_its_upgrade() {
+    let mut it = Model::with_pools(&json!([]));
+    it.annotate("upgrade-generation", "1");
+    it.edit(&request());
+    it.settle();
+    it.cluster.metadata.generation = Some(2);
+    assert!(it.settle().settings.upgrade.is_some());
+    it.edit(&json!({"version": 17}));
+    it.settle();
+    it.assert_edit_refused(&json!({"version": 18}), "withoutBackup");
+    it.cluster.annotations_mut().clear();
+    assert!(it.settle().settings.upgrade.is_some());
+}
+
+#[test]
+fn parameters_of_the_new_version_do_not_stall_an_upgrade() {
+    for (mut it, is_stalled) in [(Model::with_pools(&json!([])), true), (Model::prepared(&json!([])), false)]
+    {
+        it.cluster.status.as_mut().unwrap().members[0] =
+            parse(json!({"name": "pg-0", "observedGeneration": 1,
+            "parametersRefused": "unrecognized", "parametersRefusedCode": api::RefusalCode::Parameters}));
+        it.decide();
+        assert_eq!(it.status().conditions.iter().any(|it| it.type_ == "Stalled"), is_stalled);
+    }
+}
+
+#[test]
+fn trusted_roles_reach_the_leader_and_bring_a_new_check() {
+    let mut it = Model::prepared(&json!([]));
+    let before = it.settle().settings.upgrade.unwrap();
+    let mut edit = request();
+    (edit["update"]["major"]["trustRoles"], edit["databaseNamespaces"]) = (json!(["app"]), json!(["team"]));
+    it.edit(&edit);
+    let after = it.settle().settings.upgrade.unwrap();
+    assert_eq!(after.trust_roles, ["app"]);
+    assert!(
+        after.allows_other_namespaces && !before.allows_other_namespaces && after.digest != before.digest
+    );
+}

@@ -14,7 +14,7 @@ const START_ALLOWANCE: Duration = Duration::from_secs(10);
 
 pub(super) fn warn_of_check(cluster: &PostgresCluster) -> String {
     format!(
-        "Even the check restarts the members of {} in {}, one at a time. It changes no data.",
+        "Even the check restarts the members of {} in {}, one at a time. Like every switchover, that empties unlogged tables.",
         cluster.name_any(),
         cluster.namespace().unwrap_or_default()
     )
@@ -70,6 +70,7 @@ fn after_upgrade(cluster: &PostgresCluster, upgrade: &UpgradeStatus) -> Vec<Stri
         .into_iter()
         .chain(upgrade.indexes_to_rebuild.iter().map(|it| format!("rebuild at once: {it}")))
         .chain(upgrade.outdated_extensions.iter().map(|it| format!("needs ALTER EXTENSION ... UPDATE: {it}")))
+        .chain(upgrade.failure.clone())
         .chain(backup.map(|it| format!("new writes may have no backup yet: {}", it.message)))
         .chain(["the members restart once more, one at a time".to_owned()])
         .collect()
