@@ -123,6 +123,7 @@ impl Driver {
         let mut notes = self.reporter.describe_member(view, decision, findings, activity, now);
         notes.parameters_refused_code = context.parameters.refusal_code(&wanted.postgres);
         notes.upgrade_volume = context.upgrade.get().volume;
+        notes.architecture = Some(std::env::consts::ARCH.to_owned());
         notes.fills_spool = shadow.as_ref().is_some_and(|shadow| shadow.is_streaming);
         notes.replay = shadow.map(|shadow| shadow.replay);
         let slots = context.server.facts.get().logical_slots;

@@ -38,6 +38,9 @@ pub struct MemberNotes {
     /// Whether the member's volume suits a major upgrade, while one is wanted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade_volume: Option<postgres::upgrade::VolumeFitness>,
+    /// The kind of the member's processor, such as `x86_64`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<String>,
     /// A shadow only: whether it is held, and at which moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<api::ReplayStatus>,

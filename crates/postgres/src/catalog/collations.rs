@@ -15,6 +15,7 @@ use crate::server::session::{ConnectError, Session, SqlError};
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The OID of the collation `default` in every database.
 const DEFAULT_COLLATION: u32 = 100;
+const BY_CODE_POINT: &str = "code points";
 /// Two lists of this length fit into a message of the status.
 const MAX_LIST_CHARS: usize = 280;
 
@@ -50,8 +51,22 @@ const INDEXES: &str = "
         UNION SELECT attrelid, 100 FROM pg_attribute WHERE atttypid = 'jsonb'::regtype)
     SELECT collation_oid, oid, format('%I.%s', current_database(), oid::regclass)
     FROM uses JOIN pg_class ON oid = index_oid WHERE collation_oid <> 0 AND relkind = 'i' AND relpersistence <> 't'";
+/// The probes that the default collation sorts before a lower code point. `C.UTF-8` has no version, but did that
+/// before glibc 2.35.
+const UNUSUAL_ORDER: &str = "
+    SELECT string_agg(to_hex(previous) || ' < ' || to_hex(point), ' and ' ORDER BY point)
+    FROM (SELECT point, lag(point) OVER (ORDER BY chr(point)) AS previous
+          FROM unnest('{65, 97, 233, 888, 19968, 44032, 65313, 65536, 119808, 128512, 131072}'::int[]) point
+          WHERE getdatabaseencoding() = 'UTF8') probes
+    WHERE previous > point HAVING getdatabaseencoding() = 'UTF8'";
+/// Before PostgreSQL 18, `pg_trgm` compares bytes as `char`, which is signed on amd64 and unsigned on arm64.
+const TRIGRAM_INDEXES: &str = "
+    SELECT format('%I.%s', current_database(), indexrelid::regclass)
+    FROM pg_index JOIN pg_opclass c ON c.oid = ANY (indclass)
+    WHERE opcname IN ('gin_trgm_ops', 'gist_trgm_ops') AND current_setting('server_version_num')::int < 180000";
 
-/// Versions by [`UsedCollation::name`]. `None` means that the library gives that collation no version.
+/// Versions by [`UsedCollation::name`]. `None` means that the library gives that collation no version. If such a
+/// collation does not sort by code point, a further entry describes its order.
 pub type CollationVersions = BTreeMap<String, Option<String>>;
 
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +88,8 @@ struct UsedCollation {
     recorded: Option<String>,
     /// The version in this image.
     actual: Option<String>,
+    /// The result of [`UNUSUAL_ORDER`] or [`BY_CODE_POINT`], for a UTF-8 database's default that has no version.
+    order: Option<String>,
     /// Qualified names by OID.
     indexes: BTreeMap<u32, String>,
 }
@@ -90,8 +107,19 @@ impl UsedCollation {
             name: format!("{provider} {}", row.try_get::<_, &str>("locale")?),
             recorded: row.try_get("recorded")?,
             actual: row.try_get("actual")?,
+            order: None,
             indexes: BTreeMap::new(),
         })
+    }
+
+    fn order_key(&self) -> String {
+        format!("the order of {}", self.name)
+    }
+
+    fn order_change(&self, previous: &CollationVersions) -> Option<String> {
+        let (key, to) = (self.order_key(), self.order.as_deref()?);
+        let from = previous.get(&key).and_then(Option::as_deref).unwrap_or(BY_CODE_POINT);
+        (from != to).then(|| format!("{key} from {from} to {to}"))
     }
 }
 
@@ -99,6 +127,7 @@ impl UsedCollation {
 #[derive(Debug, Default)]
 pub struct CollationSurvey {
     used: Vec<UsedCollation>,
+    trigram_indexes: BTreeSet<String>,
     /// A database that could not be read, so that only its default collation is known.
     pub unread: Option<(String, SurveyError)>,
 }
@@ -114,7 +143,7 @@ impl CollationSurvey {
         for row in databases {
             let mut default = UsedCollation::from_row(row.try_get("datname")?, &row)?;
             if row.try_get("datallowconn")? {
-                match read_database(layout, &mut default).await {
+                match read_database(layout, &mut default, &mut survey.trigram_indexes).await {
                     Ok(named) => survey.used.extend(named),
                     Err(error) => survey.unread = Some((default.database.clone(), error)),
                 }
@@ -127,8 +156,12 @@ impl CollationSurvey {
     /// The versions that have ordered the data. Where the catalog and this image differ, each may have ordered a
     /// part of an index. The entry then names both, so that no image matches it.
     pub fn versions_of_data(&self) -> CollationVersions {
-        let mut versions: CollationVersions =
-            self.used.iter().map(|it| (it.name.clone(), it.actual.clone())).collect();
+        let mut versions: CollationVersions = self
+            .used
+            .iter()
+            .map(|it| (it.name.clone(), it.actual.clone()))
+            .chain(self.unusual_orders())
+            .collect();
         for used in self.differing() {
             let [recorded, actual] = [&used.recorded, &used.actual].map(|it| it.as_deref().unwrap_or("none"));
             versions.insert(used.name.clone(), Some(format!("a mix of {recorded} and {actual}")));
@@ -138,7 +171,7 @@ impl CollationSurvey {
 
     /// This image's versions, where they differ from the catalog's.
     pub fn unrecorded_versions(&self) -> CollationVersions {
-        self.differing().map(|it| (it.name.clone(), it.actual.clone())).collect()
+        self.differing().map(|it| (it.name.clone(), it.actual.clone())).chain(self.unusual_orders()).collect()
     }
 
     /// The OIDs of the indexes in `database` whose collation has another version than the catalog says.
@@ -149,9 +182,9 @@ impl CollationSurvey {
             .collect()
     }
 
-    /// Compares this image with the catalog.
+    /// Compares this image with the catalog, which records no orders.
     pub fn change_from_catalog(&self) -> Option<CollationChange> {
-        self.change_from(&CollationVersions::new())
+        self.change_from(&self.unusual_orders().collect())
     }
 
     /// Compares this image with the one whose [`Self::unrecorded_versions`] are `previous`.
@@ -163,9 +196,22 @@ impl CollationSurvey {
                 let [from, to] = [before, &used.actual].map(|it| it.as_deref().unwrap_or("none"));
                 change.collations.insert(format!("{} from {from} to {to}", used.name));
                 change.indexes.extend(used.indexes.values().cloned());
+            } else if let Some(order) = used.order_change(previous) {
+                change.collations.insert(order);
+                change.indexes.extend(used.indexes.values().cloned());
             }
         }
         (!change.collations.is_empty()).then_some(change)
+    }
+
+    /// Lists the indexes that can miss rows on another kind of processor, if there are any.
+    pub fn unportable_indexes(&self) -> Option<String> {
+        (!self.trigram_indexes.is_empty()).then(|| shorten(&self.trigram_indexes, ""))
+    }
+
+    fn unusual_orders(&self) -> impl Iterator<Item = (String, Option<String>)> {
+        let unusual = self.used.iter().filter(|it| it.order.as_deref().is_some_and(|it| it != BY_CODE_POINT));
+        unusual.map(|it| (it.order_key(), it.order.clone()))
     }
 
     fn differing(&self) -> impl Iterator<Item = &UsedCollation> {
@@ -177,8 +223,17 @@ impl CollationSurvey {
 async fn read_database(
     layout: &Layout,
     default: &mut UsedCollation,
+    trigram_indexes: &mut BTreeSet<String>,
 ) -> Result<Vec<UsedCollation>, SurveyError> {
     let session = Session::open_database(layout, &default.database, SQL_TIMEOUT).await?;
+    if default.actual.is_none() {
+        for row in session.rows("probe the sort order", UNUSUAL_ORDER, &[]).await? {
+            default.order = Some(row.try_get::<_, Option<&str>>(0)?.unwrap_or(BY_CODE_POINT).to_owned());
+        }
+    }
+    for row in session.rows("list the trigram indexes", TRIGRAM_INDEXES, &[]).await? {
+        trigram_indexes.insert(row.try_get(0)?);
+    }
     let mut indexes = BTreeMap::<u32, BTreeMap<u32, String>>::new();
     for row in session.rows("read the collations of indexes", INDEXES, &[]).await? {
         indexes.entry(row.try_get(0)?).or_default().insert(row.try_get(1)?, row.try_get(2)?);
@@ -202,16 +257,21 @@ pub struct CollationChange {
 
 impl std::fmt::Display for CollationChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the image changes the version of collations ({})", shorten(&self.collations))?;
+        const IN_LOG: &str = " in the member's log";
+        write!(f, "the image changes the version of collations ({})", shorten(&self.collations, IN_LOG))?;
         if self.indexes.is_empty() {
             write!(f, ", so text may sort differently, although no index was found to depend on them")
         } else {
-            write!(f, ", so these indexes can miss rows and admit duplicates: {}", shorten(&self.indexes))
+            write!(
+                f,
+                ", so these indexes can miss rows and admit duplicates: {}",
+                shorten(&self.indexes, IN_LOG)
+            )
         }
     }
 }
 
-fn shorten(names: &BTreeSet<String>) -> String {
+fn shorten(names: &BTreeSet<String>, place_of_rest: &str) -> String {
     let mut length = 0;
     let fits = |name: &&str| {
         length += name.chars().count() + ", ".len();
@@ -220,7 +280,7 @@ fn shorten(names: &BTreeSet<String>) -> String {
     let shown: Vec<&str> = names.iter().map(String::as_str).take_while(fits).collect();
     match names.len() - shown.len() {
         0 => shown.join(", "),
-        more => format!("{} and {more} more in the member's log", shown.join(", ")),
+        more => format!("{} and {more} more{place_of_rest}", shown.join(", ")),
     }
 }
 
@@ -236,6 +296,29 @@ mod tests {
     }
 
     #[test]
+    fn an_unusual_order_differs_only_from_another_image() {
+        let [usual, unusual] = [BY_CODE_POINT, "1d400 < 41"].map(|order| {
+            let used = UsedCollation {
+                database: "app".into(),
+                name: "libc C.UTF-8".into(),
+                recorded: None,
+                actual: None,
+                order: Some(order.into()),
+                indexes: BTreeMap::new(),
+            };
+            CollationSurvey { used: vec![used], ..CollationSurvey::default() }
+        });
+        assert_eq!(unusual.change_from_catalog(), None);
+        for noted in [CollationSurvey::unrecorded_versions, CollationSurvey::versions_of_data] {
+            assert_eq!(unusual.change_from(&noted(&unusual)), None);
+            assert!(
+                unusual.change_from(&noted(&usual)).is_some()
+                    && usual.change_from(&noted(&unusual)).is_some()
+            );
+        }
+    }
+
+    #[test]
     fn a_new_catalog_does_not_hide_an_earlier_mismatch() {
         let survey = |recorded: &str, actual: &str| {
             let used = UsedCollation {
@@ -243,9 +326,10 @@ mod tests {
                 name: "icu de".into(),
                 recorded: Some(recorded.into()),
                 actual: Some(actual.into()),
+                order: None,
                 indexes: BTreeMap::new(),
             };
-            CollationSurvey { used: vec![used], unread: None }
+            CollationSurvey { used: vec![used], ..CollationSurvey::default() }
         };
         assert_eq!(survey("2", "2").change_from(&survey("2", "2").versions_of_data()), None);
         for new in ["1", "2"] {

@@ -36,6 +36,12 @@ each_major!(a_changed_collation_is_found_with_its_indexes, async |lab| {
     assert_eq!(found.change_from_catalog(), None, "two NULLs are equal, and unused collations do not count");
     assert!(found.change_from(&[("icu de".to_owned(), Some("1".to_owned()))].into()).is_some());
 
+    let locale: String = shop.get("SELECT datcollate FROM pg_database WHERE datname = 'shop'").await;
+    let debian_11 = [(format!("the order of libc {locale}"), Some("1d400 < 41".to_owned()))].into();
+    let change = found.change_from(&debian_11).expect("an order can change without a version");
+    assert!(change.indexes.contains("shop.public.plain") && !change.indexes.contains("shop.public.bytes"));
+    assert!(found.unrecorded_versions().is_empty(), "this library sorts by code point");
+
     one.sql("UPDATE pg_database SET datcollversion = '2.27' WHERE datname = 'shop'").await;
     let found = survey().await;
     assert_eq!(named(&found), ["document", "partial", "plain"]);
@@ -55,6 +61,25 @@ each_major!(a_changed_collation_is_found_with_its_indexes, async |lab| {
     check(&found.suspect_indexes("shop")).await.unwrap();
     check(&found.suspect_indexes("postgres")).await.unwrap_err();
 
+    assert_eq!(found.unportable_indexes(), None);
+    shop.sql("CREATE EXTENSION pg_trgm; CREATE INDEX trigrams ON t USING gin (name gin_trgm_ops)").await;
+    let expected = (lab.binaries.major().0 < 18).then_some("shop.public.trigrams");
+    assert_eq!(survey().await.unportable_indexes().as_deref(), expected);
+
     one.sql("UPDATE pg_database SET datcollate = 'missing' WHERE datname = 'shop'").await;
     assert_eq!(survey().await.unread.unwrap().0, "shop");
+});
+
+each_major!(an_order_without_a_version_is_probed, async |lab| {
+    // PostgreSQL gives no version to a locale whose name begins with `C.`.
+    lab.make_locale("de_DE").await;
+    let (_, locales) = lab.locales().unwrap();
+    std::fs::rename(locales.join("de_DE.utf8"), locales.join("C.utf8@odd")).unwrap();
+    let one = PgMember::primary(&lab, 1).await;
+    one.sql("CREATE DATABASE odd TEMPLATE template0 LC_COLLATE 'C.utf8@odd'").await;
+    one.sql("CREATE DATABASE latin TEMPLATE template0 LOCALE 'C' ENCODING LATIN1").await;
+    let found = CollationSurvey::read(&one.layout).await.unwrap();
+    assert!(found.unread.is_none() && found.change_from_catalog().is_none(), "{found:?}");
+    let change = found.change_from(&[].into()).expect("the previous image sorted by code point");
+    assert!(change.to_string().contains("C.utf8@odd from code points to"), "{change}");
 });

@@ -1,16 +1,20 @@
-//! Reports a refused image, and the collations that differ from the catalog while the member serves.
+//! Reports a refused image, and the collations that differ from the catalog while the member serves. Also
+//! reports the indexes that members with different processors read differently.
 
+use std::collections::BTreeMap;
+use std::env::consts::ARCH;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::settings::ClusterIdentity;
 use api::{PostgresClusterStatus, RefusedImage};
-use ha::Gate;
+use ha::{Gate, MemberName};
 use kubernetes::FieldManager;
 use postgres::catalog::collations::CollationSurvey;
 
 use super::{CollationNote, refusal};
 use crate::acts::context::Context;
+use crate::peers::MemberNotes;
 use crate::routes::apply_status;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,21 +29,34 @@ pub(crate) async fn monitor_collations(context: Arc<Context>) {
     loop {
         let facts = context.server.facts.get();
         let serves = facts.gate == Gate::Open && facts.primary_started.or(facts.standby_started).is_some();
+        let mix = mixed_processors(&context.channel.notes());
         let pause = if let Some(refused) = refusal(&context) {
             if let Err(error) = report_refusal(&context, refused).await {
                 tracing::warn!(error = format!("{error:#}"), "the refused image is not in the status yet");
             }
             REFUSAL_INTERVAL
         } else if serves && !context.image_check.is_pending() {
-            compare_with_catalog(&context).await.unwrap_or_else(|error| {
+            compare_with_catalog(&context, mix.as_deref()).await.unwrap_or_else(|error| {
                 tracing::info!(error = format!("{error:#}"), "the collations could not be checked");
                 SHORT_INTERVAL
             })
         } else {
             POLL_INTERVAL
         };
-        tokio::time::sleep(pause).await;
+        let mix_changes = async {
+            while mixed_processors(&context.channel.notes()) == mix {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(pause, mix_changes).await.ok();
     }
+}
+
+fn mixed_processors(peers: &BTreeMap<MemberName, MemberNotes>) -> Option<String> {
+    peers.iter().find_map(|(peer, notes)| {
+        let other = notes.architecture.as_deref().filter(|it| *it != ARCH)?;
+        Some(format!("this member runs on {ARCH} and {peer} on {other}"))
+    })
 }
 
 /// The member writes this itself: there may be no leader, or one whose older agent would not pass it on.
@@ -54,11 +71,15 @@ async fn report_refusal(context: &Context, refused: &RefusedImage) -> anyhow::Re
 }
 
 /// Returns the time until the next comparison.
-async fn compare_with_catalog(context: &Context) -> anyhow::Result<Duration> {
+async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::Result<Duration> {
     let layout = &context.server.layout;
     let survey = CollationSurvey::read(layout).await?;
     let (change, is_complete) = (survey.change_from_catalog(), survey.unread.is_none());
-    let warning = change.as_ref().map(|change| format!("{change}; follow docs/reference/collations.md"));
+    let unportable = mix.zip(survey.unportable_indexes());
+    let unportable =
+        unportable.map(|(mix, indexes)| format!("{mix}, so these pg_trgm indexes can miss rows: {indexes}"));
+    let cause = change.as_ref().map(ToString::to_string).or(unportable);
+    let warning = cause.as_ref().map(|cause| format!("{cause}; follow docs/reference/collations.md"));
     if (is_complete || warning.is_some()) && warning != context.findings.get().collations {
         tracing::info!(?change, "compared the collations with the catalog");
         context.findings.update(|findings| findings.collations = warning);
@@ -74,6 +95,20 @@ async fn compare_with_catalog(context: &Context) -> anyhow::Result<Duration> {
     }
     match survey.unread {
         Some((database, error)) => Err(anyhow::Error::new(error).context(format!("database {database}"))),
-        None => Ok(if change.is_some() { SHORT_INTERVAL } else { LONG_INTERVAL }),
+        None => Ok(if cause.is_some() { SHORT_INTERVAL } else { LONG_INTERVAL }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_known_other_processor_is_a_mix() {
+        for (architecture, is_mixed) in [(None, false), (Some(ARCH), false), (Some("other"), true)] {
+            let notes =
+                MemberNotes { architecture: architecture.map(str::to_owned), ..MemberNotes::default() };
+            assert_eq!(mixed_processors(&[(MemberName("pg-1".into()), notes)].into()).is_some(), is_mixed);
+        }
     }
 }
