@@ -28,7 +28,7 @@ use crate::{
 mod checks;
 mod selection;
 
-use checks::{Checked, check_ready, check_refusals, check_template, check_usage_known, stop};
+use checks::{Checked, check_ready, check_refusals, check_sizes, check_template, check_usage_known, stop};
 use selection::{OldVolume, Selection};
 
 const RETIRING: &str = "the old volume claims are marked as retired";
@@ -124,9 +124,12 @@ fn judge<'a>(
     }
     let due = in_order(facts, old);
     // A volume that is being deleted can no longer be saved by a refusal.
-    for volume in due.iter().filter(|it| it.claim.metadata.deletion_timestamp.is_none()) {
+    let intact: Vec<_> =
+        due.iter().copied().filter(|it| it.claim.metadata.deletion_timestamp.is_none()).collect();
+    for volume in &intact {
         check_refusals(observed, cluster, volume)?;
     }
+    check_sizes(observed, &intact)?;
     let renewed = selection.map(|it| renewed_members(observed, it)).unwrap_or_default();
     for pod in renewed.iter().chain(&facts.wanted_electable()) {
         check_ready(facts, pod, renewed.contains(pod))?;

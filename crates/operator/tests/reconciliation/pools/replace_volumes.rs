@@ -124,7 +124,7 @@ fn each_step_repeats_the_checks_and_a_refusal_is_final() {
     for (report, words) in [
         (
             json!({"usedBytes": 3 * GIB + 1}),
-            "more than 60 % of 5Gi; raise its storage.size to at least 5122Mi",
+            "more than 60 % of 5Gi; raise its storage.size to at least 6146Mi",
         ),
         (json!({"outgrown": 10 * GIB}), "has to grow"),
         (json!({"divergedWal": [{"path": "kept", "bytes": 1}]}), "DivergedWal"),
@@ -141,6 +141,19 @@ fn each_step_repeats_the_checks_and_a_refusal_is_final() {
             assert!(!model.objects.claims.iter().any(claims::is_retired));
         }
     }
+}
+
+#[test]
+fn the_advised_size_suits_the_fullest_member_even_if_it_reports_last() {
+    let mut model = asking(&json!([]), &smaller());
+    for of_leader in [None, Some(5 * GIB)] {
+        for member in &mut model.cluster.status.as_mut().unwrap().members {
+            member.used_bytes = if member.name == "pg-0" { of_leader } else { Some(4 * GIB) };
+        }
+        model.step();
+    }
+    model.assert_request(REQUEST, "pg-0 has 5120Mi");
+    model.assert_request(REQUEST, "at least 10240Mi");
 }
 
 #[test]

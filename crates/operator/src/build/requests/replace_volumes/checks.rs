@@ -14,6 +14,8 @@ use crate::{
 
 /// The rest of a new volume is for the WAL that arrives during the clone, and keeps `autoGrow` from starting.
 const MAX_PERCENT_USED: u64 = 60;
+/// Leaves room for what is written until the user asks again.
+const ADVISED_PERCENT_USED: u64 = 50;
 
 /// `Err` is the verdict on a request that cannot go on.
 pub(super) type Checked<T = ()> = Result<T, Box<Verdict<RecloneStep>>>;
@@ -35,7 +37,7 @@ pub(super) fn check_refusals(
     cluster: &ValidatedCluster,
     volume: &OldVolume<'_>,
 ) -> Checked {
-    let (facts, pod, size) = (&observed.facts, &volume.pod, volume.pool.storage.size);
+    let (facts, pod) = (&observed.facts, &volume.pod);
     let lacking = lacking_members(facts);
     if lacking > 0 && !facts.is_passive(pod) {
         let instances = facts.instances as usize + lacking;
@@ -63,10 +65,7 @@ pub(super) fn check_refusals(
             ),
         );
     }
-    if !volume.shrinks() {
-        return Ok(());
-    }
-    if !cluster.members_support(Capability::VolumeUsage) {
+    if volume.shrinks() && !cluster.members_support(Capability::VolumeUsage) {
         return stop(
             Reason::AgentTooOld,
             format!(
@@ -75,19 +74,33 @@ pub(super) fn check_refusals(
             ),
         );
     }
-    match used_bytes(observed, pod) {
-        Some(used) if used.saturating_mul(100) > size.as_bytes().saturating_mul(MAX_PERCENT_USED) => {
-            let used = used.div_ceil(1 << 20);
-            let least = (used * 100).div_ceil(MAX_PERCENT_USED);
-            stop(
-                Reason::TooLittleSpace,
-                format!(
-                    "{pod} has {used}Mi of data and WAL, which is more than {MAX_PERCENT_USED} % of {size}; raise its storage.size to at least {least}Mi or free some space, and ask again"
-                ),
-            )
-        }
-        _ => Ok(()),
+    Ok(())
+}
+
+/// Names the fullest volume that does not fit, so that the advised size suits the others too.
+pub(super) fn check_sizes(observed: &ObservedCluster, volumes: &[&OldVolume<'_>]) -> Checked {
+    // A refusal is final, so it waits for the same reports as the request does.
+    if volumes
+        .iter()
+        .any(|it| !observed.facts.is_passive(&it.pod) && check_usage_known(observed, it).is_err())
+    {
+        return Ok(());
     }
+    let fullest = volumes
+        .iter()
+        .filter(|it| it.shrinks())
+        .filter_map(|it| Some((used_bytes(observed, &it.pod)?, &it.pod, it.pool.storage.size)))
+        .filter(|(used, _, size)| used.saturating_mul(100) > size.as_bytes().saturating_mul(MAX_PERCENT_USED))
+        .max_by_key(|(used, ..)| *used);
+    let Some((used, pod, size)) = fullest else { return Ok(()) };
+    let used = used.div_ceil(1 << 20);
+    let advised = (used * 100).div_ceil(ADVISED_PERCENT_USED);
+    stop(
+        Reason::TooLittleSpace,
+        format!(
+            "{pod} has {used}Mi of data and WAL, which is more than {MAX_PERCENT_USED} % of {size}; raise its storage.size to at least {advised}Mi or free some space, and ask again"
+        ),
+    )
 }
 
 pub(super) fn check_usage_known(observed: &ObservedCluster, volume: &OldVolume<'_>) -> Checked {
