@@ -7,7 +7,7 @@ use api::{Capability, names};
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment},
-        core::v1::{Service, ServiceAccount},
+        core::v1::{PodSpec, Service, ServiceAccount},
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::util::intstr::IntOrString,
@@ -46,12 +46,15 @@ pub fn build(cluster: &ValidatedCluster, observed: &ObservedObjects) -> Option<D
     // that roll-out, and a roll-out that is taken back never replaces them.
     let proved = observed.last_good_pod().as_ref().and_then(agent_image_of);
     let image = proved.unwrap_or_else(|| cluster.choices.agent_image.clone());
+    let running = observed.proxy.as_ref().and_then(|it| it.deployment.as_ref()?.spec.template.spec.as_ref());
     Some(DesiredProxy {
         services: routes::proxy_routes(&cluster.namespace, &cluster.name, &cluster.owner)
             .map(|route| (services::proxy(cluster, &route), route)),
         service_account: service_account(cluster),
         disruption_budget: disruption_budget::one_at_a_time(cluster, name, pods),
-        deployment: cluster.members_support(Capability::Proxy).then(|| deployment(cluster, proxy, image)),
+        deployment: cluster
+            .members_support(Capability::Proxy)
+            .then(|| deployment(cluster, proxy, image, running)),
     })
 }
 
@@ -74,7 +77,12 @@ fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
     account
 }
 
-fn deployment(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> Deployment {
+fn deployment(
+    cluster: &ValidatedCluster,
+    proxy: &api::Proxy,
+    image: String,
+    running: Option<&PodSpec>,
+) -> Deployment {
     let surge = RollingUpdateDeployment {
         max_surge: Some(IntOrString::Int(1)),
         max_unavailable: Some(IntOrString::Int(0)),
@@ -84,7 +92,7 @@ fn deployment(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> 
         spec: DeploymentSpec {
             replicas: Some(if cluster.spec.instances == 0 { 0 } else { proxy.replicas }),
             selector: metadata::proxy_selector(cluster),
-            template: pod::template(cluster, proxy, image),
+            template: pod::template(cluster, proxy, image, running),
             strategy: Some(DeploymentStrategy {
                 type_: Some("RollingUpdate".to_owned()),
                 rolling_update: Some(surge),

@@ -90,6 +90,17 @@ fn k12_only_a_proved_agent_image_or_the_proxy_s_own_fields_replace_proxies() {
 }
 
 #[test]
+fn k12_pools_come_and_go_without_replacing_proxies() {
+    const WITH_POOL: &str = "  proxy: {}\n  pools: [{name: rep, role: reporting, instances: 0}]";
+    for (from, to) in [(PROXY, WITH_POOL), (WITH_POOL, PROXY), (WITH_POOL, WITH_POOL)] {
+        let mut running = with_data(rolled_out(&accepted("")));
+        let before = deployment(from, &running, &defaults()).unwrap();
+        running.proxy.as_mut().unwrap().deployment = Some(before.clone());
+        assert_eq!(deployment(to, &running, &defaults()).unwrap().spec.template, before.spec.template);
+    }
+}
+
+#[test]
 fn the_proxy_changes_no_member_and_waits_for_older_ones() {
     assert_eq!(default_template(&accepted(PROXY)), default_template(&accepted("")));
     let mut older = accepted("");

@@ -31,7 +31,12 @@ const TIME_TO_EXIT_SECONDS: i64 = 15;
 const AGENT_TLS: (&str, &str) = ("agent-tls", "/matriarch/agent-tls");
 const SERVER_TLS: (&str, &str) = ("server-tls", "/matriarch/server-tls");
 
-pub(super) fn template(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> PodTemplateSpec {
+pub(super) fn template(
+    cluster: &ValidatedCluster,
+    proxy: &api::Proxy,
+    image: String,
+    running: Option<&PodSpec>,
+) -> PodTemplateSpec {
     // The label for the instance is left out, because users may select the members by it.
     let pod_labels = [
         (labels::PROXY, cluster.name.as_str()),
@@ -41,7 +46,7 @@ pub(super) fn template(cluster: &ValidatedCluster, proxy: &api::Proxy, image: St
     let pod_labels = pod_labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
     let scheduling = proxy.scheduling.clone().unwrap_or_default();
     let mut affinity: Affinity = scheduling.affinity.unwrap_or_default();
-    affinity.pod_anti_affinity.get_or_insert_with(|| default_anti_affinity(cluster));
+    affinity.pod_anti_affinity.get_or_insert_with(|| default_anti_affinity(cluster, running));
     let pod = PodSpec {
         service_account_name: Some(names::proxy(&cluster.name)),
         automount_service_account_token: Some(false),
@@ -85,8 +90,19 @@ fn grace_seconds(proxy: &api::Proxy) -> i64 {
 }
 
 /// A proxy on the primary's node dies with it. Sharing a node with another proxy is still worse.
-fn default_anti_affinity(cluster: &ValidatedCluster) -> PodAntiAffinity {
-    avoid_nodes_of([(100, proxy_selector(cluster)), (50, member_selector(cluster))])
+///
+/// The selector of the members lists the pools. Running proxies keep theirs, because a preference is not worth
+/// their sessions.
+fn default_anti_affinity(cluster: &ValidatedCluster, running: Option<&PodSpec>) -> PodAntiAffinity {
+    let avoiding = |members| avoid_nodes_of([(100, proxy_selector(cluster)), (50, members)]);
+    let kept = running.and_then(|pod| {
+        let present = pod.affinity.as_ref()?.pod_anti_affinity.as_ref()?;
+        let term = present.preferred_during_scheduling_ignored_during_execution.as_ref()?.last()?;
+        let members = term.pod_affinity_term.label_selector.clone()?;
+        let is_of_members = members.match_labels.as_ref()?.get(labels::CLUSTER) == Some(&cluster.name);
+        Some(avoiding(members)).filter(|default| is_of_members && default == present)
+    });
+    kept.unwrap_or_else(|| avoiding(member_selector(cluster)))
 }
 
 fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> Container {
