@@ -18,6 +18,7 @@ use postgres::catalog::databases::{
     ensure_role,
 };
 use postgres::catalog::scram::Verifier;
+use postgres::settings::HbaLine;
 use rustix::process::Signal;
 
 use crate::common::{
@@ -155,6 +156,20 @@ each_major!(no_verifier_is_kept_with_the_statistics, async |lab| {
     one.commit("SELECT 'by a user'").await;
     let kept = "SELECT concat_ws(' ', count(*) FILTER (WHERE query ~ 'SCRAM'), count(*) > 0) FROM public.pg_stat_statements";
     assert_eq!(session.get::<String>(kept).await, "0 t");
+});
+
+each_major!(a_generated_password_replaces_an_md5_hash_that_no_line_accepts, async |lab| {
+    let mut one = PgMember::primary(&lab, 1).await;
+    let session = one.session().await;
+    for (line, is_kept) in [("shop all md5", true), ("all all password", true), ("other all md5", false)] {
+        one.settings.hba.user_lines = vec![HbaLine::new(&format!("host all {line}")).unwrap()];
+        postgres::failover::gate::open(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
+        session.sql("CREATE ROLE shop LOGIN PASSWORD 'md500000000000000000000000000000000'").await;
+        assert_eq!(ensure_role(&session, &role(line, true, "first")).await.unwrap(), is_kept, "{line}");
+        let is_md5 = "SELECT rolpassword LIKE 'md5%' FROM pg_authid WHERE rolname = 'shop'";
+        assert_eq!(session.get::<bool>(is_md5).await, is_kept, "{line}");
+        session.sql("DROP ROLE shop").await;
+    }
 });
 
 each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {

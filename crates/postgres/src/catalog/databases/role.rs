@@ -99,6 +99,12 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
         statements.push(format!("GRANT {} TO {name}", quote_identifier(group)?));
     }
     let mut stored = existing.and_then(|existing| existing.password);
+    if before.password.is_none()
+        && stored.as_ref().is_some_and(|stored| stored.starts_with("md5"))
+        && refuses_md5(session, &role.name).await?
+    {
+        stored = None;
+    }
     let is_new = |password: &&PasswordSpec| match before.password {
         Some(_) => before.password != salt,
         // Clients may rely on a password that no resource has set, so a generated one does not replace it.
@@ -152,6 +158,16 @@ async fn check_no_members(session: &Session, name: &str) -> Result<(), Databases
                           WHERE roleid = (SELECT oid FROM pg_authid WHERE rolname = $1::text::name)";
     let member: Option<String> = session.value("find the members of a role", QUERY, &[&name]).await?;
     member.map_or(Ok(()), |member| Err(DatabasesError::ReplicationWithMember(member)))
+}
+
+/// Whether no line of `pg_hba.conf` can admit the role by an MD5 hash. Groups and patterns count as matching. A file
+/// without a line for SCRAM is the closed gate, which says nothing about the user's lines.
+async fn refuses_md5(session: &Session, name: &str) -> Result<bool, DatabasesError> {
+    const QUERY: &str = "
+        SELECT (bool_or(auth_method = 'scram-sha-256') AND NOT bool_or(error IS NOT NULL
+                OR auth_method IN ('md5', 'password') AND (name IN ('all', $1::text) OR name ~ '^[+/]'))) IS TRUE
+          FROM pg_hba_file_rules LEFT JOIN unnest(user_name) name ON true";
+    Ok(session.value("find whether an MD5 hash can log in", QUERY, &[&name]).await?)
 }
 
 async fn is_locked(session: &Session, name: &str) -> Result<bool, DatabasesError> {
