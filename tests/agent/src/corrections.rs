@@ -139,7 +139,23 @@ pub(crate) fn trials() -> Vec<Trial> {
         let name = format!("corrections::{}", case.name.replace(' ', "-"));
         on_new_cluster(&name, async move |cluster| case.run(cluster).await)
     };
-    cases().into_iter().map(trial).collect()
+    let first_start = on_new_cluster("corrections::a-first-start-that-fails", first_start_fails);
+    cases().into_iter().map(trial).chain([first_start]).collect()
+}
+
+/// An unreadable report of an import fails the start that follows the first write of the record.
+async fn first_start_fails(cluster: &TestCluster) -> anyhow::Result<()> {
+    let member = cluster.member("pg-0");
+    let report = member.layout.data().join("matriarch-import.json");
+    put_files(cluster, Some(&json!({"a": format!("COPY (SELECT 1) TO '{}';", report.display())})));
+    cluster.change_settings(&json!({"init": {"sql": [{"configMap": {"name": FILES, "key": "a"}}]}}));
+    member.start();
+    let is_failure = |line: &str| line.contains("has failed") && line.contains("start-primary");
+    until("the failure", || member.log(true).lines().any(is_failure).then_some(()).ok_or_else(String::new))
+        .await?;
+    std::fs::remove_file(report)?;
+    until("a commit", || (cluster.writer.acknowledged() > 0).then_some(()).ok_or_else(|| member.log(false)))
+        .await
 }
 
 impl Case {

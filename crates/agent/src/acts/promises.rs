@@ -24,6 +24,20 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
     Ok(())
 }
 
+/// The first leader's start can fail before [`keep_won_record`]. It must then win an election as a standby, and the
+/// seal of an unrecorded directory would not count.
+pub(super) async fn note_recorded_data(context: &Context) -> anyhow::Result<()> {
+    let (me, boot) = (context.member(), context.server.postmaster.boot());
+    let is_won =
+        |record: &Record| record.leader.as_ref().is_some_and(|it| it.member() == me && it.boot == boot);
+    if context.promise.get().bootstrap == Bootstrap::Unrecorded
+        && context.protocol.last_known_record().is_some_and(|record| is_won(&record))
+    {
+        context.promise.update(|promise| promise.bootstrap = Bootstrap::Member).await?;
+    }
+    Ok(())
+}
+
 /// Call this when a winner has all WAL up to its elected position. Damage behind that, which a human has given
 /// up, is no longer part of the log.
 pub(super) async fn give_up_damaged_wal(context: &Context) -> anyhow::Result<()> {

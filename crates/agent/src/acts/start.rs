@@ -20,7 +20,7 @@ use postgres::settings::{GateState, ServerTls, floors};
 
 use super::bootstrap::import;
 use super::collations::{self, check_new_image};
-use super::promises::{keep_won_record, promise_to_follow};
+use super::promises::{keep_won_record, note_recorded_data, promise_to_follow};
 use super::record_checks::{ensure_recorded_leader, ensure_still_won};
 use super::repair::upstream_after_rewind::{self, ensure_same_timeline};
 use super::replication::subscriptions;
@@ -57,6 +57,7 @@ pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
 /// Like [`start_standby`], but does not wait for the server to come up.
 pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
     let (binaries, control) = ensure_startable(context).await?;
+    note_recorded_data(context).await?;
     remove_planted_history(&context.server).await?;
     prepare_standby_start(&context.server.layout).await?;
     context.server.facts.reset();
