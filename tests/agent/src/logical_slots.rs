@@ -1,6 +1,7 @@
 //! A logical slot delivers exactly the commits that last (S9), or its consumer fails.
 
-mod consumer;
+pub(crate) mod consumer;
+mod copies;
 mod guards;
 
 use std::collections::BTreeSet;
@@ -30,6 +31,10 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_new_cluster("logical-slots::old-version", ends_with_its_leader).with_kind("long major=15"),
         on_new_cluster("logical-slots::outage", outlives_an_outage).with_kind("long major=15"),
         on_new_cluster("logical-slots::switched-off", prevents_switching_off).with_kind("long major=17"),
+        on_new_cluster("logical-slots::copy-ahead", copies::is_not_ready_while_ahead)
+            .with_kind("long major=17"),
+        on_new_cluster("logical-slots::strict-subscriber", guards::spares_a_failover_slot)
+            .with_kind("long major=17"),
         on_new_cluster("logical-slots::halt", guards::waits_for_a_clone).with_kind("long major=17"),
         on_new_cluster("logical-slots::careless", guards::survives_careless_consumers)
             .with_kind("long major=17"),
@@ -131,7 +136,7 @@ async fn prevents_switching_off(cluster: &TestCluster) -> Result<()> {
 }
 
 /// Starts `pg-0`, and returns the result of [`create_slot`].
-async fn start_with_slot(cluster: &TestCluster) -> Result<i64> {
+pub(crate) async fn start_with_slot(cluster: &TestCluster) -> Result<i64> {
     cluster.enable_logical_replication();
     cluster.change_settings(&json!({"postgres": {"hba": ["hostnossl app app,feed 127.0.0.0/8 trust"]}}));
     cluster.member("pg-0").start();
@@ -197,7 +202,7 @@ async fn expect_blocker(cluster: &TestCluster, consumer: SlotConsumer) -> Result
 }
 
 /// Stops the writer, and compares the consumer's rows with the table's.
-async fn expect_rows_after(
+pub(crate) async fn expect_rows_after(
     cluster: &TestCluster,
     leader: &str,
     consumer: &SlotConsumer,

@@ -95,6 +95,8 @@ pub(crate) struct ServerFacts {
     pub(crate) logical_mode: Option<LogicalMode>,
     /// This standby runs with `wal_level = logical`, and has no slot that is in the way of a copy.
     pub(crate) may_sync_slots: bool,
+    /// Since when this standby has streamed without copying slots.
+    pub(crate) slots_uncopied_since: Option<ha::Instant>,
     /// Whether the configuration halts logical decoding. It does until the leader resumes it.
     pub(crate) lists_halt: bool,
     /// Whether the server is known to have read `lists_halt`.
@@ -136,6 +138,7 @@ impl ServerFacts {
             logical_slots: None,
             logical_mode: None,
             may_sync_slots: false,
+            slots_uncopied_since: None,
             lists_halt: true,
             is_halt_verified: false,
         }

@@ -17,7 +17,7 @@ const OPTIONS: &str = "--dbname=app --username=feed --no-password --slot=feed --
 /// How `pgoutput` begins a new row with one short value. The last byte of the value's length follows.
 const NEW_ROW: &[u8] = b"N\0\x01t\0\0\0";
 
-pub(super) struct SlotConsumer {
+pub(crate) struct SlotConsumer {
     changes: PathBuf,
     errors: PathBuf,
     task: JoinHandle<()>,
@@ -25,7 +25,7 @@ pub(super) struct SlotConsumer {
 
 impl SlotConsumer {
     /// Like some real consumers, it makes its slot anew if that is missing.
-    pub(super) fn start(cluster: &TestCluster) -> Result<Self> {
+    pub(crate) fn start(cluster: &TestCluster) -> Result<Self> {
         let (changes, errors) = (cluster.root().join("changes"), cluster.root().join("consumer-errors"));
         let program = postgres_binaries().directory().join("pg_recvlogical");
         let (api, file, log) = (cluster.api.clone(), changes.clone(), File::create(&errors)?);
@@ -48,7 +48,7 @@ impl SlotConsumer {
         Ok(Self { changes, errors, task })
     }
 
-    pub(super) fn rows(&self) -> BTreeSet<i64> {
+    pub(crate) fn rows(&self) -> BTreeSet<i64> {
         let changes = fs::read(&self.changes).unwrap_or_default();
         let row_at = |at: usize| {
             let (length, rest) = changes.get(at..)?.strip_prefix(NEW_ROW)?.split_first()?;

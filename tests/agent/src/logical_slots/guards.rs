@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Result, ensure};
+use postgres::Session;
 use serde_json::json;
 use tokio::process::{Child, Command};
 
@@ -12,7 +13,7 @@ use super::{
     OBSERVATION_TIME, add_standby, expect_rows_after, open, start_with_slot, wait_until_ready_on,
     wait_until_true,
 };
-use crate::test_cluster::{TestCluster, postgres_binaries, until};
+use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, postgres_binaries, until};
 
 const IS_HALTED: &str = "SELECT current_setting('synchronized_standby_slots') LIKE 'm\\_%,matriarch_halt'";
 
@@ -77,6 +78,29 @@ pub(super) async fn survives_careless_consumers(cluster: &TestCluster) -> Result
     .await?;
     cluster.change_settings(&json!({"handoverAway": ["pg-0"]}));
     cluster.wait_for_roles("a switchover despite the lost slot", "pg-1", None).await
+}
+
+/// A subscription with `disable_on_error` would not survive the end of its connection.
+pub(super) async fn spares_a_failover_slot(cluster: &TestCluster) -> Result<()> {
+    start_with_slot(cluster).await?;
+    let leader = cluster.member("pg-0");
+    // A subscription to its own server cannot create the slot.
+    let create = "SET lock_timeout = 0; SELECT pg_create_logical_replication_slot('strict', 'pgoutput', failover => true)";
+    open(cluster, "pg-0").await?.batch("create a slot", create).await?;
+    let subscribe = format!(
+        "CREATE TABLE public.t (i int8);
+         CREATE SUBSCRIPTION strict CONNECTION 'host={} dbname=app user=feed sslmode=disable' PUBLICATION feed
+         WITH (failover, disable_on_error, create_slot = false, copy_data = false)",
+        leader.address
+    );
+    let subscriber = Session::open(&leader.layout, WAIT_TIMEOUT).await?;
+    subscriber.batch("subscribe", &subscribe).await?;
+    wait_until_true(cluster, "pg-0", "SELECT active FROM pg_replication_slots WHERE slot_name = 'strict'")
+        .await?;
+    tokio::time::sleep(OBSERVATION_TIME).await;
+    let works = "SELECT subenabled AND EXISTS (SELECT FROM public.t) FROM pg_subscription";
+    ensure!(subscriber.value::<bool>("look at the subscription", works, &[]).await?, "no rows arrive");
+    Ok(())
 }
 
 /// Occupies a walsender of `pg-0` until the result is dropped.

@@ -19,9 +19,12 @@ use postgres::settings::reload::reload;
 use postgres::settings::{ServerSettings, SlotFailover, WalLevel};
 
 use crate::acts::context::Context;
+use crate::clock;
 use crate::server::server_facts::LogicalMode;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Copies that are not updated for this long are not ready. PostgreSQL restarts a failed worker after 10 seconds.
+const COPIES_STALE_AFTER: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(crate) struct SlotMemory {
@@ -104,7 +107,9 @@ pub(crate) fn observe(context: &Context, postgres: &Postgres) -> Option<Logical>
     }
     let facts = context.server.facts.get();
     let of_primary = facts.logical_slots.as_ref().filter(|_| matches!(postgres, Postgres::Primary(_)));
-    let of_standby = facts.logical_slots.iter().filter(|_| matches!(postgres, Postgres::Standby(_)));
+    let is_fresh = facts.slots_uncopied_since.is_none_or(|at| clock::now().since(at) < COPIES_STALE_AFTER);
+    let of_standby =
+        facts.logical_slots.iter().filter(|_| is_fresh && matches!(postgres, Postgres::Standby(_)));
     Some(Logical {
         can_fail_over: can_fail_over(context),
         is_halted: facts.is_halt_verified.then_some(facts.lists_halt),

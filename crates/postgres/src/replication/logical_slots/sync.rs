@@ -73,6 +73,15 @@ pub async fn wake_worker(session: &Session) -> Result<(), SyncError> {
     Ok(())
 }
 
+/// Whether a standby's worker has got through a round, or is busy with a long one. It exits at the first slot that
+/// it cannot copy, such as one whose copy is ahead of a new primary's slot, and never reaches the later ones.
+pub async fn is_worker_copying(session: &Session) -> Result<bool, SqlError> {
+    const QUERY: &str = "\
+SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE backend_type = 'slotsync worker'
+                  AND (wait_event = 'ReplicationSlotsyncMain' OR backend_start < now() - interval '5 s'))";
+    session.value("look at the slot sync worker", QUERY, &[]).await
+}
+
 /// Drops a slot of a standby. If it is in use, only ends its consumer, so call this until the slot is gone.
 pub async fn drop_on_standby(session: &Session, name: &str) -> Result<(), SqlError> {
     const DROP: &str = "\

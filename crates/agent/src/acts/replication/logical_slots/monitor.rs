@@ -9,7 +9,7 @@ use std::time::Duration;
 use ha::{Gate, Instant};
 use postgres::Session;
 use postgres::replication::logical_slots::sync::{
-    drop_on_standby, log_snapshot, make_failover_slot, wake_worker,
+    drop_on_standby, is_worker_copying, log_snapshot, make_failover_slot, wake_worker,
 };
 use postgres::replication::logical_slots::{SlotInventory, SlotSurvey};
 
@@ -123,7 +123,10 @@ async fn offer_slots(
     let mut outcome = Ok(());
     for slot in inventory.valid().filter(|slot| !slot.is_failover) {
         match make_failover_slot(&context.server.layout, session, &slot.name, SQL_TIMEOUT).await {
-            Ok(()) => tracing::info!(slot = slot.name, "made a logical slot a failover slot"),
+            Ok(()) => tracing::info!(
+                slot = slot.name,
+                "made a logical slot a failover slot, which disconnects its consumer; enable a subscription with disable_on_error again"
+            ),
             Err(error) => outcome = Err(anyhow::Error::new(error).context(format!("slot {}", slot.name))),
         }
     }
@@ -143,6 +146,11 @@ async fn keep_copies(
         }
     }
     let ready: BTreeSet<String> = found.inventory.ready().map(|slot| slot.name.clone()).collect();
+    let is_failing = !ready.is_empty() && !is_worker_copying(session).await?;
+    context.server.facts.update(|facts| {
+        let since = facts.slots_uncopied_since.unwrap_or_else(clock::now);
+        facts.slots_uncopied_since = (is_failing && facts.is_streaming).then_some(since);
+    });
     if reminder.is_due(&ready ^ &found.stored.slots, clock::now()) {
         wake_worker(session).await?;
     }
