@@ -16,13 +16,14 @@
 //! terminated as soon as the stop begins. The same goes for the consumers of logical slots.
 
 pub(crate) mod checkpoints;
+mod consumers;
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::DurabilityMode;
-use ha::{Instant, StopMode};
+use ha::{Gate, Instant, StopMode};
 use postgres::command::stall::{poll_interval, run_unless_stalled};
 use postgres::failover::promote::{flush_position, in_recovery};
 use postgres::replication::standbys::{WalsenderRow, walsenders};
@@ -135,13 +136,19 @@ pub(super) async fn stop_for_upgrade(context: &Context, on_pause: impl FnOnce())
     on_pause();
     let _holding = context.proxies.hold_transactions().await;
     let awaited = find_awaited_processes(context, &session).await?.context("PostgreSQL is a standby")?;
+    if let Err(error) = Box::pin(consumers::await_confirmations(context, &session)).await {
+        // They may still confirm during the stop, and `pg_upgrade` checks that.
+        tracing::warn!(error = format!("{error:#}"), "the consumers have not confirmed before the stop");
+    }
     drop(session);
     let _stopping = context.server.facts.mark_stopping();
     context.server.probe_now.notify_one();
-    tokio::select! {
-        stopped = context.server.postmaster.stop_fast(wait_for_stop_timeout(context)) => stopped?,
+    let stopped = tokio::select! {
+        stopped = context.server.postmaster.stop_fast(wait_for_stop_timeout(context)) => stopped,
         never = end_late_walsenders(context, &awaited) => match never {},
     };
+    // If the server still runs, the main loop has to open the gate again.
+    stopped.inspect_err(|_| context.server.facts.update(|facts| facts.gate = Gate::Closed))?;
     context.server.facts.reset();
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Lists users' logical replication slots, and the blockers that stand in for lost ones.
 
 pub mod consumers;
+pub mod drain;
 pub mod files;
 pub mod lost;
 pub mod sync;

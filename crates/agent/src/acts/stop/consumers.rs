@@ -1,0 +1,30 @@
+//! Stops the writes before the stop for a major upgrade, so that consumers of logical slots can confirm them all.
+
+use std::time::Duration;
+
+use postgres::Session;
+use postgres::replication::logical_slots::drain::{drain_slots, has_consumers};
+use postgres::settings::GateState;
+use postgres::settings::reload::reload;
+
+use super::SQL_TIMEOUT;
+use crate::acts::context::Context;
+use crate::acts::replication::subscriptions::set_outgoing_gate;
+
+/// Twice what the upgrade's check allows a consumer, because a late commit needs another confirmation.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// May leave the gate closed although the facts say that it is open. Otherwise the leader would halt decoding.
+pub(super) async fn await_confirmations(context: &Context, session: &Session) -> anyhow::Result<()> {
+    if !has_consumers(session).await? {
+        return Ok(());
+    }
+    let (layout, names) = (&context.server.layout, context.server.facts.get().names);
+    context.configuration(None, &names, GateState::Closed)?.write_hba(layout).await?;
+    reload(layout, session, SQL_TIMEOUT).await?;
+    set_outgoing_gate(context, GateState::Closed).await?;
+    let behind = drain_slots(session, CONFIRMATION_TIMEOUT).await?;
+    anyhow::ensure!(behind.is_empty(), "these slots are behind: {}", behind.join(", "));
+    tracing::info!("the connected consumers have confirmed every commit");
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Lets consumers confirm the last commit while the primary still runs.
+//!
+//! `pg_upgrade` refuses a slot with unconfirmed transactions. A stopping server waits for its consumers, but first
+//! ends their ordinary sessions, and Debezium then leaves without confirming.
+
+use std::time::Duration;
+
+use crate::command::deadline::Deadline;
+use crate::server::session::{Session, SqlError};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Spares the agent, and the sessions with the role and address of a consumer.
+const END_WRITERS: &str = "\
+WITH sessions AS (SELECT * FROM pg_stat_get_activity(NULL))
+SELECT count(pg_terminate_backend(pid)) > 0 FROM sessions s
+ WHERE (backend_type = 'client backend' AND usesysid IS NOT NULL OR backend_xid IS NOT NULL
+        OR backend_type LIKE 'logical replication%worker')
+   AND (usesysid = 'postgres'::regrole AND application_name = 'matriarch' AND client_addr IS NULL) IS NOT TRUE
+   AND NOT EXISTS (SELECT FROM sessions c JOIN pg_replication_slots ON active_pid = c.pid
+                    WHERE slot_type = 'logical' AND c.usesysid = s.usesysid
+                      AND c.client_addr IS NOT DISTINCT FROM s.client_addr)";
+const BEHIND: &str = "\
+SELECT ARRAY(SELECT slot_name::text FROM pg_replication_slots
+              WHERE slot_type = 'logical' AND active AND NOT temporary AND confirmed_flush_lsn < $1::text::pg_lsn)";
+/// Changes whenever a transaction with an id ends.
+const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
+/// This record is flushed soon, and unlike a commit it needs no confirmation itself.
+const MARK: &str = "SELECT pg_log_standby_snapshot()::text";
+
+pub async fn has_consumers(session: &Session) -> Result<bool, SqlError> {
+    const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active AND NOT temporary)";
+    session.value("look for consumers", QUERY, &[]).await
+}
+
+/// Ends whatever may write, and waits until the connected consumers have confirmed every transaction. Returns the
+/// slots that are still behind after `timeout`. The caller must keep new clients out.
+pub async fn drain_slots(session: &Session, timeout: Duration) -> Result<Vec<String>, SqlError> {
+    const WHAT: &str = "let the consumers confirm";
+    let deadline = Deadline::after(timeout);
+    let (mut marked, mut mark) = (String::new(), String::new());
+    loop {
+        let has_writers: bool = session.value(WHAT, END_WRITERS, &[]).await?;
+        let snapshot: String = session.value(WHAT, SNAPSHOT, &[]).await?;
+        if snapshot != marked {
+            (marked, mark) = (snapshot, session.value(WHAT, MARK, &[]).await?);
+        }
+        let behind: Vec<String> = session.value(WHAT, BEHIND, &[&mark]).await?;
+        if (behind.is_empty() && !has_writers) || deadline.passed() {
+            return Ok(behind);
+        }
+        deadline.sleep(POLL_INTERVAL).await;
+    }
+}
