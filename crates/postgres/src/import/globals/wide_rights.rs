@@ -13,9 +13,11 @@ pub(super) async fn revoke_on_catalogs(
     owner: &str,
     changes: &mut Changes,
 ) -> Result<(), SqlError> {
+    // Everybody can read the other columns of `pg_authid` in `pg_roles`.
     const GRANTS: &str = "
         SELECT DISTINCT role::text, relname::text, format('REVOKE ALL ON %s FROM %I CASCADE', c.oid::regclass, role)
-          FROM pg_class c, unnest(relacl || ARRAY(SELECT unnest(attacl) FROM pg_attribute WHERE attrelid = c.oid)) item,
+          FROM pg_class c, unnest(relacl || ARRAY(SELECT unnest(attacl) FROM pg_attribute WHERE attrelid = c.oid
+                   AND (relname <> 'pg_authid' OR attname = 'rolpassword' OR attacl::text ~ '=r?[aw]'))) item,
                aclexplode(ARRAY[item]),
                LATERAL (SELECT CASE grantee WHEN 0 THEN 'public' ELSE pg_get_userbyid(grantee) END) r (role)
          WHERE relnamespace = 'pg_catalog'::regnamespace
