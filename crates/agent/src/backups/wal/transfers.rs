@@ -43,9 +43,12 @@ struct Limit {
 
 /// How many processes may work for `repository`, if that many `repositories` share the container's memory.
 pub(crate) fn affordable(repository: &PgBackRest, repositories: usize) -> u64 {
-    let limit = MEMORY_LIMITS.iter().find_map(|file| std::fs::read_to_string(file).ok());
-    let fitting = processes_within(limit.as_deref()) / repositories.max(1) as u64;
+    let fitting = processes_within(read_memory_limit().as_deref()) / repositories.max(1) as u64;
     if repository.is_on_host() { fitting.min(MAX_FOR_VOLUME) } else { fitting }
+}
+
+pub(crate) fn read_memory_limit() -> Option<String> {
+    MEMORY_LIMITS.iter().find_map(|file| std::fs::read_to_string(file).ok())
 }
 
 /// `limit` is the content of one of `MEMORY_LIMITS`.

@@ -11,6 +11,7 @@ use postgres::settings::{GateState, WalRetention};
 
 use crate::acts::context::Context;
 use crate::acts::{start, stop};
+use crate::backups::wal::transfers::read_memory_limit;
 use crate::server::local_server::LocalServer;
 
 const PARAMETERS: &[&str] = &[
@@ -53,6 +54,7 @@ pub(super) async fn restart_for_load(
     jobs: u16,
 ) -> anyhow::Result<()> {
     const CONNECTIONS: &str = "SELECT current_setting('max_connections')::int";
+    const BYTES: &str = "SELECT pg_size_bytes(current_setting($1))";
     let server = &context.server;
     let connections: i32 = server.session().await?.value("read max_connections", CONNECTIONS, &[]).await?;
     let connections = connections.unsigned_abs().max(u32::from(jobs) + OTHER_CONNECTIONS);
@@ -63,12 +65,25 @@ pub(super) async fn restart_for_load(
     let newer = PARAMETERS_FROM_17.iter().filter(|_| binaries.major() >= Major(17));
     parameters.extend(PARAMETERS.iter().chain(newer).map(ToString::to_string));
     parameters.push(format!("max_connections={connections}"));
+    if let Some(limit) = read_memory_limit().and_then(|limit| limit.trim().parse().ok()) {
+        let session = server.session().await?;
+        let shared = session.value("read the shared memory", BYTES, &[&"shared_memory_size"]).await?;
+        let wanted = session.value("read maintenance_work_mem", BYTES, &[&"maintenance_work_mem"]).await?;
+        parameters
+            .push(format!("maintenance_work_mem={}", sort_memory(limit, shared, jobs).min(wanted) >> 10));
+    }
 
     stop::stop_postgres(context, StopMode::Fast).await?;
     server.facts.update(|facts| facts.names = Names::Alone);
     start::write_configuration(context, None, &Names::Alone, GateState::Closed).await?;
     start::launch_with_parameters(context, binaries, &parameters).await?;
     start::wait_until_up(context).await
+}
+
+/// The bytes that each job may sort in. Half of what is left stays for the processes themselves and for dirty pages.
+fn sort_memory(limit: i64, shared: i64, jobs: u16) -> i64 {
+    const OTHER_PROCESSES: i64 = 64 << 20;
+    ((limit - shared - OTHER_PROCESSES) / 2 / i64::from(jobs.max(1))).max(2 << 20)
 }
 
 /// Makes the copy durable. The flush has no time limit, because the kernel reports no progress.
@@ -95,4 +110,17 @@ pub(super) async fn ensure_stopped_cleanly(server: &LocalServer, binaries: &Bina
         "PostgreSQL did not stop cleanly after the copy, so rows could be missing; check the volume and the pod's memory"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_sorts_fit_beside_the_shared_memory() {
+        assert_eq!(
+            [128, 256, 1024].map(|limit: i64| sort_memory(limit << 20, 144 << 20, 4) >> 20),
+            [2, 6, 102]
+        );
+    }
 }
