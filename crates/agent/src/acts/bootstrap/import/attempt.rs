@@ -1,6 +1,7 @@
 //! Makes one attempt at an import, from an empty volume to a stopped server.
 
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use api::{Import, Init, MemberSettings};
 use postgres::files::binaries::Binaries;
 use postgres::import::{ForeignServer, ImportPlan, ImportedDatabase};
 
-use super::credentials::{CredentialFiles, SourceCredentials};
+use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};
 use super::{POLL_INTERVAL, loading_server, report, retries};
 use crate::acts::bootstrap::first_start::{self, NewData};
 use crate::acts::bootstrap::init_attempt::{InitAttempt, InitSql};
@@ -47,6 +48,7 @@ pub(super) async fn run_attempt(
     let copied = {
         let files = CredentialFiles { memory: &context.config.places.tls };
         let source = objects.credentials.install(&files, import)?;
+        let source = source.or_public_authorities(Path::new(api::names::paths::BIN).join(PUBLIC_AUTHORITIES));
         let plan = plan(source, import, &settings.init);
         let note = |progress| report::note_progress(context, progress);
         tokio::select! {

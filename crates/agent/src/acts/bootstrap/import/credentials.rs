@@ -11,6 +11,9 @@ use kubernetes::Calls;
 use postgres::files::durable;
 use postgres::import::{ClientCertificate, ForeignServer, SslMode, password_file_content};
 
+/// The name of the bundle beside the agent. The official images of PostgreSQL have none.
+pub(crate) const PUBLIC_AUTHORITIES: &str = "ca-certificates.crt";
+
 const DIRECTORY: &str = "import";
 const AUTHORITY: &str = "ca.crt";
 const CERTIFICATE: &str = "tls.crt";
