@@ -18,6 +18,9 @@ const BRAKED_TABLE: &str = "
         IF current_setting('wal_level') <> 'minimal' THEN RETURN true; END IF;
         WHILE pg_read_file('FILE') = 'hold' LOOP PERFORM pg_sleep(0.05); END LOOP;
         IF pg_read_file('FILE') = 'fail' THEN RAISE 'REFUSAL'; END IF;
+        IF pg_read_file('FILE') = 'crash' THEN
+            EXECUTE format('COPY (SELECT) TO PROGRAM ''kill -9 %s''', pg_backend_pid());
+        END IF;
         RETURN true;
     END $$;
     CREATE TABLE braked (id int CHECK (brake()), filler text);
@@ -42,6 +45,10 @@ impl Brake {
 
     pub(super) fn fail(&self) {
         self.set("fail");
+    }
+
+    pub(super) fn crash(&self) {
+        self.set("crash");
     }
 
     pub(super) fn release(&self) {

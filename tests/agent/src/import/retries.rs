@@ -17,6 +17,7 @@ pub(super) fn trials() -> Vec<Trial> {
     let trials = [
         on_import("corrected-obstacles", corrected_obstacles),
         on_import("edits-during-the-copy", edits_during_the_copy),
+        on_import("refused-row", refused_row),
         on_import("three-failures", three_failures),
         on_import("existing-data", existing_data),
     ];
@@ -82,10 +83,21 @@ async fn edits_during_the_copy(importing: &ImportingCluster) -> Result<()> {
     wait_for_status(cluster, json!({"phase": "Done", "obstacles": null, "failedCopies": null})).await
 }
 
+async fn refused_row(importing: &ImportingCluster) -> Result<()> {
+    let (cluster, brake) = (&importing.cluster, Brake::in_shop(importing).await?);
+    brake.fail();
+    cluster.member("pg-0").start();
+    wait_for_status(cluster, json!({"phase": "GivenUp", "failedCopies": 1, "nextAttempt": null})).await?;
+    importing.wait_for_problem(REFUSAL).await?;
+    brake.release();
+    cluster.change_settings(&json!({"restartedAt": "now"}));
+    cluster.wait_for_roles("the import", "pg-0", None).await
+}
+
 async fn three_failures(importing: &ImportingCluster) -> Result<()> {
     let (cluster, brake) = (&importing.cluster, Brake::in_shop(importing).await?);
     let (first, second) = (cluster.member("pg-0"), cluster.member("pg-1"));
-    brake.fail();
+    brake.crash();
     first.start();
     wait_for_status(cluster, json!({"phase": "Failed", "failedCopies": 1})).await?;
     first.kill();
@@ -97,7 +109,7 @@ async fn three_failures(importing: &ImportingCluster) -> Result<()> {
     first.kill();
     wait_for_status(cluster, json!({"phase": "GivenUp", "member": "pg-1"})).await?;
     first.start();
-    println!("{}", importing.wait_for_problem(REFUSAL).await?);
+    println!("{}", importing.wait_for_problem("cannot copy the rows").await?);
     let attempts = [first, second].map(|member| times_in_phase(member, "Roles"));
     ensure!(attempts == [3, 0], "attempts: {attempts:?}");
 

@@ -107,6 +107,9 @@ async fn attempt_until_done(context: &Context, import: &Import, binaries: &Binar
         status.send_modify(|status| {
             status.obstacles = report::describe_failure(&error);
             retries.count_failure(status, began.elapsed(), Timestamp::now());
+            if error.downcast_ref().is_some_and(postgres::import::ImportError::would_recur) {
+                (status.phase, status.next_attempt) = (ImportPhase::GivenUp, None);
+            }
         });
         discard_copy(context).await?;
     }
