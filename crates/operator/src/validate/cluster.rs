@@ -13,6 +13,7 @@ use crate::{
 
 /// A cluster whose spec was accepted, with all omitted values filled in.
 #[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct ValidatedCluster {
     /// A DNS label of at most 40 characters.
     pub name: String,

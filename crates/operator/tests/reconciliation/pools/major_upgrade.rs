@@ -379,8 +379,8 @@ fn risks_that_the_plugin_has_accepted_end_with_its_upgrade() {
 
 #[test]
 fn parameters_of_the_new_version_do_not_stall_an_upgrade() {
-    for (mut it, is_stalled) in [(Model::with_pools(&json!([])), true), (Model::prepared(&json!([])), false)]
-    {
+    for is_stalled in [true, false] {
+        let mut it = if is_stalled { Model::with_pools(&json!([])) } else { Model::prepared(&json!([])) };
         it.cluster.status.as_mut().unwrap().members[0] =
             parse(json!({"name": "pg-0", "observedGeneration": 1,
             "parametersRefused": "unrecognized", "parametersRefusedCode": api::RefusalCode::Parameters}));
