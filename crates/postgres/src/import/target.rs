@@ -22,6 +22,9 @@ use crate::{Binaries, Layout, Session};
 /// How long a part of the import may do no work at all. A scan of a bloated table can send nothing for minutes.
 pub(super) const PATIENCE: Duration = Duration::from_secs(900);
 
+/// How long a backend may take to notice that its `pg_restore` has ended.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Definitions and rows may contain secrets, so these sessions log nothing. `pg_restore` itself turns off the
 /// timeouts for statements, locks and transactions.
 const RESTORE_OPTIONS: &str = "-c synchronous_commit=off -c default_transaction_read_only=off \
@@ -66,6 +69,7 @@ impl TargetDatabase<'_> {
             quote_pair("port", &self.layout.port().to_string()),
             quote_pair("user", SUPERUSER),
             quote_pair("dbname", self.name),
+            quote_pair("application_name", "pg_restore"),
             quote_pair("options", RESTORE_OPTIONS),
         ];
         let program = PgProgram::new(self.binaries.program("pg_restore"));
@@ -134,9 +138,20 @@ impl TargetDatabase<'_> {
 
     async fn has_refused(&self, error: &ProgramError) -> bool {
         let ProgramError::Failed { program, status, .. } = error else { return false };
-        // A crashed backend takes the server down with it.
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        *program == self.pg_restore().name() && status.code().is_some() && self.session().await.is_ok()
+        *program == self.pg_restore().name()
+            && status.code().is_some()
+            && matches!(tokio::time::timeout(EXIT_TIMEOUT, self.wait_for_restores()).await, Ok(Ok(())))
+    }
+
+    /// Fails if a backend has crashed: it stays listed until it has taken the server down.
+    async fn wait_for_restores(&self) -> Result<(), ImportFailure> {
+        const ANY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
+            WHERE datname = current_database() AND application_name = 'pg_restore')";
+        let session = self.session().await?;
+        while session.value("look for sessions of pg_restore", ANY, &[]).await? {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
     }
 
     pub(super) async fn drop_database(&self) -> Result<(), ImportFailure> {
