@@ -20,24 +20,38 @@ SELECT count(pg_terminate_backend(pid)) > 0 FROM sessions s
    AND NOT EXISTS (SELECT FROM sessions c JOIN pg_replication_slots ON active_pid = c.pid
                     WHERE slot_type = 'logical' AND c.usesysid = s.usesysid
                       AND c.client_addr IS NOT DISTINCT FROM s.client_addr)";
+/// A consumer that has left cannot come back through the closed gate, so nothing waits for it.
+const MISSING_BYTES: &str = "\
+SELECT coalesce(sum(greatest($1::text::pg_lsn - confirmed_flush_lsn, 0)), 0)::int8 FROM pg_replication_slots
+ WHERE slot_type = 'logical' AND active AND NOT temporary";
 const BEHIND: &str = "\
 SELECT ARRAY(SELECT slot_name::text FROM pg_replication_slots
-              WHERE slot_type = 'logical' AND active AND NOT temporary AND confirmed_flush_lsn < $1::text::pg_lsn)";
+              WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn < $1::text::pg_lsn)";
 /// Changes whenever a transaction with an id ends.
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
 /// This record is flushed soon, and unlike a commit it needs no confirmation itself.
 const MARK: &str = "SELECT pg_log_standby_snapshot()::text";
+
+#[derive(Debug, thiserror::Error)]
+pub enum DrainError {
+    #[error("sessions that may write do not end")]
+    Writers,
+    #[error("these slots are behind: {}", .0.join(", "))]
+    Behind(Vec<String>),
+    #[error(transparent)]
+    Sql(#[from] SqlError),
+}
 
 pub async fn has_consumers(session: &Session) -> Result<bool, SqlError> {
     const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active AND NOT temporary)";
     session.value("look for consumers", QUERY, &[]).await
 }
 
-/// Ends whatever may write, and waits until the connected consumers have confirmed every transaction. Returns the
-/// slots that are still behind after `timeout`. The caller must keep new clients out.
-pub async fn drain_slots(session: &Session, timeout: Duration) -> Result<Vec<String>, SqlError> {
+/// Ends whatever may write, and waits until the connected consumers have confirmed every transaction. Gives up once
+/// none of them has advanced for `patience`. The caller must keep new clients out.
+pub async fn drain_slots(session: &Session, patience: Duration) -> Result<(), DrainError> {
     const WHAT: &str = "let the consumers confirm";
-    let deadline = Deadline::after(timeout);
+    let (mut deadline, mut least_missing) = (Deadline::after(patience), i64::MAX);
     let (mut marked, mut mark) = (String::new(), String::new());
     loop {
         let has_writers: bool = session.value(WHAT, END_WRITERS, &[]).await?;
@@ -45,9 +59,16 @@ pub async fn drain_slots(session: &Session, timeout: Duration) -> Result<Vec<Str
         if snapshot != marked {
             (marked, mark) = (snapshot, session.value(WHAT, MARK, &[]).await?);
         }
-        let behind: Vec<String> = session.value(WHAT, BEHIND, &[&mark]).await?;
-        if (behind.is_empty() && !has_writers) || deadline.passed() {
-            return Ok(behind);
+        let missing: i64 = session.value(WHAT, MISSING_BYTES, &[&mark]).await?;
+        if missing < least_missing {
+            (deadline, least_missing) = (Deadline::after(patience), missing);
+        }
+        if has_writers && deadline.passed() {
+            return Err(DrainError::Writers);
+        }
+        if !has_writers && (missing == 0 || deadline.passed()) {
+            let behind: Vec<String> = session.value(WHAT, BEHIND, &[&mark]).await?;
+            return if behind.is_empty() { Ok(()) } else { Err(DrainError::Behind(behind)) };
         }
         deadline.sleep(POLL_INTERVAL).await;
     }
