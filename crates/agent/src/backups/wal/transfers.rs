@@ -10,6 +10,8 @@ use backup::PgBackRest;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 
+use crate::server::memory_limit::read_memory_limit;
+
 /// A segment is pushed only after the one this many places before it. So a leader that dies leaves holes only
 /// among this many segments at the end of the archive. Restores rely on that: never lower it.
 pub(crate) const MAX_AT_ONCE: u64 = 32;
@@ -24,9 +26,7 @@ const GROWTH: u64 = 3;
 const PROCESS_BYTES: u64 = 16 << 20;
 /// The processes may take one of this many parts of the container's memory limit.
 const MEMORY_PARTS: u64 = 8;
-/// The container's memory limit with cgroup v2 and v1.
-const MEMORY_LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
-/// The memory limit if neither file can be read.
+/// The memory limit if it is unknown.
 const ASSUMED_LIMIT: u64 = 1 << 30;
 
 /// Dropping this aborts the transfers.
@@ -43,21 +43,12 @@ struct Limit {
 
 /// How many processes may work for `repository`, if that many `repositories` share the container's memory.
 pub(crate) fn affordable(repository: &PgBackRest, repositories: usize) -> u64 {
-    let fitting = processes_within(read_memory_limit().as_deref()) / repositories.max(1) as u64;
+    let fitting = processes_within(read_memory_limit()) / repositories.max(1) as u64;
     if repository.is_on_host() { fitting.min(MAX_FOR_VOLUME) } else { fitting }
 }
 
-pub(crate) fn read_memory_limit() -> Option<String> {
-    MEMORY_LIMITS.iter().find_map(|file| std::fs::read_to_string(file).ok())
-}
-
-/// `limit` is the content of one of `MEMORY_LIMITS`.
-fn processes_within(limit: Option<&str>) -> u64 {
-    let bytes = match limit.map(str::trim) {
-        Some("max") => u64::MAX,
-        other => other.and_then(|bytes| bytes.parse().ok()).unwrap_or(ASSUMED_LIMIT),
-    };
-    bytes / MEMORY_PARTS / PROCESS_BYTES
+fn processes_within(limit: Option<u64>) -> u64 {
+    limit.unwrap_or(ASSUMED_LIMIT) / MEMORY_PARTS / PROCESS_BYTES
 }
 
 impl<K, T: Send + 'static> Transfers<K, T> {
@@ -132,8 +123,8 @@ mod tests {
 
     #[test]
     fn an_unknown_memory_limit_is_not_taken_for_none() {
-        assert_eq!([Some("268435456\n"), None, Some("")].map(processes_within), [2, 8, 8]);
-        assert!(processes_within(Some("max\n")) > MAX_AT_ONCE);
+        assert_eq!([Some(256 << 20), None].map(processes_within), [2, 8]);
+        assert!(processes_within(Some(u64::MAX)) > MAX_AT_ONCE);
     }
 
     #[tokio::test(start_paused = true)]

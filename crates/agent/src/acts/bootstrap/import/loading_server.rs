@@ -11,8 +11,8 @@ use postgres::settings::{GateState, WalRetention};
 
 use crate::acts::context::Context;
 use crate::acts::{start, stop};
-use crate::backups::wal::transfers::read_memory_limit;
 use crate::server::local_server::LocalServer;
+use crate::server::memory_limit::read_memory_limit;
 
 const PARAMETERS: &[&str] = &[
     "fsync=off",
@@ -65,7 +65,7 @@ pub(super) async fn restart_for_load(
     let newer = PARAMETERS_FROM_17.iter().filter(|_| binaries.major() >= Major(17));
     parameters.extend(PARAMETERS.iter().chain(newer).map(ToString::to_string));
     parameters.push(format!("max_connections={connections}"));
-    if let Some(limit) = read_memory_limit().and_then(|limit| limit.trim().parse().ok()) {
+    if let Some(limit) = read_memory_limit().and_then(|limit| limit.try_into().ok()) {
         let session = server.session().await?;
         let shared = session.value("read the shared memory", BYTES, &[&"shared_memory_size"]).await?;
         let wanted = session.value("read maintenance_work_mem", BYTES, &[&"maintenance_work_mem"]).await?;
