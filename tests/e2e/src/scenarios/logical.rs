@@ -5,6 +5,7 @@
 
 mod debezium;
 mod feeds;
+pub(crate) mod upgrades;
 
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;

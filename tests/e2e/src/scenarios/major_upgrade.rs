@@ -63,7 +63,7 @@ pub(crate) async fn under_load(world: &E2eWorld, from: i32, targets: &[i32]) -> 
 }
 
 /// Makes a cluster whose proxies outlast any pause.
-async fn create(world: &E2eWorld, spec: &Value) -> Result<Cluster> {
+pub(super) async fn create(world: &E2eWorld, spec: &Value) -> Result<Cluster> {
     let mut change = json!({"spec": {"storage": {"size": "4Gi"}}});
     merge(&mut change["spec"], spec);
     let cluster = Cluster::minimal(world, &world.namespace("major").await?, &change).await?;

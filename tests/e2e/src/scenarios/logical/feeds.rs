@@ -137,7 +137,7 @@ impl<'a> Feeds<'a> {
 }
 
 /// Replaces each `<key>` by that key of the role's Secret.
-async fn fill_in_secret(world: &E2eWorld, cluster: &Cluster, block: &str) -> Result<String> {
+pub(super) async fn fill_in_secret(world: &E2eWorld, cluster: &Cluster, block: &str) -> Result<String> {
     let data = world.api::<Secret>(&cluster.namespace).get("feed-login").await?.data.unwrap_or_default();
     let host = str::from_utf8(&data.get("host").context("the Secret has no host")?.0)?;
     ensure!(host == cluster.write_host(), "the Secret leads consumers to {host}");
