@@ -48,7 +48,8 @@ pub struct Import {
     pub ssl_mode: ImportSslMode,
 
     /// Name of a Secret with the source's CA in `ca.crt`, and optionally a client certificate
-    /// in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's CAs. With `ca.crt`,
+    /// in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's CAs, or the
+    /// public ones if it has none. With `ca.crt`,
     /// `require` verifies as `verify-ca` does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]

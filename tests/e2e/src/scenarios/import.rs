@@ -53,6 +53,11 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     ensure!(remedy.contains(r#""shop""#), "the right name is not offered: {remedy}");
     world.say(remedy);
 
+    // The image has no CAs, and the public ones do not know the source.
+    new.patch(world, &json!({"spec": {"bootstrap": {"import": {"tlsSecret": null}}}})).await?;
+    new.wait_for_condition(world, types::READY, |it| it.message.contains("certificate verify failed"))
+        .await?;
+
     let new = Cluster::apply(world, &home, manifest).await?;
     let before = wait_for_import(world, &new, 1).await?;
     expect_condition(world, &new, types::IMPORT_SOURCE_CHANGED, "False", "").await?;
