@@ -66,7 +66,7 @@ each_major!(long_views_are_filled_with_statistics, async |lab| {
 
 each_major!(long_rows_may_need_the_search_path, async |lab| {
     let lab = ImportLab::new(&lab).await;
-    let generated = "CREATE EXTENSION unaccent;
+    let generated = "CREATE SCHEMA shop; CREATE EXTENSION unaccent SCHEMA shop; SET search_path = public, shop;
         CREATE FUNCTION fold(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN unaccent($1); END';
         CREATE TABLE towns (name text, key text GENERATED ALWAYS AS (fold(name)) STORED);
         INSERT INTO towns VALUES ('Köln')";

@@ -130,3 +130,16 @@ each_major!(long_a_pooler_that_ignores_options_is_refused, async |lab| {
     assert!(message_of(&lab.import().await.unwrap_err()).contains("pooler"));
     assert!(!["SET ", "set_config", "DEALLOCATE"].iter().any(|change| lab.source.log().contains(change)));
 });
+
+each_major!(long_a_function_that_refuses_a_row_does_not_show_it, async |lab| {
+    let mut lab = ImportLab::new(&lab).await;
+    let function = "CREATE OR REPLACE FUNCTION valid(text) RETURNS bool LANGUAGE plpgsql AS";
+    let table = "CREATE TABLE t (name text CHECK (valid(name))); INSERT INTO t VALUES ('hush')";
+    lab.application().await.sql(&format!("{function} 'BEGIN RETURN true; END'; {table}")).await;
+    for refusal in ["RAISE 'bad %', $1 USING DETAIL = $1, HINT = $1", "RETURN $1::bool"] {
+        lab.application().await.sql(&format!("{function} $$BEGIN {refusal}; END$$")).await;
+        let message = message_of(&lab.import().await.unwrap_err());
+        assert!(message.contains("valid(text)") && !message.contains("hush"), "{message}");
+        lab.renew_target().await;
+    }
+});

@@ -36,3 +36,15 @@ each_major!(long_the_report_says_what_a_former_superuser_keeps, async |lab| {
     assert!(lab.target.session().await.get::<bool>(is_plain).await);
     assert!(notes.iter().any(|note| note.contains("no longer a superuser")), "{notes:?}");
 });
+
+each_major!(long_a_revocation_spares_other_roles_and_names_views, async |lab| {
+    let lab = ImportLab::new(&lab).await;
+    let granted = "CREATE ROLE reports; CREATE TABLE public.theirs (); ALTER TABLE public.theirs OWNER TO reports;
+        GRANT pg_read_all_data TO shop WITH ADMIN OPTION; SET ROLE shop; GRANT pg_read_all_data TO reports;
+        CREATE VIEW public.overview AS TABLE public.theirs";
+    lab.source.session_in("shop").await.sql(granted).await;
+    let notes = lab.import().await.unwrap().catalog.notes.join("\n");
+    let reads = "SELECT pg_has_role('reports', 'pg_read_all_data', 'USAGE')";
+    assert!(lab.target.session().await.get::<bool>(reads).await);
+    assert!(notes.contains("public.overview"), "{notes}");
+});
