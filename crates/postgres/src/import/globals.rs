@@ -109,6 +109,10 @@ pub async fn finish(
         wide_rights::note_code_that_ran(&inside, &database.target, &mut changes).await?;
     }
     wide_rights::revoke_all_data(&session, &survey.owner, &mut changes).await?;
+    for database in &survey.databases {
+        let inside = open_local(layout, &database.target).await?;
+        wide_rights::note_denied_views(&inside, &database.target, &mut changes).await?;
+    }
     wide_rights::note_attributes(&session, &survey.owner, owner_was_superuser, &mut changes).await?;
     for role in &placeholders {
         session.batch("drop a skipped role", &format!("DROP ROLE {}", quote_identifier(role)?)).await?;

@@ -41,7 +41,15 @@ pub(super) async fn revoke_all_data(
            AND pg_has_role($1::text::name, member, 'MEMBER') ORDER BY 1, 2";
     const HOLDERS: &str = "SELECT ARRAY(SELECT rolname::text FROM pg_roles WHERE oid >= 16384
         AND (pg_has_role(oid, 'pg_read_all_data', 'MEMBER') OR pg_has_role(oid, 'pg_write_all_data', 'MEMBER')) ORDER BY 1)";
+    // The revocation cascades to those who have the right from the application's role.
+    const OTHERS: &str =
+        "SELECT coalesce(string_agg(format('GRANT %s TO %s %s', roleid::regrole, member::regrole,
+                                CASE WHEN admin_option THEN 'WITH ADMIN OPTION' END), ';'), '')
+          FROM pg_auth_members WHERE roleid IN ('pg_read_all_data'::regrole, 'pg_write_all_data'::regrole)
+           AND grantor >= 16384 AND NOT pg_has_role($1::text::name, member, 'MEMBER')";
+    let grant_again: String = session.value(WHAT, OTHERS, &[&owner]).await?;
     revoke_each(session, MEMBERSHIPS, owner, changes).await?;
+    session.batch(WHAT, &grant_again).await?;
     let holders: Vec<String> = session.value(WHAT, HOLDERS, &[]).await?;
     if !holders.is_empty() {
         changes.notes.push(format!(
@@ -49,6 +57,24 @@ pub(super) async fn revoke_all_data(
              revoke that before other teams use this cluster",
             listed(&holders)
         ));
+    }
+    Ok(())
+}
+
+/// A view reads with its owner's rights.
+pub(super) async fn note_denied_views(
+    session: &Session,
+    database: &str,
+    changes: &mut Changes,
+) -> Result<(), SqlError> {
+    const DENIED: &str = "SELECT ARRAY(
+        SELECT DISTINCT v.oid::regclass::text FROM pg_class v JOIN pg_rewrite r ON ev_class = v.oid
+          JOIN pg_depend ON classid = r.tableoid AND objid = r.oid AND refclassid = v.tableoid
+         WHERE NOT has_any_column_privilege(v.relowner, refobjid, 'SELECT') ORDER BY 1)";
+    if changes.lost_rights.values().flatten().any(|right| right == "pg_read_all_data") {
+        let views: Vec<String> = session.value(WHAT, DENIED, &[]).await?;
+        let note = "without pg_read_all_data, these views fail until their owners are granted what they read";
+        changes.note_each(database, &views, note);
     }
     Ok(())
 }
