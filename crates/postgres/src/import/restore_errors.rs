@@ -15,11 +15,22 @@ pub(super) fn without_values(line: &str) -> Option<String> {
         return Some(format!("DETAIL:  Key ({columns}){verdict}"));
     }
     let context = line.strip_prefix("CONTEXT:  ").unwrap_or(line);
-    if context.starts_with("COPY ") {
+    if context.starts_with("COPY ") || (line.starts_with("pg_restore: error: ") && line.contains("ERROR:  "))
+    {
         return line.split(": \"").next().map(str::to_owned);
     }
     let is_plain_detail = line.starts_with("DETAIL:  ") && !line.contains(['"', '(']);
     (is_plain_detail || WHOLE.iter().any(|start| context.starts_with(start))).then(|| line.to_owned())
+}
+
+/// Users' functions put values into the message, detail and hint of their errors. Only the context, which comes
+/// last, shows that a function has raised the error.
+pub(super) fn hide_raised_text(output: &mut String) {
+    const ERROR: &str = "ERROR:  ";
+    let context = output.rfind(" at RAISE").and_then(|end| output[..end].rfind("; CONTEXT:  "));
+    if let Some((start, end)) = context.and_then(|end| Some((output[..end].find(ERROR)?, end))) {
+        output.replace_range(start + ERROR.len()..end, "a function raised an error, which may quote a row");
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::ImportFailure;
 use super::globals::BOOTSTRAP_ROLE;
-use super::restore_errors::without_values;
+use super::restore_errors::{hide_raised_text, without_values};
 use crate::command::process_work::ProcessWork;
 use crate::command::program::{PgProgram, ProgramError};
 use crate::command::stall::{Sample, StallDetector, Stalled};
@@ -129,7 +129,10 @@ impl TargetDatabase<'_> {
     }
 
     /// Tells a refusal of the data from a failure of the source or of the member, which may pass.
-    pub(super) async fn classify(&self, failure: ImportFailure) -> ImportFailure {
+    pub(super) async fn classify(&self, mut failure: ImportFailure) -> ImportFailure {
+        if let ImportFailure::Program(ProgramError::Failed { stderr, .. }) = &mut failure {
+            hide_raised_text(stderr);
+        }
         match failure {
             ImportFailure::Program(error) if self.has_refused(&error).await => ImportFailure::Refused(error),
             other => other,
