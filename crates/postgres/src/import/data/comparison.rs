@@ -16,8 +16,12 @@ pub(super) fn check_extension_tables(
     trial: &Inventory,
 ) -> Result<(), Obstacles> {
     let (present, mut lost) = (trial.by_label(), BTreeMap::<_, Vec<_>>::new());
+    // The restore reports why an extension cannot be created.
+    let was_created = |name: &str| present.keys().any(|label| label.lossy() == format!("extension {name}"));
     for table in source.objects.iter().filter(|it| !present.contains_key(&it.label)) {
-        if let Some((extension, name)) = table.extension.clone().zip(table.undumped.clone()) {
+        if let Some((extension, name)) = table.extension.clone().zip(table.undumped.clone())
+            && was_created(&extension)
+        {
             lost.entry(extension).or_default().push(name);
         }
     }

@@ -13,12 +13,12 @@ const CHOOSE: &str =
        AND NOT EXISTS (SELECT FROM pg_options_to_table(proconfig) WHERE option_name = 'search_path')
        AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
     )::text, false)";
-/// The statements are complete before the path changes.
-const LEND: &str = "DO $$DECLARE statements text; BEGIN
-    SELECT coalesce(string_agg(format('ALTER FUNCTION %s SET search_path FROM CURRENT', f), ';'), '')
-      INTO statements FROM unnest(current_setting('matriarch.functions')::regprocedure[]) f;
-    PERFORM set_config('search_path', current_setting('matriarch.path'), true);
-    EXECUTE statements; END$$";
+/// The statements are complete before the path changes. `$user` would mean the role that restores.
+const LEND: &str = r#"DO $$BEGIN EXECUTE (
+    SELECT coalesce(string_agg(format(
+               'SELECT pg_catalog.set_config(''search_path'', %L, true); ALTER FUNCTION %s SET search_path FROM CURRENT',
+               replace(current_setting('matriarch.path'), '"$user"', proowner::regrole::text), oid::regprocedure), ';'), '')
+      FROM pg_proc WHERE oid = ANY (current_setting('matriarch.functions')::oid[])); END$$"#;
 const TAKE_BACK: &str = "DO $$DECLARE f regprocedure; BEGIN
     FOREACH f IN ARRAY current_setting('matriarch.functions')::regprocedure[] LOOP
         EXECUTE format('ALTER FUNCTION %s RESET search_path', f); END LOOP; END$$";

@@ -39,7 +39,8 @@ each_major!(long_the_report_says_what_a_former_superuser_keeps, async |lab| {
 
 each_major!(long_a_revocation_spares_other_roles_and_names_views, async |lab| {
     let lab = ImportLab::new(&lab).await;
-    let granted = "CREATE ROLE reports; CREATE TABLE public.theirs (); ALTER TABLE public.theirs OWNER TO reports;
+    let granted =
+        "CREATE ROLE reports; CREATE TABLE public.theirs (); ALTER TABLE public.theirs OWNER TO reports;
         GRANT pg_read_all_data TO shop WITH ADMIN OPTION; SET ROLE shop; GRANT pg_read_all_data TO reports;
         CREATE VIEW public.overview AS TABLE public.theirs";
     lab.source.session_in("shop").await.sql(granted).await;
