@@ -585,7 +585,8 @@ spec:
                       tlsSecret:
                         description: |-
                           Name of a Secret with the source's CA in `ca.crt`, and optionally a client certificate
-                          in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's CAs. With `ca.crt`,
+                          in `tls.crt` and `tls.key`. Without it, `verify-full` trusts the image's CAs, or the
+                          public ones if it has none. With `ca.crt`,
                           `require` verifies as `verify-ca` does.
                         maxLength: 253
                         minLength: 1
