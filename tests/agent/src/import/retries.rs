@@ -88,7 +88,8 @@ async fn refused_row(importing: &ImportingCluster) -> Result<()> {
     brake.fail();
     cluster.member("pg-0").start();
     wait_for_status(cluster, json!({"phase": "GivenUp", "failedCopies": 1, "nextAttempt": null})).await?;
-    importing.wait_for_problem(REFUSAL).await?;
+    let problem = importing.wait_for_problem("brake() line").await?;
+    ensure!(!problem.contains(REFUSAL), "a raised text may quote a row: {problem}");
     brake.release();
     cluster.change_settings(&json!({"restartedAt": "now"}));
     cluster.wait_for_roles("the import", "pg-0", None).await
