@@ -15,6 +15,7 @@ mod login;
 mod observer;
 mod other_logs;
 mod outcome;
+mod promotion;
 mod reader;
 #[cfg(test)]
 mod real;

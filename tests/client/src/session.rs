@@ -74,6 +74,11 @@ impl Connector {
         Self { timeouts: SessionTimeouts { connect: timeout, statement: timeout }, ..self }
     }
 
+    /// Makes all later sessions use `address`. Only the first call counts.
+    pub(crate) fn redirect(&self, address: IpAddr) {
+        self.resolver.redirected.get_or_init(|| address);
+    }
+
     /// The address that the next session would connect to.
     pub(crate) async fn address(&self) -> Result<SocketAddr> {
         Ok(SocketAddr::new(self.resolver.resolve(&self.target).await?, self.target.port))
@@ -163,6 +168,11 @@ impl ClientSession {
     /// Like [`ClientSession::run`], but sends several statements without parameters in one message.
     pub(crate) async fn batch(&self, sql: &str) -> Result<(), Failure> {
         self.execute(self.client.batch_execute(sql)).await
+    }
+
+    pub(crate) async fn wait_until_closed(mut self) {
+        // The task ends with the connection, for whatever reason.
+        let _ = (&mut self.driver).await;
     }
 
     async fn execute<T>(

@@ -14,6 +14,7 @@ use crate::attempt::{ConnectionMode, Workload};
 use crate::control::Control;
 use crate::login;
 use crate::observer::MemberObserver;
+use crate::promotion::Promotion;
 use crate::reader::PeriodicReader;
 use crate::session::Connector;
 use crate::workload::{self, Isolation, WriterStatements};
@@ -87,6 +88,9 @@ pub(crate) struct WriteArguments {
     /// from a database on the same machine. Use this only with a disposable database.
     #[arg(long)]
     cheap_logins: bool,
+    /// When the primary ends, promote one of these plain standbys and write to it. Needs a superuser.
+    #[arg(long, value_name = "IP,…", value_delimiter = ',')]
+    promote: Vec<std::net::IpAddr>,
     /// Also query this host periodically, and log which server answers.
     #[arg(long)]
     read_host: Option<String>,
@@ -127,6 +131,12 @@ impl WriteArguments {
         let dialect = workload::prepare(&connector, &self.table, &needs, PREPARE_TIMEOUT).await?;
         if self.cheap_logins {
             login::make_cheap(&connector).await?;
+        }
+        if !self.promote.is_empty() {
+            let promotion = Promotion::prepare(connector.clone(), &self.promote).await?;
+            tokio::spawn(async {
+                promotion.run().await.inspect_err(|error| eprintln!("promotion: {error:#}"))
+            });
         }
         let (stop, stopped) = watch::channel(false);
         let mut journals = Vec::new();

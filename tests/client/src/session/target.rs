@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -157,20 +157,21 @@ fn percent_decode(text: &str) -> Result<String> {
 pub(crate) struct Resolver {
     forever: bool,
     known: Mutex<Option<(IpAddr, Instant)>>,
+    pub(super) redirected: OnceLock<IpAddr>,
 }
 
 impl Resolver {
     /// A resolver that keeps its first successful result.
     pub(crate) fn once() -> Self {
-        Self { forever: true, known: Mutex::default() }
+        Self { forever: true, ..Self::default() }
     }
 
     pub(crate) fn known(address: IpAddr) -> Self {
-        Self { forever: true, known: Mutex::new(Some((address, Instant::now()))) }
+        Self { redirected: address.into(), ..Self::default() }
     }
 
     pub(crate) async fn resolve(&self, target: &DatabaseUri) -> Result<IpAddr> {
-        if let Ok(address) = target.host.parse() {
+        if let Some(address) = target.host.parse().ok().or(self.redirected.get().copied()) {
             return Ok(address);
         }
         if let Ok(known) = self.known.lock()
