@@ -11,10 +11,14 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 
-use crate::images::clock;
+use crate::cache::Cache;
+use crate::images::{clock, earlier};
 use crate::rig::StartedRig;
-use crate::{end_to_end, workspace};
+use crate::{checkout, command, end_to_end, workspace};
 
+const FAILOVER: &str = "failover";
+const PATRONI: [&str; 3] = ["patroni", "patroni-recommended", "patroni-fastest"];
+const OLDEST_PEER: &str = "ac912a30";
 const UPGRADE: &str = "upgrade-pause";
 
 /// Selects the benchmark to run.
@@ -72,7 +76,7 @@ fn is_offline(arguments: &[String]) -> bool {
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let profile = &arguments.profile;
     let (task, arguments) = match &arguments.benchmark {
-        Benchmark::Failover { arguments } => ("failover", arguments),
+        Benchmark::Failover { arguments } => (FAILOVER, arguments),
         Benchmark::Backup { arguments } => ("backup-speed", arguments),
         Benchmark::Upgrade { arguments } => (UPGRADE, arguments),
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
@@ -85,16 +89,40 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     if is_offline(arguments) {
         return run_program(program.arg(task).args(arguments));
     }
+    program.arg(task).args(arguments);
+    let own_profile = values_of(arguments, "--profile").pop();
+    if task == FAILOVER && own_profile.is_none() {
+        program.args(["--profile", profile]);
+    }
+    let profile = own_profile.unwrap_or(profile);
+    let peers = values_of(arguments, "--peer");
+    let patroni = peers.iter().any(|peer| PATRONI.contains(peer)).then_some("patroni");
+    let revisions: Vec<_> = peers
+        .into_iter()
+        .filter(|it| !PATRONI.contains(it) && !["matriarch", "plain"].contains(it))
+        .collect();
+    for revision in &revisions {
+        let mut git = command::command(
+            "git",
+            ["merge-base", "--is-ancestor", "--end-of-options", OLDEST_PEER, revision],
+        );
+        command::output(git.current_dir(checkout::root())).with_context(|| {
+            format!("--peer {revision} is not plain, patroni, or a commit from {OLDEST_PEER} on")
+        })?;
+    }
     let _rig = StartedRig::unless_running(None, &["--fsync"])?;
     program.envs(end_to_end::prepare(profile)?);
+    for revision in revisions {
+        earlier::ensure(&Cache::open()?, revision, profile)?;
+    }
     let names_major =
         |argument: &String| argument.contains("\"version\"") || argument.contains("rig.test/pg:");
     let majors = arguments.iter().any(names_major).then_some("majors");
     let oldest = (task == UPGRADE).then_some("oldest");
-    for image in [peer_image(arguments), clock_image(arguments), majors, oldest].into_iter().flatten() {
+    for image in [patroni, clock_image(arguments), majors, oldest].into_iter().flatten() {
         end_to_end::load_image(image)?;
     }
-    run_program(program.arg(task).args(arguments))
+    run_program(&mut program)
 }
 
 fn run_program(program: &mut Command) -> Result<ExitCode> {
@@ -102,11 +130,14 @@ fn run_program(program: &mut Command) -> Result<ExitCode> {
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns the value of `--peer` if it names a competing product. That value also names the image to load.
-fn peer_image(arguments: &[String]) -> Option<&str> {
-    let (at, argument) = arguments.iter().enumerate().find(|(_, argument)| argument.starts_with("--peer"))?;
-    let named = argument.strip_prefix("--peer=").or_else(|| arguments.get(at + 1).map(String::as_str));
-    named.filter(|named| *named != "matriarch")
+/// Returns all values of an option that is passed on to the benchmark's program.
+fn values_of<'a>(arguments: &'a [String], option: &str) -> Vec<&'a str> {
+    let lists =
+        arguments.iter().enumerate().filter_map(|(at, argument)| match argument.strip_prefix(option)? {
+            "" => arguments.get(at + 1).map(String::as_str),
+            rest => rest.strip_prefix('='),
+        });
+    lists.flat_map(|list| list.split(',')).collect()
 }
 
 /// Returns the name of the PostgreSQL image whose wall clock is adjustable, if an argument mentions it.
@@ -121,10 +152,8 @@ mod tests {
     #[test]
     fn images_are_found_by_the_arguments() {
         let of = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(peer_image(&of("--reps 5 --peer patroni")), Some("patroni"));
-        assert_eq!(peer_image(&of("--peer=patroni --reps 5")), Some("patroni"));
-        assert_eq!(peer_image(&of("--peer matriarch")), None);
-        assert_eq!(peer_image(&of("--reps 5")), None);
+        assert_eq!(values_of(&of("--peer=a,b --reps 5 --peer c"), "--peer"), ["a", "b", "c"]);
+        assert!(values_of(&of("--reps 5"), "--peer").is_empty());
         assert_eq!(clock_image(&of("--reps 5")), None);
         assert_eq!(
             clock_image(&of(r#"--settings {"spec":{"image":"rig.test/pg-clock:17"}}"#)),

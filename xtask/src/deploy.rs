@@ -1,6 +1,6 @@
 //! Installs the charts of this checkout with Helm, on the rig or on the user's own Kubernetes cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
@@ -62,10 +62,22 @@ impl Default for ImageNames {
 
 /// Installs the operator on the rig.
 #[derive(clap::Args)]
-pub(crate) struct Arguments {}
+pub(crate) struct Arguments {
+    /// Build this git revision, and install its image and charts instead.
+    #[arg(long)]
+    revision: Option<String>,
+    /// The Cargo profile for that revision.
+    #[arg(long, default_value = "dev", requires = "revision")]
+    profile: String,
+}
 
-pub(crate) fn command(_: &Arguments) -> Result<ExitCode> {
-    run(&DeployTarget::Rig, &ImageNames::default())?;
+pub(crate) fn command(arguments: &Arguments) -> Result<ExitCode> {
+    if let Some(revision) = &arguments.revision {
+        let names = ImageNames { image: images::earlier::REFERENCE.to_owned(), ..ImageNames::default() };
+        install(&DeployTarget::Rig, &names, &images::earlier::load(revision, &arguments.profile)?)?;
+    } else {
+        run(&DeployTarget::Rig, &ImageNames::default())?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -74,11 +86,15 @@ pub(crate) fn command(_: &Arguments) -> Result<ExitCode> {
 /// Fails if the CRDs belong to another installation. Removing or adopting those CRDs could delete that
 /// installation's PostgresClusters.
 pub(crate) fn run(target: &DeployTarget, options: &ImageNames) -> Result<()> {
+    install(target, options, &checkout::root())
+}
+
+fn install(target: &DeployTarget, options: &ImageNames, tree: &Path) -> Result<()> {
     refuse_foreign_definitions(target)?;
     let values = tempfile::NamedTempFile::new().context("making a file for the chart's values")?;
     std::fs::write(values.path(), values_of(options).to_string()).context("writing the chart's values")?;
     let mut helm = target.helm(["upgrade", "--install", RELEASE])?;
-    helm.arg(checkout::root().join("charts").join(OPERATOR));
+    helm.arg(tree.join("charts").join(OPERATOR));
     helm.args(["--namespace", NAMESPACE, "--create-namespace", "--wait", "--timeout", "180s", "--values"]);
     helm.arg(values.path());
     command::run("helm upgrade --install matriarch", helm)?;

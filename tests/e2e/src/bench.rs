@@ -8,6 +8,7 @@
 //! file are not measured again, so a long benchmark can be run in parts. The report and its charts are made
 //! from that file alone.
 
+mod foreign_objects;
 mod isolated;
 mod line;
 mod load;
@@ -15,11 +16,14 @@ mod machine;
 mod objects;
 mod page;
 mod patroni;
+mod peer;
 mod picture;
+mod plain;
 mod repetition;
 mod series;
 mod slices;
 mod speed;
+mod steps;
 mod system;
 mod table;
 mod targets;
@@ -36,14 +40,13 @@ use api::PostgresCluster;
 use clap::Parser;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::faults::Fault;
 use crate::wait;
 use crate::world::E2eWorld;
 use load::BackgroundLoad;
-use patroni::{Fastest, Patroni, Recommended};
-use system::Matriarch;
+use peer::Peer;
 
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -58,12 +61,16 @@ pub(crate) struct Arguments {
     /// new epoch is expected. It hits the member that leads at that time.
     #[arg(long, value_enum)]
     then: Option<Fault>,
-    /// The number of repetitions of each fault, including those that are already in the file.
+    /// The number of repetitions of each fault, including those of this commit and profile in the file.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     reps: u32,
-    /// Which systems to measure.
-    #[arg(long, value_enum, default_value_t = MeasuredSystems::Matriarch)]
-    peer: MeasuredSystems,
+    /// What alternates with this checkout, in blocks of five rounds: `plain` (servers without an election), `patroni`
+    /// (both `patroni-recommended` and `patroni-fastest`), or a commit from ac912a30 on.
+    #[arg(long, value_delimiter = ',')]
+    peer: Vec<String>,
+    /// The Cargo profile of this checkout's programs and of a peer's. `rig` builds much faster, and runs slower.
+    #[arg(long, default_value = "release", value_parser = ["release", "rig"])]
+    profile: String,
     /// A JSON merge patch for `examples/minimal.yaml`, such as `{"spec":{"failover":{"detection":"1s"}}}`. With
     /// `{"spec":{"proxy":{"default":true}}}`, the clients connect through the session proxy.
     #[arg(long, default_value = "{}")]
@@ -84,20 +91,12 @@ pub(crate) struct Arguments {
     /// Ends every fault after this many seconds, even if it has had no effect yet.
     #[arg(long, value_parser = seconds, conflicts_with = "then")]
     lasts: Option<Duration>,
-    /// The result file, to which JSON lines are appended. The report and its charts are written beside it.
+    /// The result file, to which JSON lines are appended. The report, its charts and the members' logs are written beside it.
     #[arg(long, default_value = "target/bench/failover.jsonl")]
     out: PathBuf,
-    /// Only writes and prints the report for the results in the file, without measuring.
+    /// Only writes and prints the report for the last build in the file, without measuring.
     #[arg(long)]
     pub(crate) table: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum MeasuredSystems {
-    /// Matriarch alone.
-    Matriarch,
-    /// Matriarch, then Patroni twice: with its recommended settings, and with its fastest valid settings.
-    Patroni,
 }
 
 pub(crate) async fn run(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
@@ -119,15 +118,13 @@ pub(crate) async fn run(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
              choose other faults with --faults and --then"
         );
     }
-    ensure_no_other_cluster(world).await?;
-    Box::pin(series::measure::<Matriarch>(world, &faults, &settings, arguments)).await?;
-    if arguments.peer == MeasuredSystems::Patroni {
-        // `--settings` patches our manifest and does not apply to Patroni.
-        let none = json!({});
-        Box::pin(series::measure::<Patroni<Recommended>>(world, &faults, &none, arguments)).await?;
-        Box::pin(series::measure::<Patroni<Fastest>>(world, &faults, &none, arguments)).await?;
-    }
-    print_report(arguments)
+    ensure!(
+        !Peer::list(&arguments.peer).contains(&Peer::Plain)
+            || (arguments.then.is_none() && arguments.under.is_none() && !arguments.more_clients),
+        "the peer plain fails over once, for one client; leave out --then, --under and --more-clients"
+    );
+    let build = Box::pin(series::alternate(world, &faults, &settings, arguments)).await?;
+    print_report(arguments, Some(build))
 }
 
 /// Fails if another PostgresCluster exists. That cluster would be hit by the same faults, and compete for the
@@ -148,9 +145,12 @@ async fn ensure_no_other_cluster(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn print_report(arguments: &Arguments) -> Result<()> {
-    let lines = line::read_and_warn(&arguments.out)?;
-    let mut report = page::page(&lines);
+/// Reports the results of one build, by default of the last one in the file.
+pub(crate) fn print_report(arguments: &Arguments, build: Option<String>) -> Result<()> {
+    let mut lines = line::read_and_warn(&arguments.out)?;
+    let build = build.or_else(|| Some(lines.last()?.build.clone())).unwrap_or_default();
+    lines.retain(|line| line.build == build);
+    let mut report = format!("# Failover: {build}\n\n{}", page::page(&lines));
     match writeln!(std::io::stdout(), "{report}") {
         // The reader, such as `head`, closed the pipe.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {}

@@ -77,6 +77,8 @@ pub(crate) struct ClientOptions {
     pub(crate) proxied: bool,
     /// The hosts of members on which the client continuously polls and records `pg_is_in_recovery()`.
     pub(crate) observe: Vec<String>,
+    /// The addresses of plain standbys, one of which the client promotes when the primary ends.
+    pub(crate) promote: Vec<String>,
     /// Connects with this Secret instead of the cluster's application Secret.
     pub(crate) secret: Option<String>,
     /// The key in the Secret that holds the connection URI. The default is `libpq-uri`.
@@ -351,6 +353,7 @@ fn manifest(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions, id: &s
     if options.proxied {
         arguments.push("--proxied");
     }
+    arguments.extend(options.promote.iter().flat_map(|address| ["--promote", address]));
     let observed = options.observe.join(",");
     if !observed.is_empty() {
         arguments.extend(["--observe", &observed]);

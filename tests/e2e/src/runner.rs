@@ -120,7 +120,7 @@ async fn measure(target: &Target, task: &Benchmark) -> Result<()> {
     if let Benchmark::Failover(what) = task
         && what.table
     {
-        return bench::print_report(what);
+        return bench::print_report(what, None);
     }
     let world = E2eWorld::open(target.kubeconfig.as_ref(), target.client_image.clone()).await?;
     let measurement = async {

@@ -161,7 +161,7 @@ impl E2eWorld {
         self.xtask("sim", arguments).await
     }
 
-    async fn xtask(&self, task: &str, arguments: &[&str]) -> Result<String> {
+    pub(crate) async fn xtask(&self, task: &str, arguments: &[&str]) -> Result<String> {
         let xtask = xtask_program().context("MATRIARCH_XTASK is not set; this scenario needs the rig")?;
         let mut command = tokio::process::Command::new(&xtask);
         command.arg(task).args(arguments).kill_on_drop(true);

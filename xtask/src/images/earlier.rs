@@ -1,6 +1,6 @@
-//! Provides the image and the charts of an earlier git revision, for the upgrade test.
+//! Provides the image and the charts of an earlier git revision, for the upgrade test and the benchmark.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -10,43 +10,55 @@ use super::product::UID;
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, rig};
 
-const REFERENCE: &str = "rig.test/matriarch:earlier";
+pub(crate) const REFERENCE: &str = "rig.test/matriarch:earlier";
 const PROGRAMS: [&str; 3] = ["agent", "operator", "proxy"];
 
 /// The commits of all releases, oldest first.
 pub(crate) const RELEASES: [&str; 4] = ["9e8ea5b", "27d33116", "6d29694f", "ac912a30"];
 
 /// Loads the image of a git revision into the rig, in place of any other's. Returns the directory with its sources.
-pub(crate) fn load(revision: &str) -> Result<PathBuf> {
+pub(crate) fn load(revision: &str, profile: &str) -> Result<PathBuf> {
     let cache = Cache::open()?;
-    let tree = ensure(&cache, revision)?;
+    let tree = ensure(&cache, revision, profile)?;
     rig::load_images(&cache, &[tree.join("image.tar")])?;
     Ok(tree)
 }
 
 /// Builds a git revision, and returns the directory with its sources and its image.
-pub(crate) fn ensure(cache: &Cache, revision: &str) -> Result<PathBuf> {
+pub(crate) fn ensure(cache: &Cache, revision: &str, profile: &str) -> Result<PathBuf> {
     let git = |arguments: &[&str]| {
         command::output(command::command("git", arguments).current_dir(checkout::root()))
     };
     let commit = git(&["rev-parse", "--verify", "--end-of-options", &format!("{revision}^{{commit}}")])?;
-    cache.ensure("images", "earlier", &Key::new("earlier 3").with(&commit), "", |tree| {
+    cache.ensure("images", "earlier", &Key::new("earlier 3").with(&commit).with(profile), "", |tree| {
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the build")?;
         let source = scratch.path().join("source.tar");
         git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
         std::fs::create_dir(tree).context("making a directory for the revision")?;
-        command::output(command::command("tar", ["-xf"]).arg(&source).current_dir(tree))?;
+        command::output(command::command("tar", ["--touch", "-xf"]).arg(&source).current_dir(tree))?;
         // The first releases have no proxy.
         let programs = PROGRAMS.iter().filter(|name| tree.join("crates").join(name).exists());
         let programs: Vec<_> = programs.map(|name| format!("matriarch-{name}")).collect();
         // Use a separate target directory, or cargo would reuse crates compiled from the current checkout.
+        let output = if profile == "dev" { "debug" } else { profile };
+        if profile == "release" {
+            copy_dependencies(scratch.path())?;
+        }
         let mut build =
             checkout::cargo(["build", "--locked", "--config=profile.dev.debug=false", "--target-dir"]);
-        build.arg(scratch.path()).current_dir(tree).env("CARGO_INCREMENTAL", "0");
+        build
+            .arg(scratch.path())
+            .current_dir(tree)
+            .env("CARGO_INCREMENTAL", "0")
+            .args(["--profile", profile]);
         build.args(programs.iter().flat_map(|program| ["--package", program, "--bin", program]));
+        if profile != "dev" {
+            // As in the checkout's build, because the selection determines the dependencies' features.
+            build.args(["--package", "matriarch-elector", "--package", "matriarch-client"]);
+        }
         Architecture::HOST.make_static(&mut build)?;
         command::run(&format!("build the revision {revision}"), build)?;
-        let binaries = scratch.path().join(Architecture::HOST.rust_target()).join("debug");
+        let binaries = scratch.path().join(Architecture::HOST.rust_target()).join(output);
         archive::write_with_layer(
             cache,
             REFERENCE,
@@ -64,4 +76,24 @@ pub(crate) fn ensure(cache: &Cache, revision: &str) -> Result<PathBuf> {
             },
         )
     })
+}
+
+/// Saves minutes of optimising. Our own crates are left out, since their files have the same names in every revision.
+fn copy_dependencies(to: &Path) -> Result<()> {
+    let target = checkout::target_directory()?;
+    for directory in [PathBuf::from("release"), Path::new(&Architecture::HOST.rust_target()).join("release")]
+    {
+        for part in [".fingerprint", "build", "deps"].map(|part| directory.join(part)) {
+            let Ok(entries) = std::fs::read_dir(target.join(&part)) else { continue };
+            let foreign =
+                entries.flatten().filter(|it| !it.file_name().to_string_lossy().starts_with("matriarch"));
+            let foreign: Vec<_> = foreign.map(|entry| part.join(entry.file_name())).collect();
+            if !foreign.is_empty() {
+                command::output(
+                    command::command("cp", ["-a", "--parents"]).args(foreign).arg(to).current_dir(&target),
+                )?;
+            }
+        }
+    }
+    Ok(())
 }

@@ -157,7 +157,7 @@ impl Fixtures {
                 RigParts::build(cache, version, 1)?;
                 images::programs(RIG_PROFILE, &[])?;
             }
-            Need::EarlierRevision(revision) => drop(images::earlier::ensure(cache, revision)?),
+            Need::EarlierRevision(revision) => drop(images::earlier::ensure(cache, revision, "dev")?),
             Need::Rig => {
                 let lock = crate::rig::kubeconfig()?.with_file_name("tests.lock");
                 self.rig_lock = Some(cache::lock_aloud(&lock, "the rig, on which other tests run")?);

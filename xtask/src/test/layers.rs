@@ -218,7 +218,7 @@ fn from_each_revision(case: &TestCase, chosen: &str) -> Result<Vec<TestCase>> {
     let variants = earlier::RELEASES.into_iter().chain(unreleased).map(|revision| {
         let owned = revision.to_owned();
         let variant = case.variant(revision, move |command| {
-            command.env("MATRIARCH_EARLIER_TREE", earlier::load(&owned)?);
+            command.env("MATRIARCH_EARLIER_TREE", earlier::load(&owned, "dev")?);
             Ok(())
         })?;
         let row = if unreleased == Some(revision) { LedgerRow::Nowhere } else { LedgerRow::OwnIfLong };

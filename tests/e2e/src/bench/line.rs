@@ -41,6 +41,9 @@ pub(crate) struct ResultLine {
     /// The name of the measured system.
     #[serde(default = "default_peer")]
     pub(crate) peer: String,
+    /// The checkout's commit and profile. Results of different builds are never combined, not even those of peers.
+    #[serde(default)]
+    pub(crate) build: String,
     /// The merge patch for the measured cluster's manifest.
     pub(crate) settings: Value,
     /// Whether an unrelated EndpointSlice changed every 500 ms, to trigger kube-proxy's rate limit (K4).
@@ -78,6 +81,9 @@ pub(crate) struct ResultLine {
     /// measurement covers the period from the injection of the fault until writes resume. For a fault that
     /// must not cause a failover, the period ends when the fault does.
     pub(crate) gap_ms: BTreeMap<String, u64>,
+    /// The parts of the gap of new connections.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) steps_ms: BTreeMap<String, u64>,
     /// For each connection mode, the longest time without an acknowledged write while the cluster heals.
     /// Healing begins when the benchmark removes the fault. It ends when the record, the pod labels, the
     /// write Service and the databases agree again.
@@ -86,6 +92,9 @@ pub(crate) struct ResultLine {
     /// The time from the end of the fault until the cluster had healed.
     #[serde(default)]
     pub(crate) healed_ms: Option<u64>,
+    /// The same from the injection of the fault.
+    #[serde(default)]
+    pub(crate) whole_ms: Option<u64>,
     /// The longest time after the fault during which the record, the `role` label and the write Service
     /// disagreed about which member was the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]

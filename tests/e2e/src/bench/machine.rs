@@ -1,5 +1,6 @@
 //! Describes the machine that runs a benchmark, because results from different machines are not comparable.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
@@ -36,9 +37,14 @@ impl Machine {
     }
 }
 
+/// Uncommitted changes of the code add their hash.
 fn commit(world: &E2eWorld) -> Option<String> {
-    let arguments = ["rev-parse", "--short=10", "HEAD"];
-    let output = Command::new("git").args(arguments).current_dir(&world.tree).output().ok()?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    (output.status.success() && !text.trim().is_empty()).then(|| text.trim().to_owned())
+    let git = |arguments: &[&str]| {
+        let output = Command::new("git").args(arguments).current_dir(&world.tree).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    let commit = git(&["rev-parse", "--short=10", "HEAD"])?;
+    let changes = git(&["diff", "HEAD", "--", ":!*.md", ":!tests/ledger.tsv"])?;
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&changes) >> 40;
+    Some(if changes.is_empty() { commit } else { format!("{commit}+{hash:06x}") })
 }

@@ -100,8 +100,6 @@ impl Terms {
 }
 
 impl<S: Setting> System for Patroni<S> {
-    const PEER: &'static str = S::PEER;
-
     /// Takes only the storage class from `settings`, which is a patch for Matriarch's manifest.
     async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self> {
         let namespace = world.namespace(S::PEER).await?;

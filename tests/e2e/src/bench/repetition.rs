@@ -15,10 +15,10 @@ use super::isolated::IsolatedClient;
 use super::line::{DEFAULT_AWAY_S, ResultLine};
 use super::load::{BackgroundLoad, LoadPod};
 use super::machine::Machine;
-use super::speed;
 use super::system::System;
 use super::timeline::{self, ViewHistory};
 use super::unknown::Proxies;
+use super::{speed, steps};
 use crate::client::{ClientOptions, ClientPod, Judgement, Verdict};
 use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT, merge};
 use crate::faults::{self, Expected, Fault, FaultSequence, MemberDisk, Victim};
@@ -34,6 +34,10 @@ const PICTURE_TAIL_MICROS: u64 = 10_000_000;
 /// The options that stay the same for a whole series of repetitions.
 #[derive(Debug, Clone)]
 pub(crate) struct Conditions {
+    pub(crate) peer: String,
+    pub(crate) build: String,
+    /// The directory for the members' logs of each pause.
+    pub(crate) logs: std::path::PathBuf,
     /// The merge patch for the manifest of the cluster under test.
     pub(crate) settings: Value,
     /// Whether an unrelated EndpointSlice keeps changing, to trigger kube-proxy's rate limit (K4).
@@ -50,9 +54,10 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    pub(crate) fn line(&self, peer: &str) -> ResultLine {
+    pub(crate) fn line(&self) -> ResultLine {
         ResultLine {
-            peer: peer.to_owned(),
+            peer: self.peer.clone(),
+            build: self.build.clone(),
             settings: self.settings.clone(),
             slice_changes: self.slice_changes,
             more_clients: self.more_clients,
@@ -132,6 +137,7 @@ pub(crate) async fn measure_once<S: System>(
             all_workloads: conditions.more_clients,
             observe: if conditions.more_clients { members.collect() } else { Vec::new() },
             cheap_logins: true,
+            promote: system.standbys_to_promote(world).await?,
             ..ClientOptions::default()
         };
         let client = ClientPod::start(world, system.cluster(), &options).await?;
@@ -143,7 +149,7 @@ pub(crate) async fn measure_once<S: System>(
             at: Timestamp::now().to_string(),
             work_us,
             from: victim.pod.clone(),
-            ..conditions.line(S::PEER)
+            ..conditions.line()
         };
         if let Some(load) = &load {
             load.release(world).await?;
@@ -220,6 +226,7 @@ impl<S: System> InjectedFault<'_, S> {
         note(faults::end_all(world).await.context("end the faults"));
         let healed = self.system.wait_until_healed(world, &client).await;
         if healed.is_ok() {
+            line.whole_ms = Some(now().saturating_sub(self.at) / 1000);
             line.healed_ms = u64::try_from(start.elapsed().as_millis()).ok();
         }
         note(healed);
@@ -389,7 +396,24 @@ impl<S: System> InjectedFault<'_, S> {
         client.stop(world).await?;
         let acks = timeline::acknowledged(&client.log(world).await?)?;
         line.timeline = Some(self.observed.timeline(&acks, from, window.fault, to));
+        if let Some(pause) =
+            acks.get("fresh").and_then(|acks| steps::find_pause(acks, &(window.fault..window.over)))
+            && let Err(error) = self.explain(&pause, line).await
+        {
+            eprintln!("warning: the steps of the pause are unknown: {error:#}");
+        }
         client.judge(world, self.system.cluster()).await
+    }
+
+    async fn explain(&self, pause: &std::ops::Range<u64>, line: &mut ResultLine) -> Result<()> {
+        let logs = steps::read_logs(self.world, &self.victim.namespace, self.at..pause.end).await?;
+        if logs.is_empty() || line.from == line.to {
+            return Ok(());
+        }
+        line.steps_ms = steps::split(&logs, &line.to, pause);
+        let lines: Vec<_> = logs.iter().map(|it| format!("{} {}\n", it.member, it.text)).collect();
+        std::fs::create_dir_all(&self.conditions.logs)?;
+        Ok(std::fs::write(self.conditions.logs.join(format!("{}.log", line.at)), lines.concat())?)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Runs one *series* of the failover benchmark: all selected faults on one system (Matriarch or Patroni). The
+//! Runs the *series* of the failover benchmark. Each has all selected faults on one system. A
 //! series runs in rounds. Each round has one repetition (one measurement) of every fault.
 //!
 //! Repetitions that are already in the result file are skipped. After a failed repetition the system is
@@ -7,62 +7,120 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::Arguments;
 use super::line::{self, ResultLine};
 use super::machine::Machine;
+use super::patroni::{Fastest, Patroni, Recommended};
+use super::peer::Peer;
+use super::plain::Plain;
 use super::repetition::{self, Conditions};
 use super::slices;
-use super::system::{System, form_whole};
+use super::system::{Matriarch, System, form_whole};
+use super::{Arguments, ensure_no_other_cluster};
 use crate::cluster::FORM_TIMEOUT;
 use crate::diagnose;
 use crate::faults::{self, Fault, FaultSequence};
 use crate::world::E2eWorld;
 
-pub(crate) async fn measure<S: System>(
+/// The peers take turns after this many rounds, because a machine's speed drifts.
+const BLOCK: u32 = 5;
+
+/// Measures all peers, one cluster at a time. Returns the name of the build.
+pub(crate) async fn alternate(
     world: &E2eWorld,
     faults: &[Fault],
     settings: &Value,
     arguments: &Arguments,
-) -> Result<()> {
-    let conditions = Conditions {
-        settings: settings.clone(),
+) -> Result<String> {
+    let machine = Machine::read(world).await;
+    let build = format!("{} {}", machine.commit.as_deref().unwrap_or("unknown"), arguments.profile);
+    let conditions = |peer: &Peer| Conditions {
+        peer: peer.name().to_owned(),
+        build: build.clone(),
+        logs: arguments.out.with_extension("logs"),
+        // `--settings` patches our manifest.
+        settings: if matches!(peer, Peer::Checkout | Peer::Revision(_)) {
+            settings.clone()
+        } else {
+            json!({})
+        },
         slice_changes: arguments.slice_changes,
         away: arguments.away,
         lasts: arguments.lasts,
         then: arguments.then,
         more_clients: arguments.more_clients,
         under: arguments.under,
-        machine: Machine::read(world).await,
+        machine: machine.clone(),
     };
-    let wanted = conditions.line(S::PEER).series();
-    let known = line::read_and_warn(&arguments.out)?;
-    let known: Vec<String> =
-        known.into_iter().filter(|line| line.series() == wanted).map(|line| line.fault).collect();
-    let lacks =
-        |first: &Fault| [Some(*first), arguments.then].into_iter().flatten().any(|it| !S::supports(it));
-    let (left_out, faults): (Vec<Fault>, Vec<Fault>) = faults.iter().partition(|fault| lacks(fault));
-    for fault in left_out {
-        let name = FaultSequence { first: fault, then: arguments.then }.name();
-        println!("{name}: skipped, it does not apply to {}", S::PEER);
+    for block in 1..=arguments.reps.div_ceil(BLOCK) {
+        for peer in Peer::list(&arguments.peer) {
+            ensure_no_other_cluster(world).await?;
+            let rounds = arguments.reps.min(block * BLOCK);
+            let block = Block { faults, rounds, conditions: conditions(&peer), arguments };
+            match peer {
+                Peer::Checkout => block.measure::<Matriarch>(world).await?,
+                Peer::Revision(_) if block.missing::<Matriarch>()?.is_empty() => {}
+                Peer::Revision(revision) => {
+                    world
+                        .xtask("deploy", &["--revision", &revision, "--profile", &arguments.profile])
+                        .await?;
+                    let measured = block.measure::<Matriarch>(world).await;
+                    world.xtask("deploy", &[]).await?;
+                    measured?;
+                }
+                Peer::Plain => block.measure::<Plain>(world).await?,
+                Peer::PatroniRecommended => block.measure::<Patroni<Recommended>>(world).await?,
+                Peer::PatroniFastest => block.measure::<Patroni<Fastest>>(world).await?,
+            }
+        }
     }
-    let todo = missing_repetitions(&faults, arguments.then, arguments.reps, &known);
-    let file = arguments.out.display();
-    println!("{} repetitions to do, {} of {} are in {file}", todo.len(), known.len(), S::PEER);
-    if todo.is_empty() {
-        return Ok(());
+    Ok(build)
+}
+
+struct Block<'a> {
+    faults: &'a [Fault],
+    /// Includes the rounds of earlier blocks.
+    rounds: u32,
+    conditions: Conditions,
+    arguments: &'a Arguments,
+}
+
+impl Block<'_> {
+    fn missing<S: System>(&self) -> Result<Vec<Fault>> {
+        let Self { faults, conditions, arguments, .. } = self;
+        let wanted = conditions.line().series();
+        let mut known = line::read_and_warn(&arguments.out)?;
+        known.retain(|line| line.build == conditions.build && line.series() == wanted);
+        let known: Vec<String> = known.into_iter().map(|line| line.fault).collect();
+        let lacks =
+            |first: &Fault| [Some(*first), arguments.then].into_iter().flatten().any(|it| !S::supports(it));
+        let (left_out, faults): (Vec<Fault>, Vec<Fault>) = faults.iter().partition(|fault| lacks(fault));
+        for fault in left_out {
+            let name = FaultSequence { first: fault, then: arguments.then }.name();
+            println!("{name}: skipped, it does not apply to {}", conditions.peer);
+        }
+        Ok(missing_repetitions(&faults, arguments.then, self.rounds, &known))
     }
-    if !arguments.slice_changes {
-        return Box::pin(measure_all::<S>(world, &todo, &conditions, &arguments.out)).await;
+
+    async fn measure<S: System>(&self, world: &E2eWorld) -> Result<()> {
+        let Self { conditions, arguments, rounds, .. } = self;
+        let todo = self.missing::<S>()?;
+        println!("{}: {} repetitions to do until round {rounds}", conditions.peer, todo.len());
+        if todo.is_empty() {
+            return Ok(());
+        }
+        if !arguments.slice_changes {
+            return Box::pin(measure_all::<S>(world, &todo, conditions, &arguments.out)).await;
+        }
+        let namespace = slices::create(world).await?;
+        let outcome = tokio::select! {
+            outcome = Box::pin(measure_all::<S>(world, &todo, conditions, &arguments.out)) => outcome,
+            never = slices::keep_changing(world, &namespace) => match never {},
+        };
+        world.remove_namespace(&namespace).await?;
+        outcome
     }
-    let namespace = slices::create(world).await?;
-    let outcome = tokio::select! {
-        outcome = Box::pin(measure_all::<S>(world, &todo, &conditions, &arguments.out)) => outcome,
-        never = slices::keep_changing(world, &namespace) => match never {},
-    };
-    world.remove_namespace(&namespace).await?;
-    outcome
 }
 
 /// Returns the missing repetitions, ordered round by round, so that even an interrupted series has results

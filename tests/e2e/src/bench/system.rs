@@ -1,5 +1,5 @@
-//! The common interface of the benchmarked systems, Matriarch and Patroni. With it, the benchmark measures
-//! both systems with the same faults, clients and clocks.
+//! The common interface of the benchmarked systems. With it, the benchmark measures
+//! all of them with the same faults, clients and clocks.
 //!
 //! Each system reports its own leader and health. The benchmark does not use these reports to judge a run. It
 //! uses the clients' logs.
@@ -62,9 +62,6 @@ pub(crate) struct Loss {
 }
 
 pub(crate) trait System: Sized {
-    /// The name of the system in results and tables.
-    const PEER: &'static str;
-
     /// Creates a system without waiting until it is ready. `under` is the load to configure it for.
     async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self>;
 
@@ -82,6 +79,11 @@ pub(crate) trait System: Sized {
     /// How this fault must affect the system's primary.
     fn expected(fault: Fault) -> Expected {
         fault.expected()
+    }
+
+    /// The standbys' addresses, if the client has to promote one.
+    async fn standbys_to_promote(&self, _world: &E2eWorld) -> Result<Vec<String>> {
+        Ok(Vec::new())
     }
 
     /// Waits until the system is whole: all members are ready and agree on the leader. Returns the leader.
@@ -115,8 +117,6 @@ pub(crate) struct Matriarch {
 }
 
 impl System for Matriarch {
-    const PEER: &'static str = "matriarch";
-
     async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self> {
         let operator = OperatorDeployment::find(world).await?;
         let namespace = world.namespace("bench").await?;
@@ -212,7 +212,7 @@ pub(crate) async fn form_whole<S: System>(
     let system = S::form(world, settings, under).await?;
     match system.wait_until_whole(world, timeout).await {
         Ok(_) => {
-            world.say(format!("{} formed within {:.0} s", S::PEER, start.elapsed().as_secs_f64()));
+            world.say(format!("formed within {:.0} s", start.elapsed().as_secs_f64()));
             Ok(system)
         }
         Err(error) => {

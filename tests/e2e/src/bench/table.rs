@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::line::{ResultLine, Series};
+use super::steps;
 use super::targets::target;
 use crate::faults::Fault;
 
@@ -67,6 +68,26 @@ fn figures(values: &[u64], ranks: &[(&str, usize)]) -> String {
     };
     let figures: Vec<String> = ranks.iter().map(|(_, percent)| shown(figure(*percent))).collect();
     figures.join(" / ")
+}
+
+/// Renders the median of each step of the pause, and of the time until the system was whole again.
+pub(crate) fn steps(lines: &[ResultLine]) -> String {
+    let names: Vec<_> = steps::names().collect();
+    let mut out = format!(
+        "| fault | system | {} | fault until all are ready |\n|{}\n",
+        names.join(" | "),
+        "---|".repeat(names.len() + 3)
+    );
+    for ((series, fault), lines) in grouped(lines) {
+        let median = |value: &dyn Fn(&ResultLine) -> Option<u64>| {
+            shown(percentile(&sorted(lines.iter().filter_map(|line| value(line))), 50))
+        };
+        let medians: Vec<_> =
+            names.iter().map(|name| median(&|line| line.steps_ms.get(*name).copied())).collect();
+        let whole = median(&|line| line.whole_ms);
+        let _ = writeln!(out, "| {fault} | {} | {} | {whole} |", system(&series), medians.join(" | "));
+    }
+    out
 }
 
 /// Renders what became of the clients' writes. The clients retry nothing, and no write is idempotent.

@@ -2,13 +2,9 @@
 //! The passwords and the certificate let clients connect exactly as they do to Matriarch, including TLS.
 
 use anyhow::{Context, Result, ensure};
-use api::names;
-use jiff::Timestamp;
-use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, PostParams};
-use pki::{Authority, Leaf};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::super::foreign_objects::{create_one, manifests, secrets};
 use super::super::load::BackgroundLoad;
 use crate::cluster::{Cluster, merge};
 use crate::world::E2eWorld;
@@ -28,7 +24,7 @@ pub(super) async fn create(
 ) -> Result<()> {
     let mut all = vec![configuration(cluster, times, under)?];
     all.extend(secrets(cluster)?);
-    all.extend(manifests()?);
+    all.extend(manifests(OBJECTS)?);
     for mut object in all {
         if let Some(claim) = object.pointer_mut("/spec/volumeClaimTemplates/0/spec") {
             merge(claim, &json!({"storageClassName": storage_class}));
@@ -36,12 +32,6 @@ pub(super) async fn create(
         create_one(world, &cluster.namespace, object).await?;
     }
     Ok(())
-}
-
-fn manifests() -> Result<Vec<Value>> {
-    serde_yaml::Deserializer::from_str(OBJECTS)
-        .map(|document| Value::deserialize(document).context("read the manifests of Patroni"))
-        .collect()
 }
 
 /// Writes the configuration as JSON, which is valid YAML.
@@ -59,49 +49,6 @@ fn configuration(cluster: &Cluster, times: &str, under: Option<BackgroundLoad>) 
         "metadata": {"name": format!("{}-patroni", cluster.name)},
         "data": {"patroni.yml": configuration.to_string(), "app.sql": APP},
     }))
-}
-
-/// Builds two Secrets:
-/// - Patroni's passwords, and a certificate that is valid for every host name that clients use.
-/// - The application's credentials, in the same format as Matriarch's application Secret.
-fn secrets(cluster: &Cluster) -> Result<[Value; 2]> {
-    let password = || format!("{:032x}", rand::random::<u128>());
-    let now = Timestamp::now();
-    let authority = Authority::create(&cluster.name, now).context("make an authority")?;
-    let hosts = vec![cluster.write_host(), cluster.read_host(), cluster.member_host("*")];
-    let issued = authority.issue(&Leaf::server(hosts), now).context("make a certificate")?;
-    let app = password();
-    let uri = format!(
-        "postgresql://app:{app}@{}:5432/app?sslmode=require&connect_timeout=2\
-         &keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3&tcp_user_timeout=2500",
-        cluster.write_host()
-    );
-    let secret = |name: &str, data: Value| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data});
-    Ok([
-        secret(
-            &cluster.name,
-            json!({
-                "superuser-password": password(), "replication-password": password(),
-                "tls.crt": issued.certificate_pem(), "tls.key": issued.key_pem(),
-            }),
-        ),
-        secret(
-            &names::app_secret(&cluster.name),
-            json!({"libpq-uri": uri, "password": app, "ca.crt": authority.certificate_pem()}),
-        ),
-    ])
-}
-
-async fn create_one(world: &E2eWorld, namespace: &str, object: Value) -> Result<()> {
-    let object: DynamicObject = serde_json::from_value(object).context("read an object")?;
-    let types = object.types.as_ref().context("an object without a kind")?;
-    let kind = GroupVersionKind::try_from(types).context("read an object's kind")?;
-    let api: Api<DynamicObject> =
-        Api::namespaced_with(world.client.clone(), namespace, &ApiResource::from_gvk(&kind));
-    api.create(&PostParams::default(), &object).await.with_context(|| {
-        format!("create {} {}", kind.kind, object.metadata.name.as_deref().unwrap_or("-"))
-    })?;
-    Ok(())
 }
 
 #[cfg(test)]
@@ -123,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_manifests_are_complete_and_match_the_cluster() {
-        let all = manifests().unwrap();
+        let all = manifests(OBJECTS).unwrap();
         assert_eq!(all.len(), 8);
         let set = all.last().unwrap();
         assert_eq!(set["kind"], "StatefulSet");
