@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::action::{ServerAction, StopMode};
+use crate::announcement::Condition;
 use crate::decision::Reason;
 use crate::promise::Bootstrap;
 use crate::types::Instant;
@@ -146,11 +147,16 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
 /// that leader works to open its gate.
 ///
 /// Suppose that the leader is short of standbys: its electorate has fewer `acks` than the settings ask for.
-/// Then this member stops waiting as soon as the epoch is committed (§4 step 9).
+/// Then this member stops waiting as soon as the epoch is committed (§4 step 9). So does a member of the
+/// electorate, such as the old leader after a switchover. It waits only if the running standbys suffice.
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
-    let needed = newest.is_none_or(|newest| newest.members.contains(ctx.me()));
+    let running = ctx.fresh_peers().filter(|said| said.condition == Condition::Standby && !said.backlog);
+    let running = running.map(|said| said.member.clone()).collect();
+    let needed = newest.is_none_or(|newest| {
+        newest.members.contains(ctx.me()) && (record.fence_xid.is_some() || !newest.acknowledged_by(&running))
+    });
     let short = newest.is_none_or(|newest| newest.acks < ctx.view.settings.acks);
     let due = leader_opens_first_until(ctx);
     if needed || (short && record.fence_xid.is_some()) || ctx.now >= due {

@@ -184,3 +184,20 @@ fn a_candidate_with_a_closed_gate_ranks_itself_as_low_as_its_peers_rank_it() {
     };
     assert_eq!((defers(Gate::Open), defers(Gate::Closed)), (false, true));
 }
+
+#[test]
+fn the_old_leader_starts_after_the_gate_opens_unless_its_flush_is_needed() {
+    let starts = |other: Condition, fence_xid, after: Duration| {
+        let stopped =
+            Stopped { timeline: Timeline(1), was_standby: false, clean: true, end: Some(at(1, 50)) };
+        let mut view = view(1, Record { fence_xid, ..record() }, Postgres::Stopped(stopped));
+        let mut memory = Memory::default();
+        hear(&mut view, Announcement { condition: other, ..sent_by(2) });
+        let decisions = [NOW, NOW.after(after)].map(|now| decide(&mut memory, &view, now));
+        decisions.iter().any(|it| it.actions.contains(&Action::Server(ServerAction::StartStandby)))
+    };
+    assert!(!starts(Condition::Standby, None, Duration::ZERO));
+    assert!(starts(Condition::Standby, None, Duration::from_secs(1)));
+    assert!(starts(Condition::Standby, Some(3), Duration::ZERO));
+    assert!(starts(Condition::Stopped, None, Duration::ZERO));
+}
