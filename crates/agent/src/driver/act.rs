@@ -1,17 +1,22 @@
 //! The loop's last step: starts the work that the decision asks for, and the upkeep that is due.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::MemberSettings;
 use ha::{
-    Action, Announcement, Decision, FenceToken, Instant, RecordView, ServerAction, ServerActionKind, Swap,
-    View,
+    Action, Announcement, Decision, FenceToken, Instant, Purpose, RecordView, ServerAction, ServerActionKind,
+    Swap, View,
 };
 
 use super::Driver;
 use crate::acts::act_slot::SlotAct;
 use crate::acts::{self, upkeep};
 use crate::protocol_state::record::SwapOutcome;
+
+/// Committing the epoch wakes the operator and the old leader, and makes every member flush its promise. The clients
+/// that wait for the gate go first.
+const CLIENTS_HEAD_START: Duration = Duration::from_millis(100);
 
 impl Driver {
     pub(super) fn act(
@@ -34,7 +39,9 @@ impl Driver {
         self.routes.set_proxies(wanted, &self.context.proxies.serving(now));
         self.routes.start_next_call(view, announcement, route, wanted, &pods, now);
         if let Some(swap) = swap {
-            self.start_swap(swap);
+            let clients_wait =
+                swap.purpose == Purpose::CommitEpoch && on_server.contains(&ServerAction::OpenGate);
+            self.start_swap(swap, clients_wait.then_some(CLIENTS_HEAD_START));
         }
         self.watch_for_crash_loop(self.reporter.is_ready(), now);
         if self.context.memory.failed_attempt.take_correction() {
@@ -58,11 +65,16 @@ impl Driver {
         self.record_upkeep.run_due(&self.context, view, decision, self.swap.is_some(), now);
     }
 
-    fn start_swap(&mut self, swap: Swap) {
+    fn start_swap(&mut self, swap: Swap, delay: Option<Duration>) {
         if self.swap.is_none() {
             tracing::info!(purpose = ?swap.purpose, epoch = %swap.record.epoch, "swapping the record");
             let record_client = self.context.record.clone();
-            self.swap = Some(tokio::spawn(async move { record_client.swap(swap).await }));
+            self.swap = Some(tokio::spawn(async move {
+                if let Some(delay) = delay {
+                    tokio::time::sleep(delay).await;
+                }
+                record_client.swap(swap).await
+            }));
         }
     }
 
