@@ -60,6 +60,8 @@ pub(crate) struct RoutePublisher {
     running: Option<(&'static str, JoinHandle<anyhow::Result<CompletedCall>>)>,
     not_before: Instant,
     slice_prefetch: SlicePrefetch,
+    /// The last successful write of `pgwrite`. The protocol asks for it again until the watch shows it.
+    published: Option<(Epoch, Instant)>,
     /// In the order of [`DesiredRoutes::proxies`].
     proxies: [ProxySlice; 2],
     readers: DebouncedSlice,
@@ -129,6 +131,7 @@ impl RoutePublisher {
             running: None,
             not_before: Instant::default(),
             slice_prefetch: SlicePrefetch::default(),
+            published: None,
             proxies: Default::default(),
             readers: DebouncedSlice::default(),
             leaderless_status: LeaderlessStatus::default(),
@@ -251,6 +254,7 @@ impl RoutePublisher {
             Some(RouteAction::Retract) => {
                 let (slices, own_pod) = (self.slices.clone(), self.own_pod.clone());
                 let epoch = desired::known_epoch(view);
+                self.published = None;
                 self.written = WrittenInEpoch::default();
                 self.spawn_call("retraction", async move {
                     retract(&slices, &routes, &own_pod, epoch).await?;
@@ -259,6 +263,9 @@ impl RoutePublisher {
                 return;
             }
             Some(RouteAction::Publish { epoch }) => {
+                if self.published.is_some_and(|(of, at)| of == epoch && now.since(at) < RETRY_INTERVAL) {
+                    return;
+                }
                 let (slices, own_pod) = (self.slices.clone(), self.own_pod.clone());
                 let seen = self.slice_prefetch.take_result(epoch);
                 self.spawn_call("pgwrite", async move {
@@ -266,10 +273,14 @@ impl RoutePublisher {
                     let (route, boot) = (&routes.write, own_pod.boot);
                     // The slice was read ahead of time, so this write needs no read of its own. Ignore a
                     // failure, because `publish` below writes the slice if it is still wrong.
-                    if let Some(seen) = seen.await {
-                        let _ = slices.publish_over(seen, route, family, epoch, boot, &targets).await;
+                    let mut families = routes.families.clone();
+                    if let Some(seen) = seen.await
+                        && let Ok(Published::Written) =
+                            slices.publish_over(seen, route, family, epoch, boot, &targets).await
+                    {
+                        families.retain(|other| *other != family);
                     }
-                    publish(&slices, route, &routes.families, epoch, boot, &targets).await?;
+                    publish(&slices, route, &families, epoch, boot, &targets).await?;
                     Ok(CompletedCall::WriteSlice(epoch))
                 });
                 return;
@@ -418,7 +429,10 @@ impl RoutePublisher {
 
     fn record_completed_call(&mut self, call: CompletedCall, now: Instant) {
         match call {
-            CompletedCall::WriteSlice(epoch) => tracing::info!(%epoch, "pgwrite points here"),
+            CompletedCall::WriteSlice(epoch) => {
+                self.published = Some((epoch, now));
+                tracing::info!(%epoch, "pgwrite points here");
+            }
             CompletedCall::ProxySlice(index, epoch, written) => {
                 self.proxies[index].set_outcome(epoch, written, now);
             }
