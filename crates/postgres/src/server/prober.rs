@@ -76,6 +76,8 @@ pub struct Prober {
     /// Connected only while the replay timeline has to be read.
     replication: ReplicationConnection,
     timeline: Option<Timeline>,
+    /// The run of PostgreSQL that was seen to stream on the timeline that it replays, and that timeline.
+    settled: Option<(i64, Timeline)>,
 }
 
 const QUERY: &str = "\
@@ -112,7 +114,13 @@ enum ObserveError {
 
 impl Prober {
     pub fn new(layout: Layout) -> Self {
-        Self { replication: ReplicationConnection::new(&layout), layout, session: None, timeline: None }
+        Self {
+            replication: ReplicationConnection::new(&layout),
+            layout,
+            session: None,
+            timeline: None,
+            settled: None,
+        }
     }
 
     /// Observes the server. If the existing session fails, tries once more with a new session. `timeout`
@@ -157,6 +165,17 @@ impl Prober {
             let replay = match self.timeline {
                 Some(known) if streaming && received_timeline == Some(known) => {
                     self.replication.close();
+                    if self.settled.replace((started, known)) != Some((started, known)) {
+                        // Clients wait for the first observation after a promotion, so prepare its query now.
+                        walsenders(session).await?;
+                        walsenders(session).await?;
+                    }
+                    known
+                }
+                // A stream ends in every failover, when a new connection would delay the election.
+                Some(known)
+                    if self.settled == Some((started, known)) && !has_successor(session, known).await? =>
+                {
                     known
                 }
                 _ => self.replication.identify_system(timeout).await?.timeline,
@@ -195,6 +214,12 @@ impl Prober {
             walsenders: walsenders(session).await?,
         })))
     }
+}
+
+/// Replay leaves its target timeline only after it has found the next one's history file (P11).
+async fn has_successor(session: &Session, timeline: Timeline) -> Result<bool, SqlError> {
+    let file = format!("pg_wal/{:08X}.history", timeline.0.saturating_add(1));
+    session.value(WHAT, "SELECT (pg_stat_file($1, true)).size IS NOT NULL", &[&file]).await
 }
 
 fn timeline(value: i64) -> Result<Timeline, SqlError> {
