@@ -62,10 +62,16 @@ SELECT format('pg_ident.conf line %s: %s', line_number, error) FROM pg_ident_fil
     // `pending_restart` tells them apart. Query `pg_file_settings` first, because reading it sets that flag.
     let settings = session.rows(WHAT, SETTINGS, &[]).await?;
     let (waiting, access) = tokio::try_join!(
-        crate::settings::parameters::pending_restart(session),
+        async {
+            if settings.is_empty() {
+                Ok(None)
+            } else {
+                crate::settings::parameters::pending_restart(session).await.map(Some)
+            }
+        },
         session.rows(WHAT, ACCESS, &[])
     )?;
-    let mut found = Vec::new();
+    let (waiting, mut found) = (waiting.unwrap_or_default(), Vec::new());
     for row in &settings {
         let name: Option<String> = column(WHAT, row, 0)?;
         if name.is_none_or(|name| !waiting.contains(&name)) {
