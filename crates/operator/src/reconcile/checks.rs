@@ -10,7 +10,11 @@ use kubernetes::{
     record::{RecordRead, RecordStore},
 };
 
-use super::{context::ReconcileContext, election_pause, error::Error};
+use super::{
+    context::ReconcileContext,
+    election_pause::{self, ElectionStage},
+    error::Error,
+};
 use crate::{
     deletion::{self, DeletionProgress},
     dereference::{self, ObservedCluster},
@@ -79,8 +83,12 @@ pub(super) async fn check_election(
 ) -> Result<Option<Action>, Error> {
     let namespace = cluster.namespace().unwrap_or_default();
     let is_electing = election_pause::is_electing(context.calls(), &namespace, record).await;
-    let is_electing = is_electing.map_err(Error::Dereference)?;
-    let pause = context.election_pauses.update(&cluster.uid().unwrap_or_default(), is_electing);
+    let stage = if is_electing.map_err(Error::Dereference)? {
+        Some(ElectionStage::Running)
+    } else {
+        election_pause::is_switchover_requested(cluster, record).then_some(ElectionStage::Requested)
+    };
+    let pause = context.election_pauses.update(&cluster.uid().unwrap_or_default(), stage);
     Ok(pause.map(Action::requeue))
 }
 

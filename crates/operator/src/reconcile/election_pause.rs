@@ -2,7 +2,7 @@
 //!
 //! A change of leader triggers several reconciliations. Without the pause, their API requests would slow down
 //! those of the members, and clients would wait longer. Members need nothing from the operator for an
-//! election. The operator pauses only once per election, so it still updates the status during a long one.
+//! election. The operator pauses only once per stage, so it still updates the status during a long one.
 //! `tests/operator/tests/api_server/slices.rs` measures the pause.
 
 use std::{
@@ -11,6 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use api::{
+    PostgresCluster,
+    requests::{Request as _, RequestReason, Switchover},
+};
 use ha::{Epoch, Phase, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
@@ -25,30 +29,37 @@ use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 /// rewritten it (K3).
 const PAUSE: Duration = Duration::from_secs(2);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ElectionStage {
+    /// The leader has a switchover request. It may stop in a moment, or write checkpoints for minutes.
+    Requested,
+    Running,
+}
+
 /// Remembers when the operator first saw each running election, by the cluster's UID.
 #[derive(Debug, Default)]
 pub struct ElectionPauses {
-    started: Mutex<HashMap<String, Instant>>,
+    started: Mutex<HashMap<String, (ElectionStage, Instant)>>,
 }
 
 impl ElectionPauses {
     /// The remaining time of the cluster's pause, if it is paused.
     pub(super) fn remaining(&self, uid: &str) -> Option<Duration> {
-        let elapsed = self.lock().get(uid)?.elapsed();
+        let elapsed = self.lock().get(uid)?.1.elapsed();
         Some(PAUSE.saturating_sub(elapsed)).filter(|rest| !rest.is_zero())
     }
 
-    /// Records whether members are electing. Returns the length of the pause if the election is new.
-    pub(super) fn update(&self, uid: &str, is_electing: bool) -> Option<Duration> {
-        if !is_electing {
+    /// Records whether members are electing. Returns the length of the pause if the stage is new.
+    pub(super) fn update(&self, uid: &str, stage: Option<ElectionStage>) -> Option<Duration> {
+        let Some(stage) = stage else {
             self.forget(uid);
             return None;
-        }
+        };
         let mut started = self.lock();
-        if started.contains_key(uid) {
+        if started.get(uid).is_some_and(|(known, _)| *known == stage) {
             return None;
         }
-        started.insert(uid.to_owned(), Instant::now());
+        started.insert(uid.to_owned(), (stage, Instant::now()));
         Some(PAUSE)
     }
 
@@ -56,9 +67,15 @@ impl ElectionPauses {
         self.lock().remove(uid);
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, (ElectionStage, Instant)>> {
         self.started.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+pub(super) fn is_switchover_requested(cluster: &PostgresCluster, record: &RecordRead) -> bool {
+    let RecordRead::Known(snapshot) = record else { return false };
+    Switchover::status(cluster).is_some_and(|status| status.reason == RequestReason::InProgress)
+        && Switchover::of(cluster).is_some_and(|request| request.epoch == snapshot.record().epoch.0)
 }
 
 /// Whether members are electing a leader, or are about to because the leader's pod is stopping or gone.
@@ -98,14 +115,20 @@ mod tests {
     fn each_election_causes_one_pause() {
         let pauses = ElectionPauses::default();
         assert_eq!(pauses.remaining("u"), None);
-        assert_eq!(pauses.update("u", true), Some(PAUSE));
+        assert_eq!(pauses.update("u", Some(ElectionStage::Requested)), Some(PAUSE));
+        assert_eq!(pauses.update("u", Some(ElectionStage::Requested)), None);
+        assert_eq!(pauses.update("u", Some(ElectionStage::Running)), Some(PAUSE));
         assert!(pauses.remaining("u").is_some_and(|rest| rest <= PAUSE && rest > PAUSE / 2));
         assert_eq!(pauses.remaining("other"), None);
         let long_ago = Instant::now().checked_sub(PAUSE).unwrap();
-        pauses.lock().insert("u".to_owned(), long_ago);
+        pauses.lock().insert("u".to_owned(), (ElectionStage::Running, long_ago));
         assert_eq!(pauses.remaining("u"), None);
-        assert_eq!(pauses.update("u", true), None, "it takes long: the status must say why");
-        assert_eq!(pauses.update("u", false), None);
-        assert_eq!(pauses.update("u", true), Some(PAUSE), "another election");
+        assert_eq!(
+            pauses.update("u", Some(ElectionStage::Running)),
+            None,
+            "it takes long: the status must say why"
+        );
+        assert_eq!(pauses.update("u", None), None);
+        assert_eq!(pauses.update("u", Some(ElectionStage::Running)), Some(PAUSE), "another election");
     }
 }
