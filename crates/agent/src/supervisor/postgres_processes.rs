@@ -201,7 +201,6 @@ impl PostgresProcesses {
         }
         ending.empty_scans += 1;
         if ending.empty_scans < REQUIRED_EMPTY_SCANS {
-            ending.scan_at = now;
             return Ok(KillStatus::NotDue);
         }
         let (took, killed) = (now.since(ending.since), ending.killed);
