@@ -67,8 +67,6 @@ pub(crate) async fn promote(
     );
     kept?;
     closed?;
-    // Probe PostgreSQL now. Once the main loop sees the closed gate, it points the write Service at this pod.
-    context.server.probe_now.notify_one();
     let closed = clock::now();
     wait_for_replay(context, &session, end).await?;
     give_up_damaged_wal(context).await?;
@@ -82,6 +80,9 @@ pub(crate) async fn promote(
         context.server.facts.get().end == Some(end),
         "the end of the WAL has changed since replication was stopped"
     );
+    // Once the main loop sees the closed gate, it points the write Service at this pod. Beside that request, the
+    // read above would have to open another connection.
+    context.server.probe_now.notify_one();
     let prepared = clock::now();
     let promoting = async {
         postgres::failover::promote::request_promotion(&session).await?;
