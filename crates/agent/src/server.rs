@@ -5,7 +5,6 @@ pub(crate) mod crash_loop;
 pub(crate) mod faults;
 pub(crate) mod local_server;
 pub(crate) mod measured_volume;
-pub(crate) mod memory_limit;
 pub(crate) mod planted_history;
 pub(crate) mod postgres_probe;
 pub mod postmaster;

@@ -15,7 +15,7 @@ pub(crate) enum Peer {
 impl Peer {
     /// The checkout comes first, and no peer twice.
     pub(crate) fn list(names: &[String]) -> Vec<Self> {
-        let named = names.iter().flat_map(|name| match name.as_str() {
+        let chosen = names.iter().flat_map(|name| match name.as_str() {
             "matriarch" => vec![],
             "plain" => vec![Self::Plain],
             "patroni" => vec![Self::PatroniRecommended, Self::PatroniFastest],
@@ -24,7 +24,7 @@ impl Peer {
             _ => vec![Self::Revision(name.clone())],
         });
         let mut peers = vec![Self::Checkout];
-        for peer in named {
+        for peer in chosen {
             if !peers.contains(&peer) {
                 peers.push(peer);
             }

@@ -10,7 +10,7 @@ use backup::PgBackRest;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 
-use crate::server::memory_limit::read_memory_limit;
+use crate::configuration::memory_limit::read_memory_limit;
 
 /// A segment is pushed only after the one this many places before it. So a leader that dies leaves holes only
 /// among this many segments at the end of the archive. Restores rely on that: never lower it.

@@ -11,8 +11,8 @@ use postgres::settings::{GateState, WalRetention};
 
 use crate::acts::context::Context;
 use crate::acts::{start, stop};
+use crate::configuration::memory_limit::read_memory_limit;
 use crate::server::local_server::LocalServer;
-use crate::server::memory_limit::read_memory_limit;
 
 const PARAMETERS: &[&str] = &[
     "fsync=off",
