@@ -41,11 +41,15 @@ pub(super) async fn revoke_all_data(
            AND pg_has_role($1::text::name, member, 'MEMBER') ORDER BY 1, 2";
     const HOLDERS: &str = "SELECT ARRAY(SELECT rolname::text FROM pg_roles WHERE oid >= 16384
         AND (pg_has_role(oid, 'pg_read_all_data', 'MEMBER') OR pg_has_role(oid, 'pg_write_all_data', 'MEMBER')) ORDER BY 1)";
-    // The revocation cascades to those who have the right from the application's role.
+    // The revocation cascades to those who have the right from the application's role. PostgreSQL 15 lacks
+    // two of the options.
     const OTHERS: &str =
         "SELECT coalesce(string_agg(format('GRANT %s TO %s %s', roleid::regrole, member::regrole,
-                                CASE WHEN admin_option THEN 'WITH ADMIN OPTION' END), ';'), '')
-          FROM pg_auth_members WHERE roleid IN ('pg_read_all_data'::regrole, 'pg_write_all_data'::regrole)
+                    CASE WHEN options ? 'set_option' THEN format('WITH ADMIN %s, INHERIT %s, SET %s',
+                              options -> 'admin_option', options -> 'inherit_option', options -> 'set_option')
+                         WHEN admin_option THEN 'WITH ADMIN OPTION' END), ';'), '')
+          FROM pg_auth_members m, to_jsonb(m) options
+         WHERE roleid IN ('pg_read_all_data'::regrole, 'pg_write_all_data'::regrole)
            AND grantor >= 16384 AND NOT pg_has_role($1::text::name, member, 'MEMBER')";
     let grant_again: String = session.value(WHAT, OTHERS, &[&owner]).await?;
     revoke_each(session, MEMBERSHIPS, owner, changes).await?;

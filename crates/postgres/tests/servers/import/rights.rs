@@ -49,3 +49,19 @@ each_major!(long_a_revocation_spares_other_roles_and_names_views, async |lab| {
     assert!(lab.target.session().await.get::<bool>(reads).await);
     assert!(notes.contains("public.overview"), "{notes}");
 });
+
+each_major!(long_a_revocation_widens_no_grant, async |lab| {
+    let lab = ImportLab::new(&lab).await;
+    let source = lab.source.session_in("shop").await;
+    let has_options: bool = source.get("SELECT current_setting('server_version_num')::int >= 160000").await;
+    let (attribute, options) = if has_options { ("", "WITH INHERIT FALSE") } else { ("NOINHERIT", "") };
+    let granted = format!(
+        "CREATE ROLE audit {attribute}; GRANT pg_read_all_data TO shop WITH ADMIN OPTION;
+         SET ROLE shop; GRANT pg_read_all_data TO audit {options}"
+    );
+    source.sql(&granted).await;
+    lab.import().await.unwrap();
+    let is_member_only = "SELECT pg_has_role('audit', 'pg_read_all_data', 'MEMBER')
+                         AND NOT pg_has_role('audit', 'pg_read_all_data', 'USAGE')";
+    assert!(lab.target.session().await.get::<bool>(is_member_only).await);
+});
