@@ -51,7 +51,7 @@ pub async fn has_consumers(session: &Session) -> Result<bool, SqlError> {
 /// none of them has advanced for `patience`. The caller must keep new clients out.
 pub async fn drain_slots(session: &Session, patience: Duration) -> Result<(), DrainError> {
     const WHAT: &str = "let the consumers confirm";
-    let (mut deadline, mut least_missing) = (Deadline::after(patience), i64::MAX);
+    let (mut deadline, mut last_missing) = (Deadline::after(patience), i64::MAX);
     let (mut marked, mut mark) = (String::new(), String::new());
     loop {
         let has_writers: bool = session.value(WHAT, END_WRITERS, &[]).await?;
@@ -60,8 +60,9 @@ pub async fn drain_slots(session: &Session, patience: Duration) -> Result<(), Dr
             (marked, mark) = (snapshot, session.value(WHAT, MARK, &[]).await?);
         }
         let missing: i64 = session.value(WHAT, MISSING_BYTES, &[&mark]).await?;
-        if missing < least_missing {
-            (deadline, least_missing) = (Deadline::after(patience), missing);
+        // A new mark raises the backlog, so an earlier minimum says nothing about progress.
+        if missing < std::mem::replace(&mut last_missing, missing) {
+            deadline = Deadline::after(patience);
         }
         if has_writers && deadline.passed() {
             return Err(DrainError::Writers);
