@@ -5,7 +5,11 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use api::{Origin, PostgresCluster, conditions::reasons};
+use api::{
+    Origin, PostgresCluster,
+    conditions::reasons,
+    requests::{Request as _, Switchover},
+};
 use futures::{TryFutureExt as _, future::BoxFuture};
 use kube::{
     Client, ResourceExt as _,
@@ -142,7 +146,7 @@ fn schedule_next(
 async fn reconcile_in_slot(object: &Root, context: &ReconcileContext) -> Result<Action, Error> {
     let cached = object.0.as_ref().map_err(|invalid| Error::Unreadable(invalid.error.clone()))?;
     let uid = cached.uid().unwrap_or_default();
-    if let Some(rest) = context.election_pauses.remaining(&uid) {
+    if let Some(rest) = context.election_pauses.remaining(&uid, Switchover::of(cached).is_some()) {
         return Ok(Action::requeue(rest));
     }
     // Read the cluster again. The cached spec may be stale, and applying it would undo a newer spec.

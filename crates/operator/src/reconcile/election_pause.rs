@@ -43,10 +43,12 @@ pub struct ElectionPauses {
 }
 
 impl ElectionPauses {
-    /// The remaining time of the cluster's pause, if it is paused.
-    pub(super) fn remaining(&self, uid: &str) -> Option<Duration> {
-        let elapsed = self.lock().get(uid)?.1.elapsed();
-        Some(PAUSE.saturating_sub(elapsed)).filter(|rest| !rest.is_zero())
+    /// The remaining time of the cluster's pause, if it is paused. The leader must hear at once that a switchover
+    /// request is withdrawn.
+    pub(super) fn remaining(&self, uid: &str, has_request: bool) -> Option<Duration> {
+        let (stage, since) = *self.lock().get(uid)?;
+        let is_withdrawn = stage == ElectionStage::Requested && !has_request;
+        Some(PAUSE.saturating_sub(since.elapsed())).filter(|rest| !rest.is_zero() && !is_withdrawn)
     }
 
     /// Records whether members are electing. Returns the length of the pause if the stage is new.
@@ -114,15 +116,17 @@ mod tests {
     #[test]
     fn each_election_causes_one_pause() {
         let pauses = ElectionPauses::default();
-        assert_eq!(pauses.remaining("u"), None);
+        assert_eq!(pauses.remaining("u", false), None);
         assert_eq!(pauses.update("u", Some(ElectionStage::Requested)), Some(PAUSE));
         assert_eq!(pauses.update("u", Some(ElectionStage::Requested)), None);
+        assert!(pauses.remaining("u", true).is_some());
+        assert_eq!(pauses.remaining("u", false), None, "the request is withdrawn");
         assert_eq!(pauses.update("u", Some(ElectionStage::Running)), Some(PAUSE));
-        assert!(pauses.remaining("u").is_some_and(|rest| rest <= PAUSE && rest > PAUSE / 2));
-        assert_eq!(pauses.remaining("other"), None);
+        assert!(pauses.remaining("u", false).is_some_and(|rest| rest <= PAUSE && rest > PAUSE / 2));
+        assert_eq!(pauses.remaining("other", false), None);
         let long_ago = Instant::now().checked_sub(PAUSE).unwrap();
         pauses.lock().insert("u".to_owned(), (ElectionStage::Running, long_ago));
-        assert_eq!(pauses.remaining("u"), None);
+        assert_eq!(pauses.remaining("u", false), None);
         assert_eq!(
             pauses.update("u", Some(ElectionStage::Running)),
             None,
