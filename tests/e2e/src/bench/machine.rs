@@ -43,7 +43,7 @@ fn commit(world: &E2eWorld) -> Option<String> {
         let output = Command::new("git").args(arguments).current_dir(&world.tree).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    let commit = git(&["rev-parse", "--short=10", "HEAD"])?;
+    let commit = git(&["log", "-1", "--format=%h", "--abbrev=10", "--", ":!*.md", ":!tests/ledger.tsv"])?;
     let changes = git(&["diff", "HEAD", "--", ":!*.md", ":!tests/ledger.tsv"])?;
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&changes) >> 40;
     Some(if changes.is_empty() { commit } else { format!("{commit}+{hash:06x}") })
