@@ -17,6 +17,7 @@ impl World {
         let (Some(_), Some(source), true) = (other.primary(), other.data.clone(), same_life) else { return };
         let system = other.promise.system_identifier;
         if fails {
+            self.copy_failed_at = self.now;
             self.say(|| format!("pg-{m} copy from pg-{p} fails"));
             // If an electorate may need this member, pretend that a rewind failed before it changed anything.
             // A rewind that fails halfway destroys the member's data. Without this exception, the simulator

@@ -224,6 +224,11 @@ fn recovers_early(world: &mut World) -> bool {
     if world.members.iter().any(Member::has_open_gate) && world.members.iter().any(awaits_clone) {
         run_until(world, end + LATE_REPAIR);
     }
+    // A failed copy is a fault too, so the time to recover counts from there.
+    let after_failed_copy = world.copy_failed_at + RECOVERY;
+    if after_failed_copy > world.now && find_stall(world).is_some() {
+        run_until(world, after_failed_copy);
+    }
     false
 }
 

@@ -101,6 +101,8 @@ pub struct World {
     /// If true, the run may end without a leader, because a fault needs a manual repair that is not modeled.
     /// Such faults mix up volumes, or move the leader to another node with a volume that lacks commits.
     pub lost_leader: bool,
+    /// When a clone or rewind last failed by chance, which also happens after the other faults have ended.
+    pub copy_failed_at: u64,
     /// The relative frequency of each kind of fault in this world.
     pub weights: [u64; FAULTS.len()],
     /// Members whose next change of `synchronous_standby_names` is slow.
@@ -227,6 +229,7 @@ impl World {
             transcript: false,
             logs: false,
             lost_leader: false,
+            copy_failed_at: 0,
             weights,
             slow_names: BTreeSet::new(),
             mixed_up: None,

@@ -12,6 +12,7 @@ use crate::sim;
 /// Each test with its arguments of `cargo xtask sim`.
 const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::seeds", Tier::Check, "--seeds 150"),
+    ("protocol::clone-fails-twice", Tier::Check, "--seeds 1 --from 7104533"),
     ("protocol::more-seeds", Tier::Long, "--seeds 1650 --from 151"),
     ("protocol::asynchronous", Tier::Check, "--asynchronous --seeds 75"),
     ("protocol::more-asynchronous", Tier::Long, "--asynchronous --seeds 875 --from 76"),
