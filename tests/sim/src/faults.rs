@@ -90,6 +90,11 @@ pub const FAULTS: [(&str, u64, InjectFault); 48] = [
 ];
 
 impl World {
+    fn is_focused_on(&self, fault: &str) -> bool {
+        self.sparse
+            && self.weights.into_iter().zip(FAULTS).any(|(weight, (name, ..))| name == fault && weight > 0)
+    }
+
     fn any_member(&mut self) -> usize {
         let n = self.member_count();
         self.dice.index(n)

@@ -128,9 +128,21 @@ impl World {
         self.say(|| {
             format!("FAULT write {} of epoch {} of the record is restored", old.generation, old.epoch)
         });
+        // Chance alone hardly ever also takes the node of a member that only the newer record needs.
+        let has_joined = |m: &usize| {
+            let lists = |record: &ha::Record| {
+                let id = self.members.get(*m).map(crate::member::Member::id);
+                record.electorates.iter().flat_map(|it| &it.members).any(|it| Some(it) == id.as_ref())
+            };
+            lists(&self.api.record) && !lists(&old)
+        };
+        let joined = (0..self.member_count()).find(has_joined).filter(|_| self.is_focused_on("node"));
         self.restore_record(old, version);
-        let until = self.dice.millis(1_000, 15_000);
+        let until = self.dice.millis(if joined.is_some() { 12_000 } else { 1_000 }, 15_000);
         self.later(until, Event::Heal(Heal::Record));
+        if let Some(m) = joined {
+            self.lose_node(m);
+        }
     }
 
     /// Restores an old Lease with its old `resourceVersion`.
