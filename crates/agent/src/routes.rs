@@ -25,7 +25,7 @@ use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, Published, SliceStat
 use kubernetes::labels::{RoleLabel, set_role};
 use kubernetes::pods::PodFacts;
 use kubernetes::rollback::RollbackDetector;
-use kubernetes::watch::Lookup;
+use kubernetes::watch::{Lookup, WatchClient};
 use kubernetes::{Calls, FieldManager};
 use tokio::task::JoinHandle;
 
@@ -53,7 +53,7 @@ const LABEL_LAG: Duration = Duration::from_secs(2);
 pub(crate) struct RoutePublisher {
     calls: Calls,
     slices: Slices,
-    watches: kube::Client,
+    watches: WatchClient,
     own_pod: PodIdentity,
     write: SliceWatches,
     /// The running API call, with its name for the log.
@@ -111,7 +111,7 @@ enum CompletedCall {
 }
 
 impl RoutePublisher {
-    pub(crate) fn new(config: &AgentConfig, boot: Boot, calls: Calls, watches: kube::Client) -> Self {
+    pub(crate) fn new(config: &AgentConfig, boot: Boot, calls: Calls, watches: WatchClient) -> Self {
         let slices = Slices::new(calls.clone(), FieldManager::AGENT);
         let own_pod = PodIdentity {
             cluster: config.cluster.clone(),

@@ -7,6 +7,7 @@ use thiserror::Error;
 use tokio::time::Instant;
 
 use crate::adaptive_timeout::AdaptiveTimeout;
+use crate::watch::WatchClient;
 
 /// Classifies the error of a call by what it proves about the Kubernetes object that was read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -146,6 +147,7 @@ impl<K> Object for K where
 pub struct Calls {
     client: Client,
     timeout: AdaptiveTimeout,
+    watches: Option<WatchClient>,
 }
 
 impl Debug for Calls {
@@ -162,12 +164,24 @@ impl Calls {
     /// Creates a client whose timeout adapts to the API server's response time, between `min` and `max`. The
     /// read timeout of `client` must be at least `max`.
     pub fn with_adaptive_timeout(client: Client, min: Duration, max: Duration) -> Self {
-        Self { client, timeout: AdaptiveTimeout::between(min, max) }
+        Self { client, timeout: AdaptiveTimeout::between(min, max), watches: None }
+    }
+
+    /// Tells these watches which versions the calls return, so that they notice a missed change.
+    #[must_use]
+    pub fn checking(self, watches: WatchClient) -> Self {
+        Self { watches: Some(watches), ..self }
+    }
+
+    pub(crate) fn note_version<K: Resource<DynamicType = ()>>(&self, object: &K) {
+        if let Some(watches) = &self.watches {
+            watches.note_version(object);
+        }
     }
 
     #[must_use]
     pub fn within(&self, bound: Duration) -> Self {
-        Self::new(self.client.clone(), bound)
+        Self { watches: self.watches.clone(), ..Self::new(self.client.clone(), bound) }
     }
 
     /// The underlying client, for requests that `Calls` has no method for.
@@ -183,7 +197,7 @@ impl Calls {
     /// Reads the newest version of an object. The request has no resourceVersion, so it is a quorum read.
     pub async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<Option<K>, CallError> {
         let api = self.api::<K>(namespace);
-        self.send("get", api.get_opt(name)).await
+        Ok(self.send("get", api.get_opt(name)).await?.inspect(|object| self.note_version(object)))
     }
 
     /// Reads the newest version of every object that the label selector `labels` matches.

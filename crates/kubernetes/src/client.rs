@@ -18,6 +18,7 @@ use std::{
 use thiserror::Error;
 
 mod credential_refresh;
+pub(crate) mod pinged;
 
 pub use credential_refresh::{ApiRequest, RequestObserver};
 
@@ -97,7 +98,8 @@ impl Clients {
     fn from_config(base: Config, read_timeout: Duration) -> Result<Self, ClientError> {
         let namespace = base.default_namespace.clone();
         let calls = client(for_calls(base.clone(), read_timeout))?;
-        let watches = client(for_watches(base))?;
+        let watches =
+            pinged::on_request(for_watches(base)).map_err(|error| ClientError::Build(Box::new(error)))?;
         Ok(Self { calls, watches, namespace })
     }
 

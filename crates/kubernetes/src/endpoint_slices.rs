@@ -321,7 +321,10 @@ impl Slices {
         const CALL: &str = "create slice";
         let (namespace, _) = crate::call::namespace_and_name(CALL, slice)?;
         let api = self.calls.api::<EndpointSlice>(&namespace);
-        self.calls.send(CALL, api.create(&self.manager.post_params(), slice)).await.map(drop)
+        self.calls
+            .send(CALL, api.create(&self.manager.post_params(), slice))
+            .await
+            .map(|it| self.calls.note_version(&it))
     }
 
     /// Replaces the slice, unless it has changed since `current` was read. Keeps the labels and annotations
@@ -336,7 +339,10 @@ impl Slices {
         metadata.annotations.get_or_insert_default().extend(wanted.metadata.annotations.unwrap_or_default());
         let slice = EndpointSlice { metadata, ..wanted };
         let api = self.calls.api::<EndpointSlice>(&namespace);
-        self.calls.send(CALL, api.replace(&name, &self.manager.post_params(), &slice)).await.map(drop)
+        self.calls
+            .send(CALL, api.replace(&name, &self.manager.post_params(), &slice))
+            .await
+            .map(|it| self.calls.note_version(&it))
     }
 }
 

@@ -64,7 +64,10 @@ pub(crate) async fn label(
     let params = PatchParams { field_manager: Some(manager.as_str().to_owned()), ..PatchParams::default() };
     let api = calls.api::<Pod>(namespace);
     match calls.send("label pod", api.patch_metadata(name, &params, &Patch::Merge(&patch))).await {
-        Ok(_) => Ok(Labelled::Set),
+        Ok(pod) => {
+            calls.note_version(&pod);
+            Ok(Labelled::Set)
+        }
         Err(error) => match error.class() {
             // If the pod has a different UID, the API server answers with 409, or with a 422 that names the
             // immutable field `metadata.uid`. Any other 422 is a real error.

@@ -292,7 +292,8 @@ impl RecordStore {
         };
         let api = self.calls.api::<Lease>(&self.namespace);
         let params = FieldManager::AGENT.post_params();
-        match self.calls.send("swap record", api.replace(&self.name, &params, &lease)).await {
+        let swapped = self.calls.send("swap record", api.replace(&self.name, &params, &lease)).await;
+        match swapped.inspect(|lease| self.calls.note_version(lease)) {
             Ok(lease) => match RecordRead::of(lease) {
                 RecordRead::Known(snapshot) if has_same_content(&snapshot.record, wanted) => {
                     Swapped::Won(snapshot)

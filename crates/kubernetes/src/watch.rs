@@ -3,7 +3,8 @@
 //! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member needs
 //! one watch for each object (K17). A silent watch can mean that nothing changed or that the network is down.
 //! To tell the two apart, this module asks the API server to end each watch after a fixed period. If a watch
-//! stays silent beyond that period, [`WatchState::problem`] reports it.
+//! stays silent beyond that period, [`WatchState::problem`] reports it. A [pinged](WatchClient::shared) connection
+//! needs no such proof, so its watches last for minutes.
 //!
 //! An object becomes `Missing` only through a complete list or a deletion event. An error or the end of a
 //! watch never makes it `Missing`.
@@ -11,11 +12,24 @@
 use crate::call::{Object, bounded};
 use futures::{StreamExt, TryStreamExt};
 use kube::{
-    Api, Client,
+    Api,
     api::{ListParams, WatchEvent, WatchParams},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{sync::watch, task::JoinHandle};
+
+mod connection;
+
+pub use connection::WatchClient;
+
+/// A watch on a pinged connection ends up to [`JITTER_SECONDS`] before this time.
+const PINGED_PERIOD: Duration = Duration::from_secs(300);
+const JITTER_SECONDS: u64 = 30;
 
 /// The default time after which the API server ends a watch.
 pub const PERIOD: Duration = Duration::from_secs(15);
@@ -74,14 +88,25 @@ impl<K> Drop for Watch<K> {
 
 impl<K: Object> Watch<K> {
     /// Pass [`crate::client::Clients::watches`] as `client`. It has no read timeout, so idle watches last.
-    pub fn start(client: Client, namespace: &str, name: &str, period: Duration) -> Self {
+    pub fn start(client: impl Into<WatchClient>, namespace: &str, name: &str, period: Duration) -> Self {
         let (sender, seen) = watch::channel(WatchState::default());
-        let api = Api::namespaced(client, namespace);
-        let task = tokio::spawn(run_watch(api, format!("metadata.name={name}"), period, sender));
+        let client: WatchClient = client.into();
+        let api = Api::namespaced(client.client.clone(), namespace);
+        let mut interruptions = client.interruptions((K::kind(&()).into(), name.to_owned()));
+        let (selector, version) = (format!("metadata.name={name}"), watch::Sender::new(None));
+        let task = tokio::spawn(async move {
+            while !sender.is_closed() {
+                tokio::select! {
+                    biased;
+                    () = run_watch(&client, &api, &selector, period, &version, &sender) => {}
+                    () = interruptions.next(&version) => {}
+                }
+            }
+        });
         Self { seen, task }
     }
 
-    pub fn named(client: Client, namespace: &str, name: &str) -> Self {
+    pub fn named(client: impl Into<WatchClient>, namespace: &str, name: &str) -> Self {
         Self::start(client, namespace, name, PERIOD)
     }
 
@@ -96,23 +121,25 @@ impl<K: Object> Watch<K> {
 }
 
 async fn run_watch<K: Object>(
-    api: Api<K>,
-    field_selector: String,
+    client: &WatchClient,
+    api: &Api<K>,
+    field_selector: &str,
     period: Duration,
-    sender: watch::Sender<WatchState<K>>,
+    version: &watch::Sender<Option<String>>,
+    sender: &watch::Sender<WatchState<K>>,
 ) {
-    let mut version = None;
     let mut pause = MIN_BACKOFF;
     while !sender.is_closed() {
         let started = tokio::time::Instant::now();
-        let following = version.is_some();
-        let outcome = match version.take() {
-            None => list_objects(&api, &field_selector, period.min(PERIOD), &sender).await,
-            Some(from) => receive_events(&api, &field_selector, period, from, &sender).await,
+        let following = version.borrow().is_some();
+        let outcome = if following {
+            receive_events(client, api, field_selector, period, version, sender).await
+        } else {
+            let listed = list_objects(client, api, field_selector, period.min(PERIOD), sender).await;
+            listed.map(|listed| version.send_modify(|version| *version = Some(listed)))
         };
         match outcome {
-            Ok(next) => {
-                version = Some(next);
+            Ok(()) => {
                 if following {
                     pause = MIN_BACKOFF;
                 }
@@ -123,6 +150,7 @@ async fn run_watch<K: Object>(
             }
             // The next turn lists again, because a restore of etcd may have taken the versions back.
             Err(why) => {
+                version.send_replace(None);
                 sender.send_if_modified(|seen| {
                     let changed = seen.problem.as_deref() != Some(&why);
                     seen.problem = Some(why.as_str().into());
@@ -137,13 +165,15 @@ async fn run_watch<K: Object>(
 
 /// Replaces the state with a complete list, and returns the resourceVersion to watch from.
 async fn list_objects<K: Object>(
+    client: &WatchClient,
     api: &Api<K>,
     field_selector: &str,
     timeout: Duration,
     sender: &watch::Sender<WatchState<K>>,
 ) -> Result<String, String> {
     let params = ListParams::default().fields(field_selector);
-    let list = bounded("list", timeout, api.list(&params)).await.map_err(|error| error.message())?;
+    let list =
+        bounded("list", timeout, api.list(&params)).await.map_err(|error| client.note_failure(&error))?;
     let version = list.metadata.resource_version.clone();
     let objects: BTreeMap<_, _> = list
         .items
@@ -154,25 +184,34 @@ async fn list_objects<K: Object>(
     version.filter(|version| !version.is_empty()).ok_or_else(|| "a list without a version".to_owned())
 }
 
-/// Applies events until the server ends the watch, and returns the resourceVersion to resume from.
+/// Applies events until the server ends the watch, and keeps the resourceVersion to resume from in `version`.
 async fn receive_events<K: Object>(
+    client: &WatchClient,
     api: &Api<K>,
     field_selector: &str,
     period: Duration,
-    mut version: String,
+    version: &watch::Sender<Option<String>>,
     sender: &watch::Sender<WatchState<K>>,
-) -> Result<String, String> {
+) -> Result<(), String> {
+    let (expects_pings, time_to_open) = (client.is_pinged(), period.min(PERIOD) + GRACE);
+    let jitter = Duration::from_secs(RandomState::new().hash_one(field_selector) % JITTER_SECONDS);
+    let period = if expects_pings { PINGED_PERIOD.saturating_sub(jitter) } else { period };
+    let from = version.borrow().clone().unwrap_or_default();
     let params = WatchParams::default().timeout(u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1));
     let params = params.fields(field_selector);
     let limit = period + GRACE;
-    let stream =
-        bounded("watch", limit, api.watch(&params, &version)).await.map_err(|error| error.message())?;
+    let stream = bounded("watch", time_to_open, api.watch(&params, &from))
+        .await
+        .map_err(|error| client.note_failure(&error))?;
+    if expects_pings && !client.is_pinged() {
+        return Ok(());
+    }
     clear_problem(sender);
     let mut stream = stream.into_stream().boxed();
     loop {
         let event = match tokio::time::timeout(limit, stream.next()).await {
             Err(_) => return Err("the watch fell silent".to_owned()),
-            Ok(None) => return Ok(version),
+            Ok(None) => return Ok(()),
             Ok(Some(Err(error))) => return Err(error.to_string()),
             Ok(Some(Ok(event))) => event,
         };
@@ -180,14 +219,14 @@ async fn receive_events<K: Object>(
             WatchEvent::Added(object) | WatchEvent::Modified(object) => (object, true),
             WatchEvent::Deleted(object) => (object, false),
             WatchEvent::Bookmark(bookmark) => {
-                version = bookmark.metadata.resource_version;
+                version.send_replace(Some(bookmark.metadata.resource_version));
                 clear_problem(sender);
                 continue;
             }
             WatchEvent::Error(status) => return Err(status.message),
         };
         if let Some(newer) = &object.meta().resource_version {
-            version.clone_from(newer);
+            version.send_replace(Some(newer.clone()));
         }
         let Some(name) = object.meta().name.clone() else { continue };
         sender.send_modify(|seen| {
@@ -320,6 +359,23 @@ mod tests {
         until(&watch, has_value("restored")).await;
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert!(log.lock().unwrap().len() < 40, "a successful list does not end the backoff");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_watch_that_lacks_a_change_lists_again_and_ever_more_rarely() {
+        let (client, log) =
+            api_server(|request| if is_watch(request) { events(&[]) } else { list(1, &[map(1, "a")]) });
+        let client = super::WatchClient::shared(client);
+        let _watches = ["pg", "other"].map(|name| Watch::<ConfigMap>::named(client.clone(), "shop", name));
+        let lists = || log.lock().unwrap().iter().filter(|request| !is_watch(request)).count();
+        // The new connections come after 2, 17, 47, 107 and 227 seconds.
+        for (version, seconds, wanted) in [(1, 60, 2), (2, 1, 2), (2, 2, 3), (2, 300, 7)] {
+            for _ in 0..seconds {
+                client.note_version(&serde_json::from_value::<ConfigMap>(map(version, "b")).unwrap());
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            assert_eq!(lists(), wanted, "after {seconds} s with version {version}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

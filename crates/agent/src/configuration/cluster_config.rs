@@ -19,7 +19,7 @@ use anyhow::Context as _;
 use api::backups::BackupRequest;
 use api::{MemberSettings, names};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kubernetes::watch::{Lookup, Watch};
+use kubernetes::watch::{Lookup, Watch, WatchClient};
 use postgres::files::durable;
 use tokio::sync::watch;
 
@@ -32,7 +32,7 @@ use certificates::CertificateKind;
 use credentials::Credentials;
 pub(crate) use credentials::PasswordSecrets;
 
-/// How long one watch request for a Secret lasts. If the connection breaks unnoticed, a change can be missed
+/// How long one watch request for a Secret lasts without HTTP/2. If the connection breaks unnoticed, a change can be missed
 /// for this long. Certificates are renewed long before they expire, so the delay does them no harm.
 const SECRET_WATCH_PERIOD: Duration = Duration::from_secs(300);
 
@@ -97,7 +97,7 @@ impl ConfigPaths {
 impl ClusterConfigWatch {
     pub(crate) async fn start(
         config: &AgentConfig,
-        client: kube::Client,
+        client: WatchClient,
         channel: Channel,
     ) -> anyhow::Result<Self> {
         let kept = config.places.state().join("kept");

@@ -10,8 +10,9 @@ use tokio::task::JoinHandle;
 use crate::acts::context::Context;
 
 /// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
-/// alive. The leader's authority does not depend on it.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// alive. The leader's authority does not depend on it. It comes just before [`SLOW_READ_INTERVAL`] ends, so the read
+/// that it triggers replaces a standby's periodic one.
+const RENEW_INTERVAL: Duration = Duration::from_millis(9500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FAST_READ_INTERVAL: Duration = Duration::from_millis(900);
 /// How often the record is read while no failover is in sight. A leader uses this interval while all its

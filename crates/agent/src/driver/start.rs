@@ -11,7 +11,7 @@ use ha::Memory;
 use kubernetes::Calls;
 use kubernetes::client::{Clients, Origin};
 use kubernetes::record::RecordStore;
-use kubernetes::watch::Watch;
+use kubernetes::watch::{Watch, WatchClient};
 
 use super::Driver;
 use super::decision_log::DecisionLog;
@@ -77,12 +77,14 @@ impl Driver {
         let clients =
             Clients::build(api_server, MAX_CALL_TIMEOUT).await.context("reaching the API server")?;
         let clients = clients.with_observer(api_server, MAX_CALL_TIMEOUT, Arc::new(status.clone()));
-        let calls = Calls::with_adaptive_timeout(clients.calls.clone(), MIN_CALL_TIMEOUT, MAX_CALL_TIMEOUT);
-        let context = Arc::new(open_context(config, postmaster, channel, calls, &clients.watches).await?);
+        let watches = WatchClient::shared(clients.watches);
+        let calls = Calls::with_adaptive_timeout(clients.calls, MIN_CALL_TIMEOUT, MAX_CALL_TIMEOUT)
+            .checking(watches.clone());
+        let context = Arc::new(open_context(config, postmaster, channel, calls, &watches).await?);
         let Context { config, server, channel, calls, .. } = &*context;
         let lease = api::names::lease(&config.cluster);
-        let lease_watch = Watch::named(clients.watches.clone(), &config.namespace, &lease);
-        let member_pods = MemberPods::new(clients.watches.clone(), &config.namespace, channel.clone());
+        let lease_watch = Watch::named(watches.clone(), &config.namespace, &lease);
+        let member_pods = MemberPods::new(watches.clone(), &config.namespace, channel.clone());
         let event_sender = EventSender::new(config, calls.clone());
         let lease_from = server.postmaster.kept_lease();
         tokio::spawn(context.record.clone().read_periodically());
@@ -92,7 +94,7 @@ impl Driver {
         let user_queries = UserQueries {
             server: Arc::clone(server),
             cluster_config: context.cluster_config.clone(),
-            watches: clients.watches.clone(),
+            watches: watches.clone(),
             status: status.clone(),
             findings: context.findings.clone(),
         };
@@ -120,7 +122,7 @@ impl Driver {
             _lease: lease_watch,
             reporter: Reporter::new(status, event_sender),
             wal_switch: wal_switch::start(Arc::clone(&context.backups)),
-            routes: RoutePublisher::new(config, server.postmaster.boot(), calls.clone(), clients.watches),
+            routes: RoutePublisher::new(config, server.postmaster.boot(), calls.clone(), watches),
             swap: None,
             act_slot: ActSlot::default(),
             upkeep_times: UpkeepTimes::default(),
@@ -139,7 +141,7 @@ async fn open_context(
     postmaster: Postmaster,
     channel: Channel,
     calls: Calls,
-    watches: &kube::Client,
+    watches: &WatchClient,
 ) -> anyhow::Result<Context> {
     let config = Arc::new(config);
     let layout = config.layout();

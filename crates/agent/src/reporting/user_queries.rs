@@ -13,7 +13,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use api::MemberSettings;
 use ha::Gate;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kubernetes::watch::{Lookup, Watch};
+use kubernetes::watch::{Lookup, Watch, WatchClient};
 use postgres::server::statistics::Statistics;
 use postgres::server::statistics::user_query::{Metric, Target};
 use postgres::{Layout, Session, catalog::roles};
@@ -39,7 +39,7 @@ const DATABASES: &str = "SELECT ARRAY(SELECT datname::text FROM pg_database
 pub(crate) struct UserQueries {
     pub(crate) server: Arc<LocalServer>,
     pub(crate) cluster_config: ClusterConfigWatch,
-    pub(crate) watches: kube::Client,
+    pub(crate) watches: WatchClient,
     pub(crate) status: StatusHandle,
     pub(crate) findings: SharedFindings,
 }

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use ha::MemberName;
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::pods::PodFacts;
-use kubernetes::watch::{Lookup, Watch};
+use kubernetes::watch::{Lookup, Watch, WatchClient};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -17,7 +17,7 @@ use crate::configuration::object_changes::ObjectChanges;
 use crate::peers::Channel;
 
 pub(crate) struct MemberPods {
-    client: kube::Client,
+    client: WatchClient,
     namespace: String,
     channel: Channel,
     watched: BTreeMap<String, AbortHandle>,
@@ -25,7 +25,7 @@ pub(crate) struct MemberPods {
 }
 
 impl MemberPods {
-    pub(crate) fn new(client: kube::Client, namespace: &str, channel: Channel) -> Self {
+    pub(crate) fn new(client: WatchClient, namespace: &str, channel: Channel) -> Self {
         let facts = watch::Sender::new(BTreeMap::new());
         Self { client, namespace: namespace.to_owned(), channel, watched: BTreeMap::new(), facts }
     }

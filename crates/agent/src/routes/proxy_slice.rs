@@ -6,6 +6,7 @@
 
 use ha::{Epoch, Instant};
 use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, SliceRoute};
+use kubernetes::watch::WatchClient;
 
 use super::RETRY_INTERVAL;
 use super::debounced_slice::DebouncedSlice;
@@ -32,7 +33,7 @@ impl ProxySlice {
         self.slice.written()
     }
 
-    pub(super) fn watch(&mut self, client: &kube::Client, route: &SliceRoute, families: &[IpFamily]) {
+    pub(super) fn watch(&mut self, client: &WatchClient, route: &SliceRoute, families: &[IpFamily]) {
         self.slice.watches.watch(client, &route.namespace, &route.service, families);
     }
 

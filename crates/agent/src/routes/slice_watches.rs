@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kubernetes::endpoint_slices::{IpFamily, slice_name};
-use kubernetes::watch::{Lookup, Watch};
+use kubernetes::watch::{Lookup, Watch, WatchClient};
 
 #[derive(Default)]
 pub(super) struct SliceWatches(Vec<(IpFamily, String, Watch<EndpointSlice>)>);
@@ -11,7 +11,7 @@ impl SliceWatches {
     /// Watches the slices of this Service, and stops any other watches.
     pub(super) fn watch(
         &mut self,
-        client: &kube::Client,
+        client: &WatchClient,
         namespace: &str,
         service: &str,
         families: &[IpFamily],
