@@ -12,7 +12,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use kubernetes::endpoint_slices::SliceRoute;
+use kubernetes::{endpoint_slices::SliceRoute, pods::PodFacts};
 
 use super::{disruption_budget, metadata, rbac, routes, services};
 use crate::{
@@ -54,8 +54,15 @@ pub fn build(cluster: &ValidatedCluster, observed: &ObservedObjects) -> Option<D
         disruption_budget: disruption_budget::one_at_a_time(cluster, name, pods),
         deployment: cluster
             .members_support(Capability::Proxy)
-            .then(|| deployment(cluster, proxy, image, running)),
+            .then(|| deployment(cluster, proxy, image, running, may_start(observed))),
     })
+}
+
+/// Until a member has an address, the members' name does not exist. DNS would cache that answer to the first proxy,
+/// usually for 30 seconds.
+fn may_start(observed: &ObservedObjects) -> bool {
+    let replicas = observed.proxy.as_ref().and_then(|it| it.deployment.as_ref()?.spec.replicas);
+    replicas > Some(0) || observed.pods.iter().filter_map(PodFacts::of).any(|pod| !pod.addresses.is_empty())
 }
 
 /// The values of a proxy's flags `--members` and `--member-host`.
@@ -82,6 +89,7 @@ fn deployment(
     proxy: &api::Proxy,
     image: String,
     running: Option<&PodSpec>,
+    may_start: bool,
 ) -> Deployment {
     let surge = RollingUpdateDeployment {
         max_surge: Some(IntOrString::Int(1)),
@@ -90,7 +98,7 @@ fn deployment(
     Deployment {
         metadata: metadata::owned(cluster, names::proxy(&cluster.name)),
         spec: DeploymentSpec {
-            replicas: Some(if cluster.spec.instances == 0 { 0 } else { proxy.replicas }),
+            replicas: Some(if cluster.spec.instances == 0 || !may_start { 0 } else { proxy.replicas }),
             selector: metadata::proxy_selector(cluster),
             template: pod::template(cluster, proxy, image, running),
             strategy: Some(DeploymentStrategy {

@@ -56,7 +56,18 @@ fn condition(spec: &str, objects: &ObservedObjects) -> String {
 /// If the pod template in this snapshot changes, an upgrade of the operator ends every session (K12).
 #[test]
 fn deployment_of_the_minimal_manifest() {
-    insta::assert_yaml_snapshot!(deployment(PROXY, &nothing(), &defaults()));
+    let member = json!({"metadata": {"name": "pg-0", "uid": "u"}, "status": {"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]}});
+    let objects = ObservedObjects { pods: vec![serde_json::from_value(member).unwrap()], ..nothing() };
+    insta::assert_yaml_snapshot!(deployment(PROXY, &objects, &defaults()));
+}
+
+#[test]
+fn proxies_wait_for_the_first_members_address_but_outlive_all_members() {
+    let mut first = deployment(PROXY, &nothing(), &defaults()).unwrap();
+    assert_eq!(first.spec.replicas.replace(2), Some(0));
+    let proxy = Some(ObservedProxy { deployment: Some(first), ..ObservedProxy::default() });
+    let later = deployment(PROXY, &ObservedObjects { proxy, ..nothing() }, &defaults()).unwrap();
+    assert_eq!(later.spec.replicas, Some(2));
 }
 
 #[test]
