@@ -53,6 +53,9 @@ spec:
               A role in PostgreSQL. A role that may log in gets a Secret `<name>-login`, with the same keys as the
               Secret `<cluster>-app`.
             properties:
+              bypassrls:
+                description: Whether the role bypasses row security. Only in the cluster's namespace.
+                type: boolean
               cluster:
                 description: The cluster that the role is in. Cannot be changed.
                 properties:
@@ -80,6 +83,9 @@ spec:
               createdb:
                 description: Whether the role may create databases. Only for a PostgresRole in the cluster's namespace.
                 type: boolean
+              createrole:
+                description: Whether the role may create roles, and manage those. Needs PostgreSQL 16. Only in the cluster's namespace.
+                type: boolean
               database:
                 description: The database that the URIs in the role's Secret connect to. Defaults to the name of the role.
                 maxLength: 63
@@ -93,6 +99,9 @@ spec:
                 - Retain
                 - Delete
                 type: string
+              inherit:
+                description: If false, the role has the rights of `memberOf` only after `SET ROLE`. Only in the cluster's namespace.
+                type: boolean
               login:
                 default: true
                 description: Whether the role may log in. If false, the role gets no Secret.
@@ -149,13 +158,20 @@ spec:
                   is only for a PostgresRole in the cluster's namespace. Its Secret's `host` is never the session proxy.
                 type: boolean
               secretTemplate:
-                description: Annotations and labels of the role's Secret, for example for a tool that restarts pods when it changes.
+                description: More keys, annotations and labels of the role's Secret.
                 properties:
                   annotations:
                     additionalProperties:
                       maxLength: 1024
                       type: string
                     description: Annotations of the Secret.
+                    maxProperties: 64
+                    type: object
+                  keys:
+                    additionalProperties:
+                      maxLength: 8192
+                      type: string
+                    description: More keys of the Secret. `$(key)` inserts a generated key such as `uri`, and `$(key:uri)` percent-encodes it.
                     maxProperties: 64
                     type: object
                   labels:
@@ -184,7 +200,7 @@ spec:
                   Conditions: `Ready`, `PasswordsDiffer` and `RoleOfOtherNamespace`. `PasswordsDiffer` means that the
                   role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
                   that a role has rights in the database although the spec does not name that role's namespace.
-                  `PasswordSuspicious` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
+                  `PasswordSuspicious`, `SecretKeysMissing` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
                   `Stalled` means that the spec must be corrected.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.

@@ -55,6 +55,10 @@ clusterDomain: ""
 # How many clusters are reconciled concurrently.
 concurrency: 8
 
+updates:
+  # How many clusters roll out a new image of postgresImages at the same time. 0 means all.
+  maxConcurrent: 5
+
 podTemplate:
   # Lets the spec.podTemplate of a PostgresCluster access the node: hostPath volumes, host namespaces and
   # ports, privileged containers, and everything else that the pod security standard `baseline` forbids. Every

@@ -45,6 +45,14 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} does not run as its spec says"
           runbook_url: docs/alerts.md#matriarchspecnotapplied
+      - alert: MatriarchUpdateBlocked
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="UpdateBlocking", status="True"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} keeps a new image from other clusters"
+          runbook_url: docs/alerts.md#matriarchupdateblocked
       - alert: MatriarchReplicationLag
         expr: >-
           max by (namespace, postgres_cluster, pod) (matriarch_agent_lag_bytes) > 128 * 2^20

@@ -58,6 +58,7 @@ spec:
             {{- end }}
             - --default-major={{ $major }}
             - --concurrency={{ .Values.concurrency }}
+            - --max-concurrent-updates={{ dig "maxConcurrent" 5 (.Values.updates | default dict) }}
             {{- if (.Values.podTemplate).allowHostAccess }}
             - --allow-host-access
             {{- end }}

@@ -138,6 +138,7 @@ mod tests {
             ..WantedDatabase::default()
         };
         let wanted = WantedObjects {
+            report_extensions: true,
             format: FORMAT,
             roles: vec![role("r1", false), role("r2", true)],
             databases: vec![database("d1", false), database("d2", true)],

@@ -154,6 +154,10 @@ capabilities! {
     FaultyVolumes: 4, Awaited, "detect a faulty volume, and keep commits through it and through a restore of etcd",
         ["failover.volumeTimeout"];
     UntrustedCode: 4, Reported, "look for code of teams that a major upgrade would run as superuser", ["update.major.trustRoles"];
+    Schemas: 4, Awaited, "apply `createrole`, `bypassrls`, `inherit`, `schemas`, `connect` and `extensionSchema`", [];
+    Allowances: 4, Reported, "create untrusted extensions for a team", ["databaseAllowances"];
+    ExtensionImages: 4, Replaced, "use extensions from images", ["postgres.extensionImages"];
+    BackupProcesses: 4, Reported, "back up with a chosen number of processes", ["backup.processes"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

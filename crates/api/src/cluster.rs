@@ -15,6 +15,7 @@ mod bootstrap;
 mod codes;
 mod common_metadata;
 mod durability;
+mod extension_image;
 mod logical_replication;
 mod monitoring;
 mod network;
@@ -42,6 +43,7 @@ pub use bootstrap::{Bootstrap, Init, LocaleProvider, ObjectKey, SqlFile};
 pub use codes::{FailoverCode, ProblemCode, RefusalCode};
 pub use common_metadata::CommonMetadata;
 pub use durability::{Durability, DurabilityMode, Failover, WhenShort};
+pub use extension_image::ExtensionImage;
 pub use logical_replication::{LogicalReplication, LogicalSlotStatus, SlotLoss};
 pub use monitoring::{Monitoring, QuerySource};
 pub use network::MemberNetworkPolicy;
@@ -246,6 +248,16 @@ pub struct PostgresClusterSpec {
     #[schemars(length(max = 65))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["namespace".into()]))]
     pub database_assignments: Vec<crate::databases::Assignment>,
+
+    /// Lets namespaces in `databaseNamespaces` have extensions that only a superuser can create.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["namespace".into()]))]
+    pub database_allowances: Vec<crate::databases::Allowance>,
+
+    /// More keys, annotations and labels of the Secret `<cluster>-app`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app_secret_template: Option<Box<crate::databases::SecretTemplate>>,
 
     /// Metrics of your own, beside PostgreSQL's statistics that every member exports.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -49,6 +49,10 @@ pub mod types {
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
     /// True while a password in a Secret has characters that its user has probably not meant.
     pub const PASSWORD_SUSPICIOUS: &str = "PasswordSuspicious";
+    /// True while a Secret lacks a key of its template.
+    pub const SECRET_KEYS_MISSING: &str = "SecretKeysMissing";
+    /// True while this cluster's stuck roll-out keeps the operator's new default image from other clusters.
+    pub const UPDATE_BLOCKING: &str = "UpdateBlocking";
     /// On a PostgresRole: false while nothing declares the database that the role's Secret names.
     pub const DATABASE_DECLARED: &str = "DatabaseDeclared";
     /// On a PostgresDatabase: true while a role keeps its rights although the spec does not name its namespace.
@@ -191,6 +195,8 @@ pub mod reasons {
     pub const MANUAL: &str = "Manual";
     /// No maintenance window is open.
     pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
+    /// Other clusters get the new image first.
+    pub const QUEUED: &str = "Queued";
     /// A newer minor version of PostgreSQL has fixes that a member lacks.
     pub const OLD_MINOR_VERSION: &str = "OldMinorVersion";
     /// All members run the newest minor version of PostgreSQL that is known to the operator.

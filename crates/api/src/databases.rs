@@ -3,21 +3,25 @@
 //! The operator lists all roles and databases of a cluster in [`WantedObjects`]. The leader's agent creates
 //! them in PostgreSQL and reports each result as an [`Applied`].
 
+#![expect(clippy::struct_excessive_bools, reason = "the attributes of a role, also in derived code")]
+
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use crate::{LocaleProvider, Scalar};
+use crate::{Capability, LocaleProvider, Scalar};
 
 mod agent_interface;
+mod schemas;
 mod secret_template;
 
 pub use agent_interface::{
     Applied, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedPassword,
     WantedRole,
 };
+pub use schemas::Schema;
 pub use secret_template::SecretTemplate;
 
 /// The names of roles and databases. All its characters are ASCII, so a limit of 63 characters is one of bytes.
@@ -81,7 +85,7 @@ pub struct PostgresRoleSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_secret: Option<SecretKey>,
 
-    /// Annotations and labels of the role's Secret, for example for a tool that restarts pods when it changes.
+    /// More keys, annotations and labels of the role's Secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_template: Option<SecretTemplate>,
 
@@ -98,6 +102,18 @@ pub struct PostgresRoleSpec {
     /// is only for a PostgresRole in the cluster's namespace. Its Secret's `host` is never the session proxy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replication: bool,
+
+    /// Whether the role may create roles, and manage those. Needs PostgreSQL 16. Only in the cluster's namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub createrole: bool,
+
+    /// Whether the role bypasses row security. Only in the cluster's namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bypassrls: bool,
+
+    /// If false, the role has the rights of `memberOf` only after `SET ROLE`. Only in the cluster's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherit: Option<bool>,
 
     /// The most sessions that the role may have on each member. When left out, there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -189,13 +205,29 @@ pub struct PostgresDatabaseSpec {
     #[schemars(extend("maxProperties" = MAX_PARAMETERS))]
     pub parameters: BTreeMap<String, Scalar>,
 
+    /// Who may connect: `granted` (the owner, the roles in `grants`, and those granted it by SQL) or `public`.
+    /// When left out, that stays as it is, and a new database is `public`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connect: Option<Connect>,
+
+    /// Schemas that the owner creates. None is ever dropped or given to another role.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub schemas: Vec<Schema>,
+
+    /// The default `schema` of `extensions`, and of those that they require. Whoever can create objects in it can
+    /// become superuser through their scripts. Only in the cluster's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63))]
+    pub extension_schema: Option<String>,
+
     /// Extensions in the database. Those that they require are created too. Extensions are never dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub extensions: Vec<Extension>,
 
-    /// Privileges of roles other than the owner. They apply to the tables in the schema `public`, including
-    /// tables that the owner creates later.
+    /// Privileges of roles other than the owner. They include the tables that the owner creates later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["role".into()]))]
@@ -207,30 +239,63 @@ pub struct PostgresDatabaseSpec {
 }
 
 impl PostgresRoleSpec {
-    /// The fields that are set and need [`crate::Capability::ObjectOptions`].
-    pub fn option_fields(&self) -> Vec<&'static str> {
+    /// The fields that are set and that older agents would ignore, with what each needs.
+    pub fn option_fields(&self) -> Vec<(&'static str, Capability)> {
         names_of_set([
-            ("spec.createdb", self.createdb),
-            ("spec.connectionLimit", self.connection_limit.is_some()),
-            ("spec.parameters", !self.parameters.is_empty()),
+            ("spec.createdb", Capability::ObjectOptions, self.createdb),
+            ("spec.connectionLimit", Capability::ObjectOptions, self.connection_limit.is_some()),
+            ("spec.parameters", Capability::ObjectOptions, !self.parameters.is_empty()),
+            ("spec.replication", Capability::ReplicationRoles, self.replication),
+            ("spec.createrole", Capability::Schemas, self.createrole),
+            ("spec.bypassrls", Capability::Schemas, self.bypassrls),
+            ("spec.inherit", Capability::Schemas, self.inherit == Some(false)),
         ])
     }
 }
 
 impl PostgresDatabaseSpec {
-    /// The fields that are set and need [`crate::Capability::ObjectOptions`].
-    pub fn option_fields(&self) -> Vec<&'static str> {
+    /// The fields that are set and that older agents would ignore, with what each needs.
+    pub fn option_fields(&self) -> Vec<(&'static str, Capability)> {
+        let has_version = self.extensions.iter().any(|extension| extension.version.is_some());
         names_of_set([
-            ("spec.encoding", self.encoding.is_some()),
-            ("spec.locale", self.locale.is_some()),
-            ("spec.parameters", !self.parameters.is_empty()),
-            ("spec.extensions.version", self.extensions.iter().any(|extension| extension.version.is_some())),
+            ("spec.encoding", Capability::ObjectOptions, self.encoding.is_some()),
+            ("spec.locale", Capability::ObjectOptions, self.locale.is_some()),
+            ("spec.parameters", Capability::ObjectOptions, !self.parameters.is_empty()),
+            ("spec.extensions.version", Capability::ObjectOptions, has_version),
+            ("spec.connect", Capability::Schemas, self.connect.is_some()),
+            ("spec.schemas", Capability::Schemas, !self.schemas.is_empty()),
+            ("spec.grants.schemas", Capability::Schemas, self.grants.iter().any(|it| !it.schemas.is_empty())),
+            ("spec.extensionSchema", Capability::Schemas, self.extension_schema.is_some()),
         ])
     }
 }
 
-fn names_of_set<const N: usize>(fields: [(&'static str, bool); N]) -> Vec<&'static str> {
-    fields.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
+fn names_of_set<const N: usize>(
+    fields: [(&'static str, Capability, bool); N],
+) -> Vec<(&'static str, Capability)> {
+    fields.into_iter().filter_map(|(name, needs, is_set)| is_set.then_some((name, needs))).collect()
+}
+
+/// Who may connect: `granted` (the owner, the roles in `grants`, and those granted it by SQL) or `public`.
+/// When left out, that stays as it is, and a new database is `public`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Connect {
+    /// Only roles that were granted `CONNECT`.
+    Granted,
+    /// Every role.
+    Public,
+}
+
+/// What another namespace's resources may do beyond the usual.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Allowance {
+    /// A namespace in `spec.databaseNamespaces`.
+    #[schemars(length(min = 1, max = 63))]
+    pub namespace: String,
+    /// Untrusted extensions that its PostgresDatabases may list or require. Removing one drops nothing.
+    #[schemars(length(max = 16), inner(length(min = 1, max = 63), regex(pattern = NAME_PATTERN)))]
+    pub extensions: Vec<String>,
 }
 
 /// Decides whether a role or database is kept or dropped when its object is deleted.
@@ -271,6 +336,10 @@ pub struct Grant {
     pub role: String,
     /// The role's level of access to the tables.
     pub access: Access,
+    /// The schemas of these tables: `public`, the default, and those in `spec.schemas`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = 32), inner(length(min = 1, max = 63)))]
+    pub schemas: Vec<String>,
     /// The namespace that the role belongs to. Defaults to the namespace of this object. A role that was made
     /// by SQL belongs to the cluster's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -357,7 +426,7 @@ pub struct ObjectStatus {
     /// Conditions: `Ready`, `PasswordsDiffer` and `RoleOfOtherNamespace`. `PasswordsDiffer` means that the
     /// role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
     /// that a role has rights in the database although the spec does not name that role's namespace.
-    /// `PasswordSuspicious` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
+    /// `PasswordSuspicious`, `SecretKeysMissing` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
     /// `Stalled` means that the spec must be corrected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]

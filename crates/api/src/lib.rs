@@ -49,7 +49,7 @@ pub use cluster::{
     },
     tls_keys,
 };
-pub use cluster::{AutoGrow, Monitoring, QuerySource};
+pub use cluster::{AutoGrow, ExtensionImage, Monitoring, QuerySource};
 pub use cluster::{AzureIdentity, GcsIdentity, MemberAccount, S3Identity};
 pub use cluster::{CommonMetadata, ExternalTrafficPolicy, ServiceOptions};
 pub use cluster::{FailoverCode, ProblemCode, RefusalCode};

@@ -26,6 +26,7 @@ pub const FORMAT: u32 = 1;
 /// The settings of all members of a cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a stored format")]
 pub struct MemberSettings {
     /// The version of this format, [`FORMAT`].
     pub format: u32,
@@ -115,6 +116,9 @@ pub struct MemberSettings {
     /// `spec.logicalReplication.enabled`, from the moment that `oldest_agent` allows it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub logical_replication: bool,
+    /// Whether a member that can lead may lack the current `spec.postgres.extensionImages`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub extension_images_pending: bool,
     /// The major upgrade that is under way. `version` changes only after the record has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeSettings>,

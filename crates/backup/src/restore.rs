@@ -23,7 +23,13 @@ impl PgBackRest {
     /// # Errors
     /// [`Error::OtherHistory`] if the backup is not in the history of `timeline`; nothing is copied then.
     /// A different error if the backup does not exist, or the directory holds something else.
-    pub async fn restore(&self, backup: &str, timeline: u32, to: &Path) -> Result<(), Error> {
+    pub async fn restore(
+        &self,
+        backup: &str,
+        timeline: u32,
+        to: &Path,
+        processes: usize,
+    ) -> Result<(), Error> {
         // Restore even a backup with page checksum errors, because the user may want the damaged data. The
         // agent verifies the pages itself after WAL replay (B8).
         let options = [
@@ -32,6 +38,7 @@ impl PgBackRest {
             format!("--target-timeline={timeline}").into(),
             "--no-checksum-page-error".into(),
             "--delta".into(),
+            format!("--process-max={processes}").into(),
         ];
         match self.run_command("restore", &options, LONG_TIMEOUT).await {
             Err(Error::Failed { code: Some(EXIT_OTHER_HISTORY), .. }) => {

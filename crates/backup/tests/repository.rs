@@ -234,7 +234,7 @@ async fn what_was_archived_and_backed_up_is_restored() {
     let copy = fixture.configure("two", &fixture.repository(SECRETS[0]));
     let spooled = fixture.path("two.pgbackrest/spool/archive/postgres");
     std::fs::create_dir_all(&spooled).unwrap();
-    copy.restore(&info.last_backup().unwrap().label, 1, &target).await.unwrap();
+    copy.restore(&info.last_backup().unwrap().label, 1, &target, 2).await.unwrap();
     assert!(!spooled.exists(), "the restore has emptied another spool directory, which may not be writable");
     assert!(copy.major_version().await.unwrap().is_some_and(|major| major >= 15));
     assert!(!copy.fetch("00000009.history", &target).await.unwrap(), "it was never archived");
@@ -243,7 +243,7 @@ async fn what_was_archived_and_backed_up_is_restored() {
     // A second call completes a copy that was interrupted.
     let copy = fixture.configure("two", &fixture.repository(SECRETS[0]));
     std::fs::remove_file(target.join("global/pg_control")).unwrap();
-    copy.restore(&info.last_backup().unwrap().label, 1, &target).await.unwrap();
+    copy.restore(&info.last_backup().unwrap().label, 1, &target, 2).await.unwrap();
     let restore = fixture.command("two", "archive-get %f %p");
     let running = fixture.serve("two", &[("restore_command", &restore), ("recovery_target_timeline", "1")]);
     let begun = Instant::now();
@@ -266,7 +266,7 @@ async fn check_damage_is_noticed(fixture: &BackupFixture, full: &str) {
     let (target, repository) =
         (fixture.path("three"), fixture.configure("three", &fixture.repository(SECRETS[0])));
     std::fs::create_dir(&target).unwrap();
-    let message = repository.restore(full, 1, &target).await.unwrap_err().to_string();
+    let message = repository.restore(full, 1, &target, 2).await.unwrap_err().to_string();
     assert!(message.contains("is damaged"), "{message}");
 }
 

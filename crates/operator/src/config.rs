@@ -58,6 +58,9 @@ pub struct RunArgs {
     /// How many clusters are reconciled at the same time.
     #[arg(long, env = "MATRIARCH_CONCURRENCY", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub concurrency: u16,
+    /// How many clusters roll out a new default image at the same time. 0 means all.
+    #[arg(long, env = "MATRIARCH_MAX_CONCURRENT_UPDATES", default_value_t = 0)]
+    pub max_concurrent_updates: usize,
     /// Allow `spec.podTemplate` to access the node: host namespaces, `hostPath`, privileged containers and
     /// everything else that the pod security standard `baseline` forbids.
     #[arg(long, env = "MATRIARCH_ALLOW_HOST_ACCESS")]

@@ -54,12 +54,13 @@ pub struct ObservedCluster {
     pub facts: ClusterFacts,
     /// When the objects were read. All steps use this time.
     pub now: Timestamp,
+    pub turn: choices::Turn,
 }
 
 impl ObservedCluster {
     pub fn new(cluster: PostgresCluster, objects: ObservedObjects, now: Timestamp) -> Self {
         let facts = ClusterFacts::new(&cluster, &objects, now);
-        let mut observed = Self { cluster, objects, facts, now };
+        let mut observed = Self { cluster, objects, facts, now, turn: choices::Turn::default() };
         major_upgrade::observe(&mut observed);
         observed
     }

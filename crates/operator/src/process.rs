@@ -33,6 +33,7 @@ use crate::{
     namespace_deletion,
     reconcile::{ElectionPauses, ReconcileContext},
     runner::run_controller,
+    update_queue::UpdateQueue,
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,6 +128,7 @@ async fn run_controllers(
         defaults: defaults.clone(),
         metrics: metrics.clone(),
         election_pauses: ElectionPauses::default(),
+        update_queue: UpdateQueue::with_places(args.max_concurrent_updates),
         reconcile_slots: Semaphore::new(args.concurrency.into()),
     });
     let scopes = watched_scopes(args.watch_namespaces.clone());

@@ -27,7 +27,7 @@ use crate::{
     runner::{Reconciler, Retry, with_timeout},
     status::{StatusInputs, report_queued, report_status},
     validate::validate,
-    watches::{Root, build_controller},
+    watches::{Root, build_controller, scoped},
 };
 
 mod checks;
@@ -78,6 +78,9 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
         ControlFlow::Continue(ask_again) => ask_again,
         ControlFlow::Break(action) => return Ok(action),
     };
+    if let Some(queue) = &context.update_queue {
+        observed.turn = queue.ask(&observed, &context.defaults);
+    }
     let validation = validate(&observed, &context.defaults);
     let desired = build(&observed, &validation, &context.operator_pods);
     let applied = Box::pin(apply(&context.applier, &observed, desired.as_ref())).await;
@@ -170,7 +173,9 @@ impl Reconciler for ReconcileContext {
     fn watch(self: &Arc<Self>, client: &Client, namespace: Option<&str>) -> Controller<Root> {
         let controller = build_controller(client, namespace);
         self.metrics.export_clusters(&controller.store());
-        controller
+        let Some(queue) = &self.update_queue else { return controller };
+        let wakeups = queue.wakeups(scoped(client, namespace), controller.store());
+        controller.reconcile_on(wakeups)
     }
 
     fn reconcile<'a>(&'a self, cluster: &'a Root) -> BoxFuture<'a, Result<Action, Error>> {

@@ -121,7 +121,7 @@ pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str
 }
 
 pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
-    let ObservedCluster { cluster, objects, facts, now } = inputs.observed;
+    let ObservedCluster { cluster, objects, facts, now, .. } = inputs.observed;
     let before = cluster.status.clone().unwrap_or_default();
     let record = objects.known_record();
     let existing =

@@ -18,7 +18,7 @@ use kube::ResourceExt as _;
 
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, facts::is_bound, pool_id::PoolId},
+    dereference::{ObservedCluster, choices::Choices, facts::is_bound, pool_id::PoolId},
     liveness,
     ownership::owner_reference,
 };
@@ -70,6 +70,7 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let ready = observed.facts.members.values().filter(|it| it.pool == PoolId::Default && it.ready);
     let cluster =
         cluster.map(|cluster| with_volume_sizes(observed, cluster)).map(|cluster| ValidatedCluster {
+            choices: Choices { place: observed.turn.place.clone(), ..cluster.choices.clone() },
             observed_pools: observed.facts.pools.clone(),
             observed_upgrade: observed.facts.upgrade.clone(),
             upgrade_endangers_slots: major_upgrade::endangers_slots(observed, &cluster.choices),
@@ -186,6 +187,9 @@ pub fn validate_spec(
     let pod_template = refusals.keep(pod_template::check(spec, defaults.allow_host_access));
     refusals.extend(proxy::find_refusals(&name, spec, pod_template.as_ref().and_then(Option::as_ref)));
     let ((choices, image), pod_template) = refusals.finish(choices.zip(pod_template))?;
+    if choices.version < 18 && !spec.postgres.extension_images.is_empty() {
+        return Err(SpecRefusal::ExtensionImages(choices.version));
+    }
     major_upgrade::check_container_name(spec, &choices, pod_template.as_ref())?;
     major_upgrade::check_accepted_risks(cluster, earlier)?;
     Ok(ValidatedCluster {

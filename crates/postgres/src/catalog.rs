@@ -3,6 +3,7 @@
 pub mod collations;
 pub mod databases;
 pub mod first_system;
+pub mod modules;
 pub mod passwords;
 pub mod roles;
 pub mod scram;

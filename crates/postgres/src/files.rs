@@ -3,6 +3,7 @@
 pub mod binaries;
 pub mod durable;
 pub mod durable_file;
+pub mod extension_images;
 pub mod layout;
 pub mod tablespaces;
 pub mod volume;

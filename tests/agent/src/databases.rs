@@ -42,6 +42,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         ..WantedDatabase::default()
     };
     let mut wanted = WantedObjects {
+        report_extensions: true,
         format: FIRST_FORMAT,
         roles: vec![role("r", "shop")],
         databases: vec![database],
@@ -83,6 +84,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let of_resources = [("r", "team"), ("r2", "team"), ("d", "team"), ("other", "rival")];
     wanted.format = FORMAT;
     wanted.namespaces = Some(Namespaces {
+        allowances: [].into(),
         cluster: "databases".to_owned(),
         allowed: ["team", "rival"].map(str::to_owned).into(),
         of_resources: of_resources.map(|(uid, place)| (uid.to_owned(), place.to_owned())).into(),

@@ -12,6 +12,7 @@ use postgres::files::durable;
 use tokio::time::Instant;
 
 use crate::acts::act_progress::ActProgress;
+use crate::configuration::memory_limit::read_memory_limit;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// A resumed copy first compares the checksums of the files that exist, at least this many bytes a second.
@@ -47,10 +48,18 @@ impl<'a> BackupCopy<'a> {
     }
 
     /// Copies the files that are still missing, and fails if that stalls. May be called again after an error.
-    pub(super) async fn run(&self, repository: &PgBackRest, timeline: u32) -> anyhow::Result<()> {
+    pub(super) async fn run(
+        &self,
+        repository: &PgBackRest,
+        timeline: u32,
+        processes: Option<u16>,
+    ) -> anyhow::Result<()> {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let processes =
+            processes.map_or_else(|| default_processes(processors, read_memory_limit()), usize::from);
         let copied = || self.copied.load(Ordering::Relaxed);
         let patience = STALL_TIMEOUT + Duration::from_secs(copied() / MIN_COMPARE_RATE);
-        let copying = repository.restore(&self.backup.label, timeline, &self.directory);
+        let copying = repository.restore(&self.backup.label, timeline, &self.directory, processes);
         tokio::select! {
             ended = run_unless_stalled(copying, || Sample { position: Some(copied()), patience }) => {
                 Ok(ended.context("copying the backup has stalled")??)
@@ -72,6 +81,13 @@ impl<'a> BackupCopy<'a> {
             tokio::time::sleep(MIN_MEASURE_INTERVAL.max(began.elapsed() * MEASURE_PAUSE_FACTOR)).await;
         }
     }
+}
+
+/// PostgreSQL does not run yet, so the copy may use the whole container.
+fn default_processes(processors: usize, memory_limit: Option<u64>) -> usize {
+    const MEMORY_PER_PROCESS: u64 = 128 << 20;
+    let fitting = memory_limit.and_then(|limit| usize::try_from(limit / MEMORY_PER_PROCESS).ok());
+    processors.min(fitting.unwrap_or(usize::MAX)).clamp(1, 8)
 }
 
 /// Counts blocks, because pgBackRest gives each file its final length before it writes the content.

@@ -1,9 +1,11 @@
-//! Keeps a member from serving or leading with a new image that changes a collation in use (decision 79).
+//! Keeps a member from serving or leading with a new image that changes a collation in use (decision 79), or
+//! that breaks [`extensions`].
 //!
 //! Only a running server can tell the versions. So PostgreSQL starts behind a closed gate, and is stopped again
 //! if they have changed. A start can be interrupted, or end before a standby answers. Therefore the acts that
 //! open the gate or promote ask again.
 
+mod extensions;
 pub(crate) mod monitor;
 
 use std::sync::OnceLock;
@@ -63,7 +65,9 @@ impl ImageCheck {
     pub(crate) fn load(config: &AgentConfig) -> Self {
         let is_pending = config.new_image.is_some()
             && CollationNote::load(&config.layout()).passed_pod.as_ref() != Some(&config.pod_uid);
-        Self { is_pending: is_pending.into(), refusal: OnceLock::new() }
+        let missing = is_pending.then(extensions::find_missing_files).flatten();
+        let refusal = missing.map(|why| OnceLock::from(refuse_extensions(&config.pod_uid, &why)));
+        Self { is_pending: is_pending.into(), refusal: refusal.unwrap_or_default() }
     }
 
     pub(crate) fn is_pending(&self) -> bool {
@@ -79,13 +83,23 @@ pub(super) async fn forget_previous_image(context: &Context) -> anyhow::Result<(
     Ok(())
 }
 
-fn is_accepted(context: &Context) -> bool {
-    context.settings().is_ok_and(|settings| settings.accept_collation_change_of == context.config.new_image)
+fn refuse_extensions(pod_uid: &str, why: &str) -> RefusedImage {
+    const FIELD: &str = "spec.postgres.extensionImages";
+    let message = format!("{FIELD}: {why}").chars().take(2048).collect();
+    RefusedImage { image: FIELD.to_owned(), pod_uid: pod_uid.to_owned(), message }
+}
+
+fn is_accepted(context: &Context, image: &str) -> bool {
+    context.settings().is_ok_and(|settings| settings.accept_collation_change_of.as_deref() == Some(image))
 }
 
 /// Why PostgreSQL must stay stopped, if it must.
 pub(super) fn refusal(context: &Context) -> Option<&RefusedImage> {
-    context.image_check.refusal.get().filter(|_| context.image_check.is_pending() && !is_accepted(context))
+    context
+        .image_check
+        .refusal
+        .get()
+        .filter(|it| context.image_check.is_pending() && !is_accepted(context, &it.image))
 }
 
 /// Succeeds if this pod may serve. Stops PostgreSQL if its image changes a collation.
@@ -98,10 +112,15 @@ pub(super) async fn check_new_image(context: &Context) -> anyhow::Result<()> {
 
 async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result<()> {
     let (layout, pod_uid) = (&context.server.layout, context.config.pod_uid.clone());
+    if let Some(why) = extensions::find_lost_module(&context.server).await? {
+        let refused = context.image_check.refusal.get_or_init(|| refuse_extensions(&pod_uid, &why));
+        stop::stop_postgres(context, StopMode::Fast).await?;
+        bail!("{}", refused.message);
+    }
     let survey =
         CollationSurvey::read(layout).await.context("the new image's collations cannot be checked")?;
     let versions = survey.unrecorded_versions();
-    if !is_accepted(context) {
+    if !is_accepted(context, image) {
         let accept = format!("to use the image anyway, set spec.update.acceptCollationChangeOf to {image}");
         if let Some(change) = survey.change_from(&CollationNote::load(layout).versions) {
             tracing::warn!(?change, "the new image is refused for its collations");

@@ -169,6 +169,7 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
             let Some(version) = context.cluster_config.get().databases else { return Ok(()) };
             let databases = DatabasesContext {
                 databases: &context.databases,
+                extension_images_pending: context.settings()?.extension_images_pending,
                 layout: &context.server.layout,
                 calls: &context.calls,
                 namespace: &context.config.namespace,

@@ -57,12 +57,14 @@ async fn configure(
     standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
     let installation = installation(context)?;
+    let chosen = context.cluster_config.settings()?.backup.as_ref().and_then(|backup| backup.processes);
+    let default = std::thread::available_parallelism().map_or(1, |all| (all.get() / 2).min(MAX_PROCESSES));
     let server = Server {
         standby,
         data: context.server.layout.data(),
         socket: context.server.layout.socket_directory().to_owned(),
         port: context.server.layout.port(),
-        processes: std::thread::available_parallelism().map_or(1, |all| (all.get() / 2).min(MAX_PROCESSES)),
+        processes: chosen.map_or(default, usize::from),
     };
     let directory = context.archiving.directory.join(subdirectory);
     let configured = tokio::task::spawn_blocking(move || {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use api::RefusalCode;
 use api::settings::{MemberSettings, PostgresSettings};
+use postgres::files::extension_images::ExtensionImages;
 use postgres::server::log_line::without_prefix;
 pub(crate) use postgres::settings::parameters::ValidationExtent;
 use postgres::settings::parameters::validate;
@@ -300,6 +301,7 @@ pub(crate) fn parse_user_parameters(wanted: &PostgresSettings) -> Result<UserPar
         })?;
     }
     UserParameters::new(wanted.parameters.clone(), wanted.shared_preload_libraries.iter().cloned())
+        .map(|user| user.with_extension_images(ExtensionImages::of_this_pod()))
         .map_err(|error| SettingsRefusal { code: RefusalCode::Parameters, why: telemetry::report(&error) })
 }
 

@@ -7,7 +7,7 @@
 //! This maintenance task has the lowest priority and waits until the gate is open, so it delays no client.
 //! The task is safe to cancel at any await: the next attempt completes the work (see `postgres::catalog::databases`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -16,12 +16,13 @@ use api::{LocaleProvider, Scalar, names};
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::catalog::databases::{
-    Access, Claim, CollationProvider, DatabaseContents, DatabaseOptions, DatabaseSpec, DatabasesError,
-    Extension, Grant, Locale, Parameters, PasswordSpec, RoleOptions, RoleSpec, Tenant, drop_database,
-    drop_role, ensure_contents, ensure_database, ensure_database_options, ensure_role, record_namespaces,
-    revoke_mistaken_grants,
+    Access, Claim, CollationProvider, Connect, DatabaseContents, DatabaseOptions, DatabaseSpec,
+    DatabasesError, Extension, Grant, Locale, Parameters, PasswordSpec, RoleOptions, RoleSpec, Tenant,
+    drop_database, drop_role, ensure_contents, ensure_database, ensure_database_options, ensure_role,
+    list_in_extensions, record_namespaces, revoke_mistaken_grants,
 };
 use postgres::catalog::scram::Verifier;
+use postgres::files::extension_images::{ExtensionImages, MountedImage};
 use postgres::settings::SUPERUSER;
 use postgres::{Layout, Session};
 
@@ -41,6 +42,7 @@ pub(crate) struct DatabasesContext<'a> {
     pub(crate) calls: &'a Calls,
     pub(crate) namespace: &'a str,
     pub(crate) cluster: &'a str,
+    pub(crate) extension_images_pending: bool,
 }
 
 /// `run` identifies the run of PostgreSQL, and `version` is the digest of the list.
@@ -59,6 +61,10 @@ pub(crate) async fn apply_databases(
             Err(error) => return Err(error.into()),
         }
     }
+    let mut withheld = BTreeSet::new();
+    if context.extension_images_pending {
+        withheld.extend(ExtensionImages::of_this_pod().0.iter().flat_map(MountedImage::extensions));
+    }
     let (began, mut tried, mut left) = (clock::now(), Vec::new(), Vec::new());
     for object in context.databases.in_order(&wanted) {
         if clock::now().since(began) >= MAX_ATTEMPT_DURATION {
@@ -68,7 +74,15 @@ pub(crate) async fn apply_databases(
         let claim = claim(object.mark(), namespaces, has_rival(&wanted, &object));
         tried.push(match object {
             WantedObject::Role(role) => ensure_wanted_role(&mut session, role, claim).await?,
-            WantedObject::Database(database) => ensure_wanted_database(&mut session, database, claim).await?,
+            WantedObject::Database(database) => {
+                let contents = contents_of(database, claim.tenant.clone(), namespaces, &withheld);
+                let applied =
+                    Box::pin(ensure_wanted_database(&mut session, database, claim, contents)).await?;
+                Applied {
+                    in_extensions: applied.in_extensions.filter(|_| wanted.report_extensions),
+                    ..applied
+                }
+            }
         });
     }
     context.databases.set_outcome((run, version), tried, &left);
@@ -98,13 +112,13 @@ async fn ensure_wanted_database(
     session: &mut ReusedSession<'_>,
     database: &WantedDatabase,
     claim: Claim,
+    contents: DatabaseContents,
 ) -> anyhow::Result<Applied> {
     let mark = &database.mark;
     if mark.drop {
         let outcome = drop_database(session.get().await?, &mark.uid, &database.name).await;
         return session.report_outcome(mark, outcome);
     }
-    let contents = contents_of(database, claim.tenant.clone());
     let spec = database_of(database, claim);
     let outcome = ensure_database(session.get().await?, &spec).await;
     // The contents use a separate, single-use session, because the database's owner is not trusted.
@@ -132,14 +146,16 @@ async fn ensure_wanted_database(
     let report = session.report_outcome(mark, options)?;
     let kept_grant = async {
         if !ensured.has_contents && contents.is_empty() {
-            return anyhow::Ok(None);
+            return anyhow::Ok((None, None));
         }
-        Ok(ensure_contents(&enter().await?, &mark.uid, &database.name, &contents).await?)
+        let inside = enter().await?;
+        let kept_grant = ensure_contents(&inside, &mark.uid, &database.name, &contents).await?;
+        Ok((kept_grant, list_in_extensions(&inside).await?))
     };
     Ok(match kept_grant.await {
-        Ok(kept_grant) => {
+        Ok((kept_grant, in_extensions)) => {
             let unexpected_role = ensured.kept_owner.or(kept_grant).map(|role| truncated(&role));
-            Applied { unexpected_role, ..report }
+            Applied { unexpected_role, in_extensions: in_extensions.as_ref().map(truncated), ..report }
         }
         Err(error) => Applied { error: report.error.or_else(|| Some(truncated(&error))), ..applied(mark) },
     })
@@ -236,6 +252,9 @@ fn role_of(role: &WantedRole, claim: Claim) -> Result<RoleSpec, String> {
         options: RoleOptions {
             createdb: role.createdb,
             replication: role.replication,
+            createrole: role.createrole,
+            bypassrls: role.bypassrls,
+            noinherit: role.noinherit,
             connection_limit: role.connection_limit,
             parameters: parameters_of(&role.parameters),
         },
@@ -259,6 +278,7 @@ fn database_of(database: &WantedDatabase, claim: Claim) -> DatabaseSpec {
         owner_uid: database.owner_uid.clone(),
         owner_namespace: database.owner_namespace.clone(),
         options: DatabaseOptions {
+            is_private: database.connect == Some(api::databases::Connect::Granted),
             encoding: database.encoding.clone(),
             locale: database.locale.clone().map(|name| Locale { provider, name }),
             parameters: parameters_of(&database.parameters),
@@ -266,7 +286,14 @@ fn database_of(database: &WantedDatabase, claim: Claim) -> DatabaseSpec {
     }
 }
 
-fn contents_of(database: &WantedDatabase, tenant: Option<Tenant>) -> DatabaseContents {
+fn contents_of(
+    database: &WantedDatabase,
+    tenant: Option<Tenant>,
+    namespaces: Option<&Namespaces>,
+    withheld: &BTreeSet<String>,
+) -> DatabaseContents {
+    let allowed =
+        namespaces.zip(tenant.as_ref()).and_then(|(all, tenant)| all.allowances.get(&tenant.namespace));
     let extensions = database.extensions.iter().map(|extension| Extension {
         name: extension.name.clone(),
         schema: extension.schema.clone(),
@@ -277,11 +304,26 @@ fn contents_of(database: &WantedDatabase, tenant: Option<Tenant>) -> DatabaseCon
             api::databases::Access::Read => Access::Read,
             api::databases::Access::Write => Access::Write,
         };
-        (grant.role.clone(), Grant { access, namespace: grant.namespace.clone() })
+        (
+            grant.role.clone(),
+            Grant {
+                access,
+                namespace: grant.namespace.clone(),
+                schemas: grant.schemas.iter().cloned().collect(),
+            },
+        )
     });
     DatabaseContents {
         extensions: extensions.collect(),
         trusted_only: !database.mark.adopt,
+        allowed_extensions: allowed.cloned().unwrap_or_default(),
+        withheld_extensions: withheld.clone(),
+        extension_schema: database.extension_schema.clone(),
+        schemas: database.schemas.clone(),
+        connect: database.connect.map(|connect| match connect {
+            api::databases::Connect::Granted => Connect::Granted,
+            api::databases::Connect::Public => Connect::Public,
+        }),
         grants: grants.collect(),
         tenant,
     }

@@ -41,6 +41,12 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_at_least("0")).message("backup.cloneFromSize: write a size such as 10Gi"))]
     pub clone_from_size: Option<Size>,
+
+    /// How many processes copy the files of a backup or a drill. A backup defaults to half of the processors, at
+    /// most four, and a drill to two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 32))]
+    pub processes: Option<u16>,
 }
 
 /// The member whose files are backed up: `leader`, the default, or `standby`.

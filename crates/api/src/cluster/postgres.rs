@@ -29,6 +29,13 @@ pub struct Postgres {
     #[schemars(length(max = 32), inner(length(min = 1, max = 128), regex(pattern = r"^[A-Za-z0-9_.$/-]+$")))]
     pub shared_preload_libraries: Vec<String>,
 
+    /// Images with extensions that PostgreSQL's image lacks. Needs PostgreSQL 18 and image volumes. A change replaces
+    /// all pods.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into(), "major".into()]))]
+    pub extension_images: Vec<super::ExtensionImage>,
+
     /// Lines of `pg_hba.conf`. They come after the operator's own lines and before the default line, which
     /// accepts password logins over TLS from anywhere. The first matching line applies. References to other
     /// files (`@file`) are refused. `local` lines are also refused, because the Unix socket is reserved for

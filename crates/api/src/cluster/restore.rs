@@ -63,6 +63,12 @@ pub struct Restore {
     /// dropped on purpose in the original. The application's Secret does not work then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_missing_database: bool,
+
+    /// How many processes copy the backup. Defaults to all processors, at most eight, and one for each 128Mi of a
+    /// memory limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 32))]
+    pub processes: Option<u16>,
 }
 
 impl Restore {

@@ -94,7 +94,7 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<Box<crate::ImportStatus>>,
 
-    /// The last image that a member has refused for its collations. Written by that member. The condition
+    /// The last image that a member has refused for its collations or extensions. Written by that member. The condition
     /// `RollOutHalted` says whether it still matters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_refused_image: Option<super::RefusedImage>,

@@ -13,7 +13,7 @@ use std::fmt;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Extension, Grant};
+use super::{Connect, Extension, Grant};
 use crate::{LocaleProvider, Scalar};
 
 /// The newest version of `databases.json`. An agent refuses a file with a higher version than it knows.
@@ -36,6 +36,9 @@ pub struct WantedObjects {
     /// Absent in [`FIRST_FORMAT`]. The leader then stores no namespaces in PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespaces: Option<Namespaces>,
+    /// Whether the leader writes [`Applied::in_extensions`], which the definitions of older operators refuse.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub report_extensions: bool,
 }
 
 /// The namespaces that share a cluster.
@@ -51,6 +54,9 @@ pub struct Namespaces {
     /// Whether the resources of an allowed namespace are missing, because the operator cannot read them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
+    /// The untrusted extensions that each namespace may have.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub allowances: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Identifies the PostgresRole or PostgresDatabase that a request comes from, and the request's version.
@@ -79,6 +85,7 @@ pub struct Mark {
 /// The desired state of a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::struct_excessive_bools, reason = "the attributes of a role")]
 pub struct WantedRole {
     /// The PostgresRole that requests this role.
     pub mark: Mark,
@@ -98,6 +105,15 @@ pub struct WantedRole {
     /// Whether the role has the attribute `REPLICATION`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replication: bool,
+    /// Whether the role has the attribute `CREATEROLE`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub createrole: bool,
+    /// Whether the role has the attribute `BYPASSRLS`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bypassrls: bool,
+    /// Whether the role has the attribute `NOINHERIT`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub noinherit: bool,
     /// The most sessions that the role may have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_limit: Option<i32>,
@@ -147,6 +163,15 @@ pub struct WantedDatabase {
     /// Privileges of roles other than the owner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Grant>,
+    /// Who may connect. If absent, that stays as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connect: Option<Connect>,
+    /// Schemas that the owner creates.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schemas: Vec<String>,
+    /// The default schema of `extensions` and their requirements.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extension_schema: Option<String>,
     /// The encoding, if it must be a certain one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
@@ -185,6 +210,10 @@ pub struct Applied {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub unexpected_role: Option<String>,
+    /// The extensions in the database's schema `extensions`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
+    pub in_extensions: Option<String>,
 }
 
 impl Applied {

@@ -1,4 +1,4 @@
-//! `spec.secretTemplate` of a PostgresRole.
+//! `spec.secretTemplate` of a PostgresRole, and `spec.appSecretTemplate` of a PostgresCluster.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::schema;
 
-/// What the operator adds to the metadata of a role's Secret. An entry that is removed here is removed from the
-/// Secret. Keys of `matriarch.dev` and the key `app.kubernetes.io/managed-by` are refused.
+/// What the operator adds to a login's Secret. An entry that is removed here is removed from the
+/// Secret. Labels and annotations of `matriarch.dev`, and `app.kubernetes.io/managed-by`, are refused.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretTemplate {
     /// Annotations of the Secret.
@@ -20,4 +20,9 @@ pub struct SecretTemplate {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::string_map")]
     pub labels: BTreeMap<String, String>,
+
+    /// More keys of the Secret. `$(key)` inserts a generated key such as `uri`, and `$(key:uri)` percent-encodes it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 8192}))]
+    pub keys: BTreeMap<String, String>,
 }

@@ -20,6 +20,7 @@ const OF_THE_OPERATOR: &[&str] = &[
     "serviceAccount",
     "backup.restoreDrill.serviceAccount",
     "commonMetadata",
+    "appSecretTemplate",
     "services.dnsNames",
     "services.proxy",
     "services.proxyRead",

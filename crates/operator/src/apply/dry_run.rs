@@ -71,10 +71,22 @@ async fn find_set_refusal(
     // The API server refuses any change to a claim template, which says nothing about the pods (K13).
     wanted.spec.volume_claim_templates.clone_from(&existing.spec.volume_claim_templates);
     match calls.apply_dry_run(FieldManager::OPERATOR, &wanted).await {
-        Ok(_) => Ok(None),
+        Ok(accepted) => Ok((image_volumes(&accepted) < image_volumes(&wanted)).then(|| {
+            "the API server drops image volumes, which postgres.extensionImages needs; enable its feature ImageVolume".to_owned()
+        })),
         Err(error) if is_about_the_object(&error) => Ok(Some(error.message())),
         Err(error) => Err(error),
     }
+}
+
+fn image_volumes(set: &StatefulSet) -> usize {
+    set.spec
+        .template
+        .spec
+        .iter()
+        .flat_map(|pod| pod.volumes.iter().flatten())
+        .filter(|it| it.image.is_some())
+        .count()
 }
 
 /// The last pod, because a roll-out replaces it first. For a stopped cluster without pods, pod 0.

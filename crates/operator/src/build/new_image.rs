@@ -1,4 +1,4 @@
-//! Tells the members of a roll-out that their image is new, so that they check its collations (decision 79).
+//! Tells the members of a roll-out that an image is new, so that they check collations (decision 79) and extensions.
 //!
 //! The mark is neither in the template's hash nor in the last good template. So it replaces no pod, and a member
 //! never refuses the image that a roll-out goes back to.
@@ -6,14 +6,17 @@
 use api::names;
 use k8s_openapi::api::core::v1::{EnvVar, PodTemplateSpec};
 
+use super::pod::extension_images;
 use crate::validate::choices::image_of;
 
 pub(super) fn mark_if_new(template: &mut PodTemplateSpec, last_good: Option<&PodTemplateSpec>) {
     let proved = last_good.and_then(|good| image_of(&good.spec.as_ref()?.containers, names::CONTAINER));
+    let extensions = |template: &PodTemplateSpec| template.spec.as_ref().map(extension_images::of_pod);
+    let has_other_extensions = extensions(template) != last_good.and_then(extensions);
     let mut containers = template.spec.iter_mut().flat_map(|spec| &mut spec.containers);
     if let Some(container) = containers.find(|it| it.name == names::CONTAINER)
         && proved.is_some()
-        && container.image != proved
+        && (container.image != proved || has_other_extensions)
     {
         let (name, value) = (names::NEW_IMAGE_VARIABLE.to_owned(), container.image.clone());
         let variables = container.env.get_or_insert_default();

@@ -39,6 +39,7 @@ use crate::{
     validate::{cluster::ValidatedCluster, memory, pool::ValidatedPool},
 };
 
+pub(super) mod extension_images;
 mod next;
 mod token;
 
@@ -69,6 +70,7 @@ pub(super) const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
 pub fn template(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodTemplateSpec {
     let mut template =
         PodTemplateSpec { metadata: Some(metadata(cluster, pool)), spec: Some(pod(cluster, pool)) };
+    extension_images::add_to(template.spec.get_or_insert_default(), &cluster.spec);
     if let Some(patch) = &cluster.pod_template {
         template.merge_from(patch.clone());
     }
@@ -103,6 +105,7 @@ pub fn inputs_hash(cluster: &ValidatedCluster, pool: &ValidatedPool) -> String {
     }
     inputs.extend(pool.role.map(|role| serde_json::json!([pool.id.name(), role])));
     inputs.extend(super::backup::identity_inputs(cluster));
+    inputs.extend(spec.postgres.extension_images.iter().map(|entry| serde_json::json!(entry)));
     let inputs: String = inputs.iter().map(ToString::to_string).collect();
     digest::short_digest(&inputs)
 }

@@ -5,7 +5,7 @@
 //! overwritten. Addresses and URIs in the Secret are kept up to date. These Secrets outlive a cluster with
 //! `deletionPolicy: Retain` (K15).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use api::names::{self, ports};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
@@ -15,6 +15,10 @@ use super::metadata;
 use crate::{dereference::proxy::ObservedProxy, validate::cluster::ValidatedCluster};
 
 pub mod stray_characters;
+pub mod template;
+
+/// The key of a role's Secret for the SCRAM verifier. PostgreSQL stores this verifier instead of the password.
+pub const VERIFIER: &str = "verifier";
 
 /// 32 letters and digits give more than 190 bits, and need no escaping in a URI.
 const PASSWORD_LENGTH: usize = 32;
@@ -87,6 +91,15 @@ pub fn is_optional_key(key: &str) -> bool {
     KEY_ENDINGS.iter().filter_map(|ending| key.strip_suffix(ending)).any(is_prefix)
 }
 
+/// Whether [`Login::entries`] can have this key.
+fn is_generated_key(key: &str) -> bool {
+    static USUAL: LazyLock<BTreeMap<String, ByteString>> = LazyLock::new(|| {
+        let address = ClusterAddress { read: Some(Destination::default()), ..ClusterAddress::default() };
+        Login { user: "", password: "", database: "" }.entries(&address)
+    });
+    USUAL.contains_key(key) || is_optional_key(key)
+}
+
 /// Encrypts without verifying the server. To verify it, a program must load the cluster's own CA, `ca.crt`.
 const SSL_MODE: &str = "require";
 
@@ -127,7 +140,11 @@ pub fn app(
         authority: authority.to_owned(),
     };
     let login = Login { user: &init.owner, password: &password, database: &init.database };
-    opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&address))
+    let mut secret = opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&address));
+    if let Some(wanted) = &cluster.spec.app_secret_template {
+        template::add_to(&mut secret, wanted);
+    }
+    secret
 }
 
 /// The read Service, or the write Service in a cluster whose only member the read Service does not lead to.
@@ -143,7 +160,7 @@ fn read_host(cluster: &ValidatedCluster, there: Option<&Secret>) -> String {
 /// The keys of a login's Secret that name a host, with their values.
 pub fn hosts(secret: &Secret) -> impl Iterator<Item = (&str, String)> {
     let keys = secret.data.iter().flatten().map(|(key, _)| key.as_str());
-    keys.filter(|key| *key == "host" || key.ends_with("-host"))
+    keys.filter(|key| *key == "host" || (key.ends_with("-host") && is_generated_key(key)))
         .filter_map(|key| Some((key, text(secret, key)?)))
 }
 
@@ -153,7 +170,7 @@ pub fn names_proxy(secret: &Secret) -> bool {
 }
 
 /// The host names of a cluster, and the certificate authority that signs its server certificates.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ClusterAddress {
     ordinary: Destination,
     proxy: Option<Destination>,
@@ -190,7 +207,7 @@ impl ClusterAddress {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Destination {
     host: String,
     /// How long the host may hold a login while there is no primary. Timeouts for logins are that much longer.

@@ -71,13 +71,8 @@ pub(super) fn refusals(
 /// Any member can become the leader, and an older agent would report success for fields that it ignores. It
 /// could also create a database with the wrong locale, which cannot be corrected.
 fn check_agents(cluster: &PostgresCluster, resource: &Resource) -> Result<(), ResourceRefusal> {
-    let mut unknown = Vec::new();
-    if !members_support(cluster, Capability::ObjectOptions) {
-        unknown.extend_from_slice(&resource.option_fields);
-    }
-    if resource.asks_for_replication && !members_support(cluster, Capability::ReplicationRoles) {
-        unknown.push("spec.replication");
-    }
+    let unknown = resource.option_fields.iter().filter(|(_, needs)| !members_support(cluster, *needs));
+    let unknown: Vec<_> = unknown.map(|(field, _)| *field).collect();
     if unknown.is_empty() {
         return Ok(());
     }
@@ -100,11 +95,15 @@ pub(super) fn namespaces(
     let mut named = in_fair_order(cluster, resources.iter());
     named.sort_by_key(|resource| refusals.contains_key(resource.uid()));
     let named = named.into_iter().take(MOST_NAMED);
+    let allowances = cluster.spec.database_allowances.iter();
     Namespaces {
         cluster: cluster.namespace().unwrap_or_default(),
         allowed: cluster.spec.database_namespaces.iter().cloned().collect(),
         of_resources: named.map(|it| (it.uid().to_owned(), it.namespace().to_owned())).collect(),
         incomplete: false,
+        allowances: allowances
+            .map(|it| (it.namespace.clone(), it.extensions.iter().cloned().collect()))
+            .collect(),
     }
 }
 

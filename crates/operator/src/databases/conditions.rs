@@ -58,8 +58,11 @@ pub(super) fn status(
                     (Some(digest.clone()), vec![ready(false, reasons::REFUSED_BY_POSTGRESQL, error.clone())])
                 }
                 Some(applied) => {
-                    let mut wanted =
-                        vec![ready(true, reasons::APPLIED, created_message(resource, secret.as_deref()))];
+                    let mut wanted = vec![ready(
+                        true,
+                        reasons::APPLIED,
+                        created_message(resource, secret.as_deref(), applied),
+                    )];
                     wanted.extend_from_slice(hints);
                     if applied.other_password {
                         wanted.push(other_password(name, secret.as_deref().unwrap_or_default()));
@@ -86,12 +89,13 @@ fn ready(status: bool, reason: &'static str, message: String) -> WantedCondition
     WantedCondition::new(types::READY, status, reason, message)
 }
 
-fn created_message(resource: &Resource, secret: Option<&str>) -> String {
+fn created_message(resource: &Resource, secret: Option<&str>, applied: &Applied) -> String {
     let (kind, name) = (resource.kind.name(), &resource.name);
-    match (resource.kind, secret) {
-        (Kind::Role, Some(secret)) => {
+    match (resource.kind, secret, &applied.in_extensions) {
+        (Kind::Role, Some(secret), _) => {
             format!("the {kind} {name:?} exists; applications connect with the Secret {secret}")
         }
+        (_, _, Some(names)) => format!("the {kind} {name:?} exists; its schema extensions has {names}"),
         _ => format!("the {kind} {name:?} exists"),
     }
 }

@@ -6,16 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use api::{PostgresRole, conditions::reasons, databases::SecretTemplate, names, names::labels};
+use api::{PostgresRole, conditions::reasons, names, names::labels};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt as _;
 use postgres::catalog::scram::Verifier;
 
 use super::{databases_secret::digest_of, resource::ResourceRefusal};
-use crate::build::secrets::{ClusterAddress, Login, is_optional_key, password_of, random_password, text};
-
-/// The Secret's key for the SCRAM verifier. PostgreSQL stores this verifier instead of the password.
-const VERIFIER: &str = "verifier";
+use crate::build::secrets::{
+    ClusterAddress, Login, VERIFIER, is_optional_key, password_of, random_password, template, text,
+};
 
 /// A password, with the value of the annotation `labels::ROTATE_PASSWORD` that it answers.
 pub(super) struct Password {
@@ -51,6 +50,9 @@ pub(super) fn check_owner(role: &PostgresRole, there: Option<&Secret>) -> Result
 
 /// Refuses the role if `spec.secretTemplate` has a key by which the operator recognizes or manages its objects.
 pub(super) fn check_template(role: &PostgresRole) -> Result<(), ResourceRefusal> {
+    if let Some(why) = role.spec.secret_template.as_ref().and_then(template::find_refusal) {
+        return Err(ResourceRefusal::of_invalid_spec(format!("spec.secretTemplate.keys: {why}")));
+    }
     let template = role.spec.secret_template.iter();
     let mut keys = template.flat_map(|template| template.labels.keys().chain(template.annotations.keys()));
     let Some(key) = keys.find(|key| labels::is_reserved(key)) else { return Ok(()) };
@@ -95,9 +97,8 @@ pub(super) fn build_secret(
         (labels::DATABASES, &role.spec.cluster.name),
         (labels::ROLE_RESOURCE, &role.name_any()),
     ];
-    let SecretTemplate { mut annotations, mut labels } =
-        role.spec.secret_template.clone().unwrap_or_default();
-    labels.extend(of.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let mut annotations = BTreeMap::new();
+    let mut labels = BTreeMap::from(of.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let template = role.spec.secret_template.as_ref().map(digest_of);
     annotations.extend(template.map(|digest| (labels::SECRET_TEMPLATE.to_owned(), digest)));
     annotations.extend(rotation.clone().map(|value| (labels::ROTATE_PASSWORD.to_owned(), value)));
@@ -120,7 +121,12 @@ pub(super) fn build_secret(
     let verifier = verifier.unwrap_or_else(|| Verifier::new(password)).as_str().to_owned();
     let mut data = login.entries(address);
     data.insert(VERIFIER.to_owned(), ByteString(verifier.clone().into_bytes()));
-    (Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() }, verifier)
+    let mut secret =
+        Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() };
+    if let Some(wanted) = &role.spec.secret_template {
+        template::add_to(&mut secret, wanted);
+    }
+    (secret, verifier)
 }
 
 pub(super) fn belongs_to(secret: &Secret, role: &str) -> bool {

@@ -48,6 +48,7 @@ pub(super) async fn gather_requests(
     let has_namespaces = members_support(cluster, Capability::ObjectNamespaces);
     let mut wanted = WantedObjects {
         format: if has_namespaces { FORMAT } else { FIRST_FORMAT },
+        report_extensions: members_support(cluster, Capability::Schemas),
         namespaces: has_namespaces.then(|| admission::namespaces(cluster, &all, &refusals)),
         ..WantedObjects::default()
     };
@@ -142,12 +143,22 @@ fn wanted_database(
         owner_namespace: spec.owner_namespace.clone(),
         extensions: spec.extensions.clone(),
         grants: spec.grants.clone(),
+        connect: spec.connect,
+        schemas: spec.schemas.iter().map(|schema| schema.name.clone()).collect(),
+        extension_schema: spec.extension_schema.clone(),
         encoding: spec.encoding.clone(),
         locale: spec.locale.clone(),
         locale_provider: spec.locale_provider,
         parameters: spec.parameters.clone(),
     };
     if !resource.is_deleted() {
+        if let Some(why) = spec.schema_refusal() {
+            return Err(ResourceRefusal::of_invalid_spec(why));
+        }
+        if resource.foreign && spec.extension_schema.is_some() {
+            let why = "spec.extensionSchema: only a PostgresDatabase in the cluster's own namespace may choose it; remove it";
+            return Err(ResourceRefusal::of_invalid_spec(why));
+        }
         let named = spec.grants.iter().map(|grant| &grant.role).chain([&spec.owner]);
         wanted.mark.own_roles = own_roles(roles, resource, named);
         wanted.owner_uid = resource.foreign.then(|| owner_of(roles, database, resource)).transpose()?;

@@ -20,8 +20,7 @@ pub(super) struct Resource {
     /// The length of the spec as JSON, without `secretTemplate`, which the leader does not get.
     pub(super) spec_bytes: usize,
     /// The fields of the spec that older agents would ignore.
-    pub(super) option_fields: Vec<&'static str>,
-    pub(super) asks_for_replication: bool,
+    pub(super) option_fields: Vec<(&'static str, api::Capability)>,
     pub(super) status: ObjectStatus,
 }
 
@@ -36,7 +35,6 @@ impl Resource {
             drops: role.spec.deletion_policy == DeletionPolicy::Delete,
             spec_bytes: serde_json::to_vec(&forwarded).unwrap_or_default().len(),
             option_fields: role.spec.option_fields(),
-            asks_for_replication: role.spec.replication,
             status: role.status.clone().unwrap_or_default(),
         }
     }
@@ -50,7 +48,6 @@ impl Resource {
             drops: database.spec.deletion_policy == DeletionPolicy::Delete,
             spec_bytes: serde_json::to_vec(&database.spec).unwrap_or_default().len(),
             option_fields: database.spec.option_fields(),
-            asks_for_replication: false,
             status: database.status.clone().unwrap_or_default(),
         }
     }

@@ -20,7 +20,7 @@ use super::{
     login_secret::{self, Password},
     resource::{Resource, ResourceRefusal, report_on},
 };
-use crate::build::secrets::{ClusterAddress, stray_characters};
+use crate::build::secrets::{ClusterAddress, stray_characters, template};
 
 pub(super) struct RoleRequest<'a> {
     pub(super) cluster: &'a PostgresCluster,
@@ -43,8 +43,7 @@ impl RoleRequest<'_> {
         let Self { role, resource, .. } = *self;
         if !resource.is_deleted() {
             self.check_groups()?;
-            self.check_createdb()?;
-            self.check_replication()?;
+            self.check_attributes()?;
         }
         if resource.is_deleted() || !role.spec.login {
             return Ok((self.with_verifier(None), None));
@@ -80,6 +79,12 @@ impl RoleRequest<'_> {
         let address = direct.as_ref().unwrap_or(address);
         let (mut secret, verifier) =
             login_secret::build_secret(role, &resource.name, existing, &password, address);
+        hints.extend(
+            role.spec
+                .secret_template
+                .as_ref()
+                .and_then(|it| template::condition("spec.secretTemplate", &secret, it)),
+        );
         // Another namespace belongs to another team, which has `spec.secretTemplate` for its labels.
         if role.metadata.namespace == self.cluster.metadata.namespace {
             self.cluster.spec.common_metadata.add_to(&mut secret.metadata);
@@ -122,23 +127,22 @@ impl RoleRequest<'_> {
         Ok(())
     }
 
-    /// A role that creates databases by SQL could take the names of other namespaces, and any number of them.
-    fn check_createdb(&self) -> Result<(), ResourceRefusal> {
-        if self.resource.foreign && self.role.spec.createdb {
-            let why = "spec.createdb: only a PostgresRole in the cluster's own namespace may create databases; remove it, \
-                       and make a PostgresDatabase for each";
-            return Err(ResourceRefusal::of_invalid_spec(why));
+    fn check_attributes(&self) -> Result<(), ResourceRefusal> {
+        let spec = &self.role.spec;
+        let limited = [
+            // By SQL, a role could take the names of other namespaces, and any number of them.
+            ("createdb", spec.createdb, "create databases; remove it, and make a PostgresDatabase for each"),
+            ("createrole", spec.createrole, "create roles; remove it, and make a PostgresRole for each"),
+            ("replication", spec.replication, "read all databases; remove it"),
+            ("bypassrls", spec.bypassrls, "bypass row security; remove it"),
+            ("inherit", spec.inherit == Some(false), "decide about the rights of other roles; remove it"),
+        ];
+        match limited.into_iter().find(|(_, is_set, _)| *is_set && self.resource.foreign) {
+            Some((field, _, what)) => Err(ResourceRefusal::of_invalid_spec(format!(
+                "spec.{field}: only a PostgresRole in the cluster's own namespace may {what}"
+            ))),
+            None => Ok(()),
         }
-        Ok(())
-    }
-
-    fn check_replication(&self) -> Result<(), ResourceRefusal> {
-        if self.resource.foreign && self.role.spec.replication {
-            let why = "spec.replication: such a role can read all databases, so only a PostgresRole in the cluster's own \
-                       namespace may have it; remove it";
-            return Err(ResourceRefusal::of_invalid_spec(why));
-        }
-        Ok(())
     }
 
     fn is_accepted(&self, request: &WantedRole) -> bool {
@@ -165,6 +169,9 @@ impl RoleRequest<'_> {
             member_of: if lives { spec.member_of.clone() } else { Vec::new() },
             createdb: spec.createdb && lives,
             replication: spec.replication && lives,
+            createrole: spec.createrole && lives,
+            bypassrls: spec.bypassrls && lives,
+            noinherit: spec.inherit == Some(false),
             connection_limit: spec.connection_limit,
             parameters: spec.parameters.clone(),
         };

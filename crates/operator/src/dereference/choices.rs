@@ -48,6 +48,27 @@ pub struct Choices {
     /// A major upgrade. `version` equals its target from the commit on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeTarget>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<Place>,
+}
+
+/// The permission of [`crate::update_queue`] to roll out a new default image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Place {
+    pub image: String,
+    pub granted_at: jiff::Timestamp,
+    /// All members have been ready with the image. The place is then free, and only shows that the image works.
+    pub is_reached: bool,
+}
+
+/// What the queue answers to one cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Turn {
+    pub place: Option<Place>,
+    pub is_queued: bool,
+    /// The cluster keeps its place only because its roll-out is stuck.
+    pub is_blocking: bool,
 }
 
 impl Choices {

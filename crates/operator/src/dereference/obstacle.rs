@@ -97,7 +97,7 @@ impl PodObstacle {
         }
         let status = pod.status.as_ref()?;
         containers(pod)
-            .find_map(of_container)
+            .find_map(|container| of_container(pod, container))
             .or_else(|| of_scheduling(pod, observed))
             .or_else(|| of_start(pod, status, observed))
     }
@@ -131,10 +131,14 @@ pub(super) fn of_side_cars(pod: &Pod, observed: &ObservedObjects) -> Option<Stri
 
 /// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the
 /// spec. Other messages have varying details, such as back-off times, that would keep changing the status.
-fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
+fn of_container(pod: &Pod, container: &ContainerStatus) -> Option<PodObstacle> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
-    let (name, image) = (&container.name, &container.image);
     let message = waiting.message.as_deref().unwrap_or_default();
+    // The kubelet reports the image of a volume at the container that mounts it.
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mounted =
+        volumes.filter_map(|it| it.image.as_ref()?.reference.as_ref()).find(|it| message.contains(*it));
+    let (name, image) = (&container.name, mounted.unwrap_or(&container.image));
     let reason = waiting.reason.as_deref()?;
     Some(match reason {
         "ErrImagePull" | "ImagePullBackOff" | "RegistryUnavailable" | "ImageInspectError" => {

@@ -6,9 +6,10 @@ use tokio::sync::Semaphore;
 use super::election_pause::ElectionPauses;
 use crate::{
     apply::Applier, build::network_policy::OperatorPods, config::Defaults, metrics::ReconcileMetrics,
+    update_queue::UpdateQueue,
 };
 
-/// The mutable state in this context is only an optimization. No decision depends on it.
+/// Except for `update_queue`, the mutable state in this context is only an optimization. No decision depends on it.
 pub struct ReconcileContext {
     pub applier: Applier,
     pub events: EventRecorder,
@@ -17,6 +18,7 @@ pub struct ReconcileContext {
     pub defaults: Defaults,
     pub metrics: ReconcileMetrics,
     pub election_pauses: ElectionPauses,
+    pub update_queue: Option<UpdateQueue>,
     /// Limits how many clusters are reconciled at once. The `Controller`'s own concurrency limit is not used,
     /// because a new cluster should get its first status before it waits for a slot. The semaphore is closed
     /// when the operator stops.

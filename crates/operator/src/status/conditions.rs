@@ -17,7 +17,7 @@ use crate::{
     build::{
         certificates::foreign_certificate,
         plan::actions::Progress,
-        secrets::{stray_characters, text},
+        secrets::{stray_characters, template, text},
     },
     dereference::{ObservedCluster, claims, older_messages, pool_id::PoolId},
     liveness,
@@ -39,6 +39,12 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(halted(inputs));
     all.extend(major_upgrade::blocked(inputs));
     all.extend(image_conditions::update_waiting(inputs));
+    all.extend(image_conditions::update_blocking(inputs));
+    let app =
+        inputs.observed.objects.app.as_ref().zip(inputs.observed.cluster.spec.app_secret_template.as_ref());
+    all.extend(
+        app.and_then(|(secret, wanted)| template::condition("spec.appSecretTemplate", secret, wanted)),
+    );
     let choices = inputs.choices.as_ref();
     all.extend(choices.and_then(|it| agent_revision::agent_outdated(&inputs.observed.cluster, it)));
     all.extend(passwords(inputs));

@@ -23,6 +23,16 @@ pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedConditio
     Some(WantedCondition::new(types::UPDATE_WAITING, true, postponed.postponement.reason, message))
 }
 
+pub(super) fn update_blocking(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
+    let turn = &inputs.observed.turn;
+    let message = format!(
+        "the roll-out of {} is stuck here and has ended nowhere, so this cluster keeps one of the operator's places for a day; \
+         correct postgresImages of the chart, or what the conditions RollOutHalted and Degraded name",
+        turn.place.as_ref().filter(|_| turn.is_blocking)?.image
+    );
+    Some(WantedCondition::new(types::UPDATE_BLOCKING, true, reasons::FIRST_MEMBER_UNHEALTHY, message))
+}
+
 /// Compares each member's PostgreSQL version with the version in the tag of the operator's default image.
 pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
     let unknown =

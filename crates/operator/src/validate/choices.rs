@@ -175,11 +175,12 @@ pub fn choose(
         // `super::growth` decides these.
         grown_sizes: BTreeMap::new(),
         upgrade,
+        place: None,
     };
     Ok((choices, active_image))
 }
 
-fn image_in_pod_template(cluster: &PostgresCluster) -> Option<String> {
+pub(crate) fn image_in_pod_template(cluster: &PostgresCluster) -> Option<String> {
     let template = serde_json::to_value(&cluster.spec.pod_template).ok()?;
     let containers = template.pointer("/spec/containers")?.as_array()?;
     let container =
@@ -229,6 +230,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
         superuser_login: earlier_login(observed).unwrap_or(SuperuserLogin::Local),
         grown_sizes: BTreeMap::new(),
         upgrade: None,
+        place: None,
     }
 }
 

@@ -120,8 +120,16 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     let Ok(windows) = parse_windows(cluster) else {
         return postponed(reasons::REFUSED, "until the spec is accepted".to_owned());
     };
+    let admitted = if observed.turn.is_queued {
+        postponed(
+            reasons::QUEUED,
+            "for its turn, because the operator updates only a few clusters at a time".to_owned(),
+        )
+    } else {
+        ImageUpdate::DefaultImage
+    };
     if windows.is_empty() {
-        return ImageUpdate::DefaultImage;
+        return admitted;
     }
     if !maintenance_windows::is_open(&windows, observed.now) {
         return ImageUpdate::Postponed(until_next_window(&windows, observed.now));
@@ -129,7 +137,7 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     // If a member is absent or unready, the roll-out would stall and might resume after the window closes.
     let missing = observed.facts.missing_members();
     if missing.is_empty() {
-        return ImageUpdate::DefaultImage;
+        return admitted;
     }
     postponed(
         reasons::MEMBERS_MISSING,

@@ -144,8 +144,17 @@ impl MaintenanceWindow {
 
 /// Whether any window is open. Without windows, the answer is always true.
 pub fn is_open(windows: &[MaintenanceWindow], now: Timestamp) -> bool {
-    let holds = |(opens, closes): (Zoned, Zoned)| opens.timestamp() <= now && now < closes.timestamp();
-    windows.is_empty() || windows.iter().any(|window| window.times(now).any(holds))
+    windows.is_empty() || closing_time(windows, now).is_some()
+}
+
+/// When the last of the open windows closes.
+pub fn closing_time(windows: &[MaintenanceWindow], now: Timestamp) -> Option<Timestamp> {
+    let times = windows.iter().flat_map(|window| window.times(now));
+    times
+        .map(|(opens, closes)| opens.timestamp()..closes.timestamp())
+        .filter(|it| it.contains(&now))
+        .map(|it| it.end)
+        .max()
 }
 
 pub fn next_opening(windows: &[MaintenanceWindow], now: Timestamp) -> Option<Zoned> {

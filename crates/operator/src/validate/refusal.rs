@@ -18,6 +18,12 @@ pub enum SpecRefusal {
     /// The cluster's name cannot serve as the prefix of other objects' names.
     #[error("metadata.name: {name:?} must be a DNS label of at most 40 characters that begins with a letter")]
     Name { name: String },
+    #[error("appSecretTemplate.keys: {0}")]
+    SecretKey(crate::build::secrets::template::TemplateError),
+    #[error(
+        "postgres.extensionImages: needs PostgreSQL 18, and this cluster is {0}; choose or upgrade to that version first"
+    )]
+    ExtensionImages(i32),
     #[error(
         "version: {wanted} was asked for, but this cluster is {pinned}; write {pinned}; the only way to a lower version is a restore or a dump"
     )]

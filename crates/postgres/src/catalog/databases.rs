@@ -8,10 +8,13 @@
 //! Only [`contents`] and the modules that it calls run statements inside users' databases. They guard against
 //! malicious objects that a database's owner may have put there. Tested by `tests/servers/databases.rs`.
 
+mod connect;
 mod contents;
 mod database_options;
+mod error;
 mod extension_catalog;
 mod extensions;
+mod grant_statements;
 mod grants;
 mod lost_grants;
 mod parameters;
@@ -22,18 +25,20 @@ mod tenant;
 
 use std::collections::BTreeMap;
 
-use crate::server::quoting::{IdentifierError, quote_identifier};
+use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError, column};
 use crate::settings::SUPERUSER;
 
-use extensions::MAX_CRASHES;
 use registry::{Registry, RegistryEntry};
 
 pub use self::parameters::Parameters;
+pub use connect::Connect;
 pub use contents::{DatabaseContents, Extension, ensure_contents};
 pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
+pub use error::DatabasesError;
 pub use grants::{ALL_ROLES, Access, Grant, revoke_mistaken_grants};
 pub use role::{PasswordSpec, RoleOptions, RoleSpec, ensure_role};
+pub use search_path::list_in_extensions;
 pub use tenant::{RoleField, RoleReference, Tenant, UnexpectedRole, Verdict};
 
 pub(crate) use self::parameters::literals;
@@ -122,133 +127,6 @@ pub struct EnsuredDatabase {
     pub has_contents: bool,
     /// The owner, if it stays although the manifest does not name its namespace.
     pub kept_owner: Option<UnexpectedRole>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum DatabasesError {
-    #[error("not a usable name: {0}")]
-    Name(#[from] IdentifierError),
-    #[error(
-        "the {kind} {name:?} exists already and belongs to {}; create this resource anew with another name, or have \
-         it assigned to this namespace in spec.databaseAssignments of the PostgresCluster",
-        .home.as_ref().map_or_else(|| "no known namespace".to_owned(), |home| format!("the namespace {home}"))
-    )]
-    Exists { kind: ObjectKind, name: String, home: Option<String> },
-    #[error("{0}")]
-    UnexpectedRole(UnexpectedRole),
-    #[error(
-        "spec.memberOf: the role {group:?} belongs to the namespace {home}, not to the PostgresRole in this namespace; \
-         make that PostgresRole anew with another name, and name it here"
-    )]
-    MistakenGroup { group: String, home: String },
-    #[error(
-        "the role {0:?} was not made by a PostgresRole of the same namespace; name one that was in spec.owner"
-    )]
-    ForeignOwner(String),
-    #[error(
-        "the extension {0:?} can only be made or updated by a superuser, so only a PostgresDatabase in the cluster's own namespace may ask \
-         for it"
-    )]
-    UntrustedExtension(String),
-    #[error(
-        "the {kind} {name:?} was dropped or renamed by SQL and is not made again; to have it made, delete this resource \
-         and create it anew"
-    )]
-    Dropped { kind: ObjectKind, name: String },
-    #[error(
-        "the role {0:?} has the rights of a superuser, or may create roles, replicate, bypass row security or reach the \
-         server's files; a resource can neither take over such a role nor make another one its member. Choose another \
-         role, or take these rights away by SQL until the resource is ready"
-    )]
-    Privileged(String),
-    #[error(
-        "spec.replication: the role {0:?} is a member of this role, and could then read all data; remove that membership, \
-         or give replication to a role of its own"
-    )]
-    ReplicationWithMember(String),
-    #[error("the image of the members has no extension {0:?}; correct its name, or use an image that has it")]
-    NoExtension(String),
-    #[error(
-        "the image of the members has no version {wanted:?} of the extension {name:?}; remove `version`, or write one \
-         that it has: {available}"
-    )]
-    NoExtensionVersion { name: String, wanted: String, available: String },
-    #[error(
-        "the extension {name:?} has the version {actual:?}, from which no update leads to {wanted:?}; write \
-         `version: {actual:?}`, or remove `version`"
-    )]
-    NoExtensionUpdate { name: String, actual: String, wanted: String },
-    #[error(
-        "the extension {name:?} is not updated, because its script runs as superuser, and the role {role:?} can create \
-         or owns objects in the schema {schema:?}; if you trust that role, run ALTER EXTENSION {name:?} UPDATE TO the new \
-         version as superuser"
-    )]
-    UnsafeExtensionUpdate { name: String, schema: String, role: String },
-    #[error(
-        "the extension {name:?} is in the schema {actual:?}, and is not moved; write `schema: {actual}`, or run \
-         ALTER EXTENSION {name:?} SET SCHEMA {wanted:?} as its owner"
-    )]
-    OtherExtensionSchema { name: String, actual: String, wanted: String },
-    #[error(
-        "the extension {0:?} needs a library that PostgreSQL has not loaded at its start; add {0} to \
-         spec.postgres.sharedPreloadLibraries of the PostgresCluster, which restarts the members"
-    )]
-    NotPreloaded(String),
-    #[error(
-        "the extension {extension:?} is in the schema {EXTENSIONS}, which the search_path for the {kind} {name:?} lacks; \
-         append it in spec.parameters.search_path of that {kind}'s resource, or where the path was set: {path}, {EXTENSIONS}"
-    )]
-    NotInSearchPath { extension: String, kind: ObjectKind, name: String, path: String },
-    #[error(
-        "the extension {extension:?} is in the schema {EXTENSIONS}, which the owner may not use; run \
-         GRANT USAGE ON SCHEMA {EXTENSIONS} TO {owner:?} as superuser"
-    )]
-    ClosedExtensionSchema { extension: String, owner: String },
-    #[error("spec.parameters: {parameter:?} {why}")]
-    RefusedParameter { parameter: String, why: &'static str },
-    #[error(
-        "the database has the {field} {actual}, which PostgreSQL cannot change; write that in spec.{field} or remove the \
-         field, or copy the data into a new database with pg_dump"
-    )]
-    FixedAtCreation { field: &'static str, actual: String },
-    #[error(
-        "spec.grants: the role {role:?} lacks its rights on {lost}, as after a restore from a dump or a REVOKE; to grant \
-         them again, remove the role's entry, wait for Ready, and add it again. To give it fewer rights, remove the \
-         entry and grant those by SQL"
-    )]
-    LostGrant { role: String, lost: String },
-    #[error(
-        "spec.grants: the role {role:?} may not connect to the database; remove its entry, or run \
-         GRANT CONNECT ON DATABASE {database:?} TO {role:?}"
-    )]
-    CannotConnect { role: String, database: String },
-    #[error(
-        "PostgreSQL ended {MAX_CRASHES} times while it made the extension {0:?}, which is not tried again; take it out of \
-         spec.extensions, and add it again once its cause is gone, such as too little memory"
-    )]
-    CrashingExtension(String),
-    /// A role other than the superuser owns the extension's schema. That role could create malicious objects
-    /// there, and the extension's script would use them.
-    #[error(
-        "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; drop or \
-         rename that schema"
-    )]
-    ForeignSchema { schema: String, owner: String },
-    #[error(
-        "the comment on the role {REGISTRY_ROLE} was changed, so it is unknown which resource owns which role or \
-         database; restore the comment from a backup. COMMENT ON ROLE {REGISTRY_ROLE} IS NULL also ends this error, \
-         but then every resource counts as new, and dropped databases are created again, empty"
-    )]
-    DamagedRegistry,
-    #[error("{}", describe_sql_error(.0))]
-    Sql(#[from] SqlError),
-}
-
-fn describe_sql_error(error: &SqlError) -> String {
-    let SqlError::Failed { source, .. } = error else { return error.to_string() };
-    let Some(reported) = source.as_db_error() else { return format!("{error}: {source}") };
-    let more = [reported.detail(), reported.hint()].into_iter().flatten().map(|more| format!(" ({more})"));
-    format!("{error}: PostgreSQL says: {}{}", reported.message(), more.collect::<String>())
 }
 
 /// Gives the registry's entries without a namespace that of their resource. `namespaces` maps the UIDs of
@@ -342,20 +220,28 @@ pub async fn ensure_database(
         // to Bob. `ensure_contents` must now revoke that right, and the statement for that has to name Alice.
         owner: granted.and_then(|granted| granted.owner.clone()).or_else(|| Some(database.owner.clone())),
         grants: granted.map(|granted| granted.grants.clone()).unwrap_or_default(),
+        grant_schemas: granted.map(|granted| granted.grant_schemas.clone()).unwrap_or_default(),
+        connecting: granted.map(|granted| granted.connecting.clone()).unwrap_or_default(),
         inherited: granted.is_some_and(|granted| granted.inherited || !is_ours),
         begun: earlier.filter(|_| is_ours).map(|ours| ours.begun.clone()).unwrap_or_default(),
         parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
         has_set_search_path: is_ours && earlier.is_some_and(|ours| ours.has_set_search_path),
         ..RegistryEntry::new(kind, &database.name, existing.as_ref().map(|existing| existing.oid))
     };
+    let is_new = existing.is_none() || (is_ours && recorded.is_some_and(|recorded| recorded.oid.is_none()));
     if existing.is_none() {
         registry.claim(session, uid, entry.clone()).await?;
-        let make = format!("CREATE DATABASE {name} OWNER {owner}{}", database.options.creation_clauses()?);
+        let closed = if database.options.is_private { " ALLOW_CONNECTIONS false" } else { "" };
+        let make =
+            format!("CREATE DATABASE {name} OWNER {owner}{closed}{}", database.options.creation_clauses()?);
         session.batch("create a database", &make).await?;
         entry.oid = ExistingDatabase::read(session, &database.name).await?.map(|made| made.oid);
     } else if !has_owner {
         let give = format!("ALTER DATABASE {name} OWNER TO {owner}");
         session.batch("change the owner of a database", &give).await?;
+    }
+    if is_new {
+        connect::open_new(session, &database.name, database.options.is_private).await?;
     }
     let has_contents = !entry.grants.is_empty() || !entry.begun.is_empty();
     registry.claim(session, uid, entry).await?;
@@ -461,9 +347,10 @@ struct ExistingRole {
     login: bool,
     password: Option<String>,
     /// Whether the role has rights that a resource must never grant, such as `SUPERUSER`. Rights of the roles
-    /// that it is a member of count too. Its own `REPLICATION` does not.
+    /// that it is a member of count too. Its own `wide_rights` do not.
     privileged: bool,
-    replication: bool,
+    /// In the order of [`role::WIDE_RIGHTS`].
+    wide_rights: [bool; 3],
 }
 
 impl ExistingRole {
@@ -471,10 +358,10 @@ impl ExistingRole {
         const WHAT: &str = "find a role";
         const QUERY: &str = "SELECT oid, rolcanlogin, rolpassword,
                 EXISTS (SELECT FROM pg_authid high
-                         WHERE (rolsuper OR rolcreaterole OR (rolreplication AND high.oid <> role.oid)
-                                OR rolbypassrls OR rolname IN
+                         WHERE (rolsuper OR ((rolreplication OR rolcreaterole OR rolbypassrls) AND high.oid <> role.oid)
+                                OR rolname IN
                                 ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files'))
-                           AND pg_has_role(role.oid, high.oid, 'MEMBER')), rolreplication
+                           AND pg_has_role(role.oid, high.oid, 'MEMBER')), rolreplication, rolcreaterole, rolbypassrls
                                FROM pg_authid role WHERE rolname = $1::text::name";
         let rows = session.rows(WHAT, QUERY, &[&name]).await?;
         let read = |row| {
@@ -483,7 +370,7 @@ impl ExistingRole {
                 login: column(WHAT, row, 1)?,
                 password: column(WHAT, row, 2)?,
                 privileged: column(WHAT, row, 3)?,
-                replication: column(WHAT, row, 4)?,
+                wide_rights: [column(WHAT, row, 4)?, column(WHAT, row, 5)?, column(WHAT, row, 6)?],
             })
         };
         rows.first().map(read).transpose()

@@ -26,6 +26,10 @@ pub enum RolesError {
     Name(#[from] IdentifierError),
     #[error("the name {0:?} is the operator's own")]
     Reserved(String),
+    #[error(
+        "the role {role:?} has a name that the operator reserves, but the ordinary role {by:?} administers it; drop {role:?}"
+    )]
+    Administered { role: String, by: String },
     #[error("no random numbers for a salt")]
     Random,
     #[error("cannot make roles or databases")]
@@ -93,6 +97,7 @@ pub async fn ensure_member_roles(
 /// Creates the role for users' queries, if this is the primary. Returns whether the role exists.
 pub async fn ensure_monitor_role(session: &Session) -> Result<bool, RolesError> {
     if role_exists(session, MONITOR_ROLE).await? {
+        check_reserved_roles(session, Some(MONITOR_ROLE)).await?;
         return Ok(true);
     }
     if session.value("ask whether this is a standby", "SELECT pg_is_in_recovery()", &[]).await? {
@@ -102,6 +107,21 @@ pub async fn ensure_monitor_role(session: &Session) -> Result<bool, RolesError> 
         format!("CREATE ROLE {} LOGIN PASSWORD NULL IN ROLE pg_monitor", quote_identifier(MONITOR_ROLE)?);
     session.batch("create the role for metrics", &create).await?;
     Ok(true)
+}
+
+/// Fails if a role with `CREATEROLE` has taken the name `only`, or else any name that the agent may need.
+pub(crate) async fn check_reserved_roles(session: &Session, only: Option<&str>) -> Result<(), RolesError> {
+    const WHAT: &str = "find who administers the operator's roles";
+    const QUERY: &str = "SELECT pg_get_userbyid(roleid)::text, rolname::text
+                           FROM pg_auth_members JOIN pg_roles r ON r.oid = member
+                          WHERE admin_option AND NOT rolsuper AND roleid >= 16384 ORDER BY 1, 2";
+    for row in &session.rows(WHAT, QUERY, &[]).await? {
+        let role: String = column(WHAT, row, 0)?;
+        if only.map_or_else(|| is_reserved_role(&role), |only| only == role) {
+            return Err(RolesError::Administered { role, by: column(WHAT, row, 1)? });
+        }
+    }
+    Ok(())
 }
 
 pub async fn member_roles(session: &Session) -> Result<BTreeSet<Incarnation>, RolesError> {

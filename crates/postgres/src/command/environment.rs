@@ -11,6 +11,8 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use crate::files::extension_images::{self, ExtensionImages};
+
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The environment for a server, or for a program that has to behave as the server would. `container` holds
@@ -20,12 +22,20 @@ pub fn server_environment(
     program: &Path,
 ) -> Vec<(OsString, OsString)> {
     let mut path = OsString::from(SYSTEM_PATH);
-    let mut environment = Vec::new();
+    let (mut environment, mut images) = (Vec::new(), ExtensionImages::default());
     for (name, value) in container {
         if name == "PATH" {
             path = value;
+        } else if name == extension_images::VARIABLE {
+            images = ExtensionImages::parse(&value.to_string_lossy());
         } else if !is_left_out(&name) {
             environment.push((name, value));
+        }
+    }
+    if let Some(more) = program.parent().and_then(|directory| images.library_path(directory)) {
+        match environment.iter_mut().find(|(name, value)| name == "LD_LIBRARY_PATH" && !value.is_empty()) {
+            Some((_, value)) => value.push(format!(":{more}")),
+            None => environment.push(("LD_LIBRARY_PATH".into(), more.into())),
         }
     }
     environment.push(("PATH".into(), with_directory(path, program.parent())));

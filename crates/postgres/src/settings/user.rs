@@ -7,6 +7,7 @@ use super::refused::{ParameterRefusal, refused};
 use super::wal_retention::WalRetention;
 use super::{SettingError, check_key, line};
 use crate::files::binaries::Major;
+use crate::files::extension_images::ExtensionImages;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UserParameters {
@@ -14,6 +15,7 @@ pub struct UserParameters {
     preload: Vec<String>,
     retention: Option<WalRetention>,
     decodes: bool,
+    images: ExtensionImages,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +68,13 @@ impl UserParameters {
                 return Err(UserParametersError::Library(library.clone()));
             }
         }
-        Ok(Self { parameters: checked, preload, retention: None, decodes: false })
+        Ok(Self {
+            parameters: checked,
+            preload,
+            retention: None,
+            decodes: false,
+            images: ExtensionImages::default(),
+        })
     }
 
     /// Adds defaults that depend on the size of the volume.
@@ -79,6 +87,11 @@ impl UserParameters {
     #[must_use]
     pub fn with_decoding(self) -> Self {
         Self { decodes: true, ..self }
+    }
+
+    #[must_use]
+    pub fn with_extension_images(self, images: ExtensionImages) -> Self {
+        Self { images, ..self }
     }
 
     /// The user's value of a parameter.
@@ -120,7 +133,12 @@ impl UserParameters {
         {
             line(&mut out, PLUGINS, "")?;
         }
-        for (key, value) in self.effective() {
+        let mut parameters = self.effective();
+        for (name, default, directory) in self.images.search_paths(major) {
+            let before = parameters.get(name).filter(|path| !path.is_empty()).map_or(default, String::as_str);
+            parameters.insert(name.to_owned(), format!("{before}:{directory}"));
+        }
+        for (key, value) in parameters {
             line(&mut out, &key, &value)?;
         }
         Ok(out)

@@ -2,6 +2,7 @@
 //! created only once. An existing object is adopted only if its resource allows adoption. Changes that users
 //! make by SQL are kept.
 
+mod applications;
 mod extensions;
 mod options;
 mod tenants;
@@ -271,7 +272,7 @@ async fn with_reader(member: &PgMember) -> Session {
 }
 
 fn grant(role: &str, access: Access) -> (String, Grant) {
-    (role.to_owned(), Grant { access, namespace: None })
+    (role.to_owned(), Grant { access, namespace: None, schemas: BTreeSet::new() })
 }
 
 fn reads(role: &str) -> DatabaseContents {
@@ -288,7 +289,7 @@ each_major!(extensions_and_rights_are_given_and_rights_taken_again, async |lab| 
         extensions: vec![extension("pg_trgm"), extension("moddatetime")],
         trusted_only: false,
         grants: [grant("reader", Access::Read)].into(),
-        tenant: None,
+        ..DatabaseContents::default()
     };
     apply_contents(&one, &wanted).await.unwrap();
     apply_contents(&one, &wanted).await.unwrap();

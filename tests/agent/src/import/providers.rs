@@ -245,7 +245,13 @@ async fn start_as_source(cluster: &TestCluster, host: &str) -> Result<Authority>
         ..WantedDatabase::default()
     };
     let roles = vec![databases::role("r", "team")];
-    let wanted = WantedObjects { format: FIRST_FORMAT, roles, databases: vec![database], namespaces: None };
+    let wanted = WantedObjects {
+        report_extensions: true,
+        format: FIRST_FORMAT,
+        roles,
+        databases: vec![database],
+        namespaces: None,
+    };
     databases::request_objects(cluster, &wanted, "first");
     let made = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1"}]);
     until("the role and the database", || databases::reports(cluster, "pg-0", &made)).await?;

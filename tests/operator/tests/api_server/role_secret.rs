@@ -78,7 +78,17 @@ async fn a_roles_secret_follows_its_template_and_the_clusters_secret() {
     world.merge(&ROLE, "shop", &json!({"spec": {"secretTemplate": {"annotations": {"note": null}}}})).await;
     wait_for_value(&world, "/metadata/annotations/note", None).await;
     wait_for_value(&world, "/metadata/annotations/mirror", Some("true")).await;
+    let keys = json!({"DB_USER": "$(user)", "DB_HOST": "$(hots)"});
+    world.merge(&ROLE, "shop", &json!({"spec": {"secretTemplate": {"keys": keys}}})).await;
+    wait_for_value(&world, "/data/DB_USER", Some("c2hvcA==")).await;
+    wait_for_value(&world, "/data/DB_HOST", None).await;
+    wait::until("a condition that names the mistake", async || {
+        let status = world.get(&ROLE, "shop").await.unwrap()["status"].to_string();
+        if status.contains("SecretKeysMissing") && status.contains("hots") { Ok(()) } else { Err(status) }
+    })
+    .await;
     world.merge(&ROLE, "shop", &json!({"spec": {"secretTemplate": null}})).await;
+    wait_for_value(&world, "/data/DB_USER", None).await;
     wait_for_value(&world, "/metadata/labels/team", None).await;
     wait_for_value(&world, "/metadata/annotations/mirror", None).await;
     wait_for_value(&world, "/metadata/annotations/by-hand", Some("x")).await;

@@ -4,6 +4,8 @@
 //! - A newer operator keeps a cluster's major version. It rolls out a new default PostgreSQL image in a
 //!   maintenance window, and changes the agent image only when members are replaced anyway (K24).
 
+mod fleet;
+
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod};

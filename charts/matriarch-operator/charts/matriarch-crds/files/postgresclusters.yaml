@@ -63,6 +63,31 @@ spec:
           spec:
             description: 'The desired state of one PostgreSQL cluster: a primary, its standbys, and how they fail over.'
             properties:
+              appSecretTemplate:
+                description: More keys, annotations and labels of the Secret `<cluster>-app`.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                    description: Annotations of the Secret.
+                    maxProperties: 64
+                    type: object
+                  keys:
+                    additionalProperties:
+                      maxLength: 8192
+                      type: string
+                    description: More keys of the Secret. `$(key)` inserts a generated key such as `uri`, and `$(key:uri)` percent-encodes it.
+                    maxProperties: 64
+                    type: object
+                  labels:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                    description: Labels of the Secret.
+                    maxProperties: 64
+                    type: object
+                type: object
               backup:
                 description: Enables WAL archiving and backups. Adding or removing this field replaces all pods once.
                 properties:
@@ -82,6 +107,13 @@ spec:
                     - leader
                     - standby
                     type: string
+                  processes:
+                    description: |-
+                      How many processes copy the files of a backup or a drill. A backup defaults to half of the processors, at
+                      most four, and a drill to two.
+                    maximum: 32.0
+                    minimum: 1.0
+                    type: integer
                   repositories:
                     description: Where WAL and backups are stored. Each repository gets the whole WAL archive and its own backups.
                     items:
@@ -796,6 +828,13 @@ spec:
                           store answers that there are none, creates an empty database as `init` says. So one manifest serves both
                           the first day and a recovery. In case of doubt the cluster waits, and the condition `Ready` says why.
                         type: boolean
+                      processes:
+                        description: |-
+                          How many processes copy the backup. Defaults to all processors, at most eight, and one for each 128Mi of a
+                          memory limit.
+                        maximum: 32.0
+                        minimum: 1.0
+                        type: integer
                       repository:
                         description: |-
                           Name of the repository. With `cluster`, it is one of that cluster's repositories, by default the
@@ -883,6 +922,34 @@ spec:
                     maxProperties: 64
                     type: object
                 type: object
+              databaseAllowances:
+                description: Lets namespaces in `databaseNamespaces` have extensions that only a superuser can create.
+                items:
+                  description: What another namespace's resources may do beyond the usual.
+                  properties:
+                    extensions:
+                      description: Untrusted extensions that its PostgresDatabases may list or require. Removing one drops nothing.
+                      items:
+                        maxLength: 63
+                        minLength: 1
+                        pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
+                        type: string
+                      maxItems: 16
+                      type: array
+                    namespace:
+                      description: A namespace in `spec.databaseNamespaces`.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                  required:
+                  - extensions
+                  - namespace
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-map-keys:
+                - namespace
+                x-kubernetes-list-type: map
               databaseAssignments:
                 description: |-
                   Gives roles and databases to a namespace that cannot take them by itself: those that were made by SQL,
@@ -1884,6 +1951,57 @@ spec:
                 default: {}
                 description: Settings of PostgreSQL.
                 properties:
+                  extensionImages:
+                    description: |-
+                      Images with extensions that PostgreSQL's image lacks. Needs PostgreSQL 18 and image volumes. A change replaces
+                      all pods.
+                    items:
+                      description: An image with the files of extensions, which is mounted at `/extensions/<major>/<name>`.
+                      properties:
+                        image:
+                          description: The image.
+                          maxLength: 512
+                          pattern: ^[a-z0-9][A-Za-z0-9._/:@-]*$
+                          type: string
+                        libraryPaths:
+                          description: Directories in the image with libraries that the modules need. Those of PostgreSQL's image come first.
+                          items:
+                            maxLength: 128
+                            pattern: ^[A-Za-z0-9_][A-Za-z0-9_.+-]*(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)*/?$
+                            type: string
+                          maxItems: 8
+                          type: array
+                        major:
+                          description: The major version of PostgreSQL that the image is built for. Servers of other versions do not use it.
+                          maximum: 19.0
+                          minimum: 18.0
+                          type: integer
+                        modulePath:
+                          description: The directory in the image with PostgreSQL's modules. Defaults to `lib`.
+                          maxLength: 128
+                          pattern: ^[A-Za-z0-9_][A-Za-z0-9_.+-]*(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)*/?$
+                          type: string
+                        name:
+                          description: A name for this entry, of lower-case letters, digits and `-`.
+                          maxLength: 40
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
+                        sharePath:
+                          description: The directory in the image that contains `extension/`. Defaults to `share`.
+                          maxLength: 128
+                          pattern: ^[A-Za-z0-9_][A-Za-z0-9_.+-]*(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)*/?$
+                          type: string
+                      required:
+                      - image
+                      - major
+                      - name
+                      type: object
+                    maxItems: 16
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - name
+                    - major
+                    x-kubernetes-list-type: map
                   hba:
                     description: |-
                       Lines of `pg_hba.conf`. They come after the operator's own lines and before the default line, which
@@ -4072,6 +4190,10 @@ spec:
                       description: Why the request could not be applied in PostgreSQL.
                       maxLength: 512
                       type: string
+                    inExtensions:
+                      description: The extensions in the database's schema `extensions`.
+                      maxLength: 512
+                      type: string
                     otherPassword:
                       description: Whether the role's password in PostgreSQL may differ from the password in its Secret.
                       type: boolean
@@ -4396,7 +4518,7 @@ spec:
                 type: object
               lastRefusedImage:
                 description: |-
-                  The last image that a member has refused for its collations. Written by that member. The condition
+                  The last image that a member has refused for its collations or extensions. Written by that member. The condition
                   `RollOutHalted` says whether it still matters.
                 properties:
                   image:

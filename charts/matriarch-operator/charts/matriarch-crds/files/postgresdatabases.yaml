@@ -68,6 +68,14 @@ spec:
                 required:
                 - name
                 type: object
+              connect:
+                description: |-
+                  Who may connect: `granted` (the owner, the roles in `grants`, and those granted it by SQL) or `public`.
+                  When left out, that stays as it is, and a new database is `public`.
+                enum:
+                - granted
+                - public
+                type: string
               deletionPolicy:
                 default: Retain
                 description: Decides whether the database is kept or dropped when this object is deleted.
@@ -80,6 +88,13 @@ spec:
                 maxLength: 32
                 minLength: 1
                 pattern: ^[A-Za-z0-9_-]+$
+                type: string
+              extensionSchema:
+                description: |-
+                  The default `schema` of `extensions`, and of those that they require. Whoever can create objects in it can
+                  become superuser through their scripts. Only in the cluster's namespace.
+                maxLength: 63
+                minLength: 1
                 type: string
               extensions:
                 description: Extensions in the database. Those that they require are created too. Extensions are never dropped.
@@ -111,9 +126,7 @@ spec:
                 maxItems: 64
                 type: array
               grants:
-                description: |-
-                  Privileges of roles other than the owner. They apply to the tables in the schema `public`, including
-                  tables that the owner creates later.
+                description: Privileges of roles other than the owner. They include the tables that the owner creates later.
                 items:
                   description: The rights of one role on the tables of a database.
                   properties:
@@ -136,6 +149,15 @@ spec:
                       minLength: 1
                       pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                       type: string
+                    schemas:
+                      description: 'The schemas of these tables: `public`, the default, and those in `spec.schemas`.'
+                      items:
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      maxItems: 32
+                      minItems: 1
+                      type: array
                   required:
                   - access
                   - role
@@ -193,6 +215,25 @@ spec:
                 description: Parameters for new sessions in the database. Only those that an ordinary role may set.
                 maxProperties: 32
                 type: object
+              schemas:
+                description: Schemas that the owner creates. None is ever dropped or given to another role.
+                items:
+                  description: A schema that belongs to the database's owner.
+                  properties:
+                    name:
+                      description: Name of the schema. `extensions`, `information_schema` and `pg_…` are refused.
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
+                      type: string
+                  required:
+                  - name
+                  type: object
+                maxItems: 32
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
             required:
             - cluster
             - owner
@@ -214,7 +255,7 @@ spec:
                   Conditions: `Ready`, `PasswordsDiffer` and `RoleOfOtherNamespace`. `PasswordsDiffer` means that the
                   role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
                   that a role has rights in the database although the spec does not name that role's namespace.
-                  `PasswordSuspicious` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
+                  `PasswordSuspicious`, `SecretKeysMissing` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
                   `Stalled` means that the spec must be corrected.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.

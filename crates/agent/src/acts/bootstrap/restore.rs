@@ -178,7 +178,7 @@ async fn copy_backup(
         let mut retries = Retries::default();
         let other_history = loop {
             let copied = tokio::select! {
-                copied = copy.run(&source.repository, plan.timeline) => copied,
+                copied = copy.run(&source.repository, plan.timeline, restore.processes) => copied,
                 never = source.explain_stalls() => match never {},
             };
             let Err(error) = copied else { break None };

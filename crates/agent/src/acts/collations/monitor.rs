@@ -12,7 +12,7 @@ use ha::{Gate, MemberName};
 use kubernetes::FieldManager;
 use postgres::catalog::collations::CollationSurvey;
 
-use super::{CollationNote, refusal};
+use super::{CollationNote, extensions, refusal};
 use crate::acts::context::Context;
 use crate::peers::MemberNotes;
 use crate::routes::apply_status;
@@ -93,6 +93,7 @@ async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::R
     if versions != note.versions {
         CollationNote { versions, ..note }.store(layout).await?;
     }
+    extensions::note_modules(&context.server).await?;
     match survey.unread {
         Some((database, error)) => Err(anyhow::Error::new(error).context(format!("database {database}"))),
         None => Ok(if cause.is_some() { SHORT_INTERVAL } else { LONG_INTERVAL }),

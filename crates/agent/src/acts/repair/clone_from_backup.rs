@@ -105,7 +105,7 @@ impl CloneSource {
         let data = context.server.layout.unfinished_data();
         let progress = &context.act_progress;
         let copy = BackupCopy::begin(data.clone(), &self.backup, "cloning from a backup", progress).await?;
-        copy.run(&self.repository, record.timeline.0).await?;
+        copy.run(&self.repository, record.timeline.0, None).await?;
         let size =
             controldata::read(&context.server.binaries()?, &data, COPY_CONTROL_FILE_TIMEOUT).await?.segment;
         let end = self.fetch_wal(context, from, record.timeline, size).await?;

@@ -32,6 +32,8 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
     let restore = Restore {
         repository: Some(repository.name.clone()),
         cluster_uid: Some(cluster.status.as_ref()?.backup.as_ref()?.cluster_uid.clone()),
+        // Unlike a restore, a drill shares its nodes with the original.
+        processes: Some(backup.processes.unwrap_or(2)),
         checks: drill.sql.clone(),
         // The names are those of the original, which may have dropped its first database.
         allow_missing_database: true,
@@ -82,6 +84,7 @@ fn postgres(original: &Postgres) -> Postgres {
     Postgres {
         parameters,
         shared_preload_libraries: original.shared_preload_libraries.clone(),
+        extension_images: original.extension_images.clone(),
         // Reject all network logins. The restored roles have the same passwords as in the original, but the
         // original's `pg_hba.conf` restrictions are not copied. The drill's SQL checks use the Unix socket.
         hba: vec!["host all all all reject".to_owned()],

@@ -2,15 +2,16 @@
 //!
 //! Tested by `tests/servers/databases.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::extensions::ensure_extensions;
 use super::grants::{Grant, revoke_mistaken_grants, update_grants};
 use super::lost_grants::check_grants;
-use super::{DatabasesError, Tenant, UnexpectedRole, Verdict, in_transaction};
+use super::{Connect, DatabasesError, Tenant, UnexpectedRole, Verdict, in_transaction};
+use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
 
-/// The default schema for trusted extensions. A resource's grants cover only the tables in this schema.
+/// The default schema for trusted extensions and for grants.
 pub(super) const PUBLIC: &str = "public";
 
 /// The extensions and grants that a PostgresDatabase declares for its database.
@@ -19,7 +20,15 @@ pub struct DatabaseContents {
     pub extensions: Vec<Extension>,
     /// Whether to refuse extensions that only a superuser can create.
     pub trusted_only: bool,
-    /// For each role name, the role's rights on the tables in the schema `public`.
+    /// The exceptions from `trusted_only`.
+    pub allowed_extensions: BTreeSet<String>,
+    /// The extensions that another member may lack.
+    pub withheld_extensions: BTreeSet<String>,
+    /// The default schema of `extensions` and of their requirements.
+    pub extension_schema: Option<String>,
+    pub schemas: Vec<String>,
+    pub connect: Option<Connect>,
+    /// For each role name, the role's rights on tables.
     pub grants: BTreeMap<String, Grant>,
     /// The same as in the database's [`super::Claim`].
     pub tenant: Option<Tenant>,
@@ -27,7 +36,10 @@ pub struct DatabaseContents {
 
 impl DatabaseContents {
     pub fn is_empty(&self) -> bool {
-        self.extensions.is_empty() && self.grants.is_empty()
+        self.extensions.is_empty()
+            && self.grants.is_empty()
+            && self.schemas.is_empty()
+            && self.connect.is_none()
     }
 }
 
@@ -39,7 +51,7 @@ pub struct Extension {
     pub version: Option<String>,
 }
 
-/// Creates missing extensions, and applies any grants that have changed in the resource since the last call.
+/// Creates missing schemas and extensions, and applies any grants that have changed in the resource since the last call.
 /// An extension that fails does not hold back the grants.
 /// `session` must be connected to the database that [`super::ensure_database`] has created for `uid`.
 ///
@@ -51,9 +63,35 @@ pub async fn ensure_contents(
     contents: &DatabaseContents,
 ) -> Result<Option<UnexpectedRole>, DatabasesError> {
     revoke_mistaken_grants(session, uid, database, contents).await?;
+    let schemas = ensure_schemas(session, &contents.schemas).await;
     let extensions = ensure_extensions(session, uid, database, contents).await;
     let grants = ensure_grants(session, uid, database, contents).await;
-    extensions.and(grants)
+    schemas.and(extensions).and(grants)
+}
+
+async fn ensure_schemas(session: &Session, schemas: &[String]) -> Result<(), DatabasesError> {
+    let (owner, before) = (database_owner(session).await?, owners_schemas(session, schemas).await?);
+    for schema in schemas.iter().filter(|schema| !before.contains(schema)) {
+        let (role, schema) = (quote_identifier(&owner)?, quote_identifier(schema)?);
+        session
+            .batch(
+                "apply spec.schemas",
+                &format!("SET LOCAL ROLE {role}; CREATE SCHEMA IF NOT EXISTS {schema}"),
+            )
+            .await?;
+    }
+    let after = owners_schemas(session, schemas).await?;
+    match schemas.iter().find(|schema| !after.contains(schema)) {
+        Some(schema) => Err(DatabasesError::SchemaOfOtherOwner { schema: schema.clone(), owner }),
+        None => Ok(()),
+    }
+}
+
+/// Those of `schemas` that belong to the database's owner, or to a role whose rights it has.
+pub(super) async fn owners_schemas(session: &Session, schemas: &[String]) -> Result<Vec<String>, SqlError> {
+    const QUERY: &str = "SELECT ARRAY(SELECT nspname::text FROM pg_namespace, pg_database
+        WHERE datname = current_database() AND nspname::text = ANY ($1::text[]) AND pg_has_role(datdba, nspowner, 'USAGE'))";
+    session.value("find the schemas of the database's owner", QUERY, &[&schemas]).await
 }
 
 async fn ensure_grants(

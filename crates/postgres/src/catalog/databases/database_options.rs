@@ -16,6 +16,8 @@ pub struct DatabaseOptions {
     /// `None` means the cluster's locale for a new database, and any for an existing one.
     pub locale: Option<Locale>,
     pub parameters: Parameters,
+    /// Whether a new database admits only its owner, from the first moment on.
+    pub is_private: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

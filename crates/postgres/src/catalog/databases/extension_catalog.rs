@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DatabasesError, Extension};
+use super::{DatabaseContents, DatabasesError};
 use crate::server::session::{Session, SqlError, column};
 
 /// The versions of each extension that the image can install.
@@ -18,7 +18,7 @@ pub(super) struct Package {
     /// The only schema that the extension can be in.
     pub(super) schema: Option<String>,
     requires: Vec<String>,
-    is_default: bool,
+    pub(super) is_default: bool,
     is_installed: bool,
 }
 
@@ -66,11 +66,11 @@ impl Catalog {
     /// the version of its entry there.
     pub(super) fn chain<'a>(
         &'a self,
-        extension: &'a Extension,
-        listed: &'a [Extension],
+        extension: &'a str,
+        listed: &'a DatabaseContents,
     ) -> Result<Vec<Needed<'a>>, DatabasesError> {
         let mut chain = Vec::new();
-        self.visit(&extension.name, false, listed, &mut BTreeSet::new(), &mut chain)?;
+        self.visit(extension, false, listed, &mut BTreeSet::new(), &mut chain)?;
         Ok(chain)
     }
 
@@ -78,17 +78,18 @@ impl Catalog {
         &'a self,
         name: &'a str,
         for_untrusted: bool,
-        listed: &'a [Extension],
+        listed: &'a DatabaseContents,
         visited: &mut BTreeSet<&'a str>,
         chain: &mut Vec<Needed<'a>>,
     ) -> Result<(), DatabasesError> {
         if !visited.insert(name) {
             return Ok(());
         }
-        let entry = listed.iter().find(|entry| entry.name == name);
+        let entry = listed.extensions.iter().find(|entry| entry.name == name);
         let schema = entry.and_then(|entry| entry.schema.as_deref());
         let version = entry.and_then(|entry| entry.version.as_deref());
         let package = self.package(name, version)?;
+        let schema = schema.or(listed.extension_schema.as_deref().filter(|_| package.schema.is_none()));
         let serves_untrusted = for_untrusted && entry.is_none();
         for required in &package.requires {
             self.visit(required, serves_untrusted || !package.trusted, listed, visited, chain)?;

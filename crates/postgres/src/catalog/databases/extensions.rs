@@ -6,10 +6,11 @@
 //!   schema. So the superuser must own that schema. This check is skipped if the PostgresDatabase resource
 //!   names a schema for the extension.
 //! - An update comes long after that choice, so it needs schemas that only superusers can write.
+//! - So does every script that an allowance lets a team ask for, and superusers must own its requirements.
 //!
 //! Tested by `tests/servers/databases.rs` and `tests/servers/databases/extensions.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio_postgres::error::SqlState;
 
@@ -56,12 +57,24 @@ pub(super) async fn ensure_extensions(
 ) -> Result<(), DatabasesError> {
     let listed = &contents.extensions;
     let catalog = if listed.is_empty() { Catalog::default() } else { Catalog::read(session).await? };
-    let chains: Vec<_> = listed.iter().map(|extension| catalog.chain(extension, listed)).collect();
+    let chains: Vec<_> = listed.iter().map(|extension| catalog.chain(&extension.name, contents)).collect();
     let names: Vec<_> = chains.iter().flatten().flatten().map(|needed| needed.name.to_owned()).collect();
     count_attempts(session, uid, database, |begun| begun.retain(|name, _| names.contains(name))).await?;
     let owner = database_owner(session).await?;
     let (trusted_only, tenant) = (contents.trusted_only, contents.tenant.as_ref());
-    let installer = Installer { session, uid, database, owner: &owner, trusted_only, tenant };
+    if contents.extension_schema.as_deref() == Some(EXTENSIONS) {
+        ensure_superuser_schema(session, EXTENSIONS).await?;
+    }
+    let mut by_allowance = BTreeSet::new();
+    for needed in chains.iter().flatten().flatten() {
+        let is_allowed =
+            trusted_only && !needed.package.trusted && contents.allowed_extensions.contains(needed.name);
+        if is_allowed && runs_script(needed, Installed::read(session, needed.name).await?.as_ref()) {
+            by_allowance.extend(catalog.chain(needed.name, contents)?.into_iter().map(|it| it.name));
+        }
+    }
+    let installer =
+        Installer { session, uid, database, owner: &owner, trusted_only, tenant, contents, by_allowance };
     let mut outcome = Ok(());
     for chain in chains {
         let result = async { installer.ensure_chain(&chain?).await }.await;
@@ -74,6 +87,10 @@ pub(super) async fn ensure_extensions(
     }
     let grantees: Vec<_> = contents.grants.keys().collect();
     outcome.and(ensure_in_search_path(session, uid, database, &names, &grantees).await)
+}
+
+fn runs_script(needed: &Needed<'_>, installed: Option<&Installed>) -> bool {
+    installed.is_none_or(|installed| needed.other_version(installed).is_some())
 }
 
 fn is_timeout(error: &SqlError) -> bool {
@@ -89,6 +106,9 @@ struct Installer<'a> {
     owner: &'a str,
     trusted_only: bool,
     tenant: Option<&'a Tenant>,
+    contents: &'a DatabaseContents,
+    /// The untrusted extensions that the superuser must create or update for a team, and all that they require.
+    by_allowance: BTreeSet<&'a str>,
 }
 
 impl Installer<'_> {
@@ -97,9 +117,8 @@ impl Installer<'_> {
         let mut steps = Vec::new();
         for needed in chain {
             let installed = Installed::read(self.session, needed.name).await?;
-            let runs_script = installed.as_ref().is_none_or(|it| needed.other_version(it).is_some());
-            if runs_script && self.trusted_only && !needed.package.trusted {
-                return Err(DatabasesError::UntrustedExtension(needed.name.to_owned()));
+            if runs_script(needed, installed.as_ref()) {
+                self.check_permitted(needed)?;
             }
             if lacks_preload(self.session, needed.name).await? {
                 return Err(DatabasesError::NotPreloaded(needed.name.to_owned()));
@@ -107,6 +126,9 @@ impl Installer<'_> {
             steps.push((needed, installed));
         }
         for (needed, installed) in steps {
+            if self.by_allowance.contains(needed.name) && runs_script(needed, installed.as_ref()) {
+                self.check_surroundings(needed, chain).await?;
+            }
             match installed {
                 None => self.run_script(needed.name, &self.creation_statement(needed).await?).await?,
                 Some(installed) => self.reconcile(needed, &installed).await?,
@@ -115,8 +137,48 @@ impl Installer<'_> {
         Ok(())
     }
 
+    fn check_permitted(&self, needed: &Needed<'_>) -> Result<(), DatabasesError> {
+        let name = needed.name.to_owned();
+        if self.trusted_only && !needed.package.trusted && !self.contents.allowed_extensions.contains(&name) {
+            Err(DatabasesError::UntrustedExtension(name))
+        } else if self.by_allowance.contains(needed.name)
+            && (needed.schema.is_some() || !needed.package.is_default)
+        {
+            Err(DatabasesError::BeyondAllowance(name))
+        } else if self.contents.withheld_extensions.contains(&name) {
+            Err(DatabasesError::AwaitsExtensionImages(name))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// A team can put a trusted extension into any schema, and replace it while a script runs.
+    async fn check_surroundings(
+        &self,
+        needed: &Needed<'_>,
+        chain: &[Needed<'_>],
+    ) -> Result<(), DatabasesError> {
+        const QUERY: &str = "SELECT min(extname::text) FROM pg_extension JOIN pg_roles r ON r.oid = extowner
+                              WHERE extname::text = ANY ($1::text[]) AND NOT rolsuper";
+        let names: Vec<_> =
+            chain.iter().map(|it| it.name).filter(|it| self.by_allowance.contains(it)).collect();
+        if let Some(foreign) = self.session.value("find the owners of extensions", QUERY, &[&names]).await? {
+            return Err(DatabasesError::ForeignRequirement(foreign));
+        }
+        let target = needed.package.schema.as_deref().unwrap_or(EXTENSIONS);
+        ensure_superuser_schema(self.session, target).await?;
+        match find_ordinary_writer(self.session, needed.name, Some(target)).await? {
+            Some((schema, role)) => {
+                Err(DatabasesError::UnsafeExtensionSchema { name: needed.name.to_owned(), schema, role })
+            }
+            None => Ok(()),
+        }
+    }
+
     async fn creation_statement(&self, needed: &Needed<'_>) -> Result<String, DatabasesError> {
-        let as_owner = needed.package.trusted && (self.trusted_only || !needed.serves_untrusted);
+        let as_owner = needed.package.trusted
+            && (self.trusted_only || !needed.serves_untrusted)
+            && !self.by_allowance.contains(needed.name);
         // Some extensions can only be installed in one fixed schema.
         let schema = match (needed.schema, &needed.package.schema) {
             (Some(schema), _) => Some(schema),
@@ -156,11 +218,13 @@ impl Installer<'_> {
         }
         let update =
             format!("ALTER EXTENSION {} UPDATE TO {}", quote_identifier(name)?, quote_literal(version)?);
-        if needed.package.trusted {
+        if needed.package.trusted && !self.by_allowance.contains(name) {
             let role = if self.may_act_as(&installed.owner).await? { &installed.owner } else { self.owner };
             return self.run_script(name, &self.as_updater(role, &update).await?).await;
         }
-        check_only_superusers_write(session, name).await?;
+        if let Some((schema, role)) = find_ordinary_writer(session, name, None).await? {
+            return Err(DatabasesError::UnsafeExtensionUpdate { name: name.to_owned(), schema, role });
+        }
         self.run_script(name, &update).await
     }
 
@@ -219,14 +283,18 @@ pub(crate) async fn lacks_preload(session: &Session, name: &str) -> Result<bool,
     Ok(!files.any(|file| file.trim_end_matches(".so") == name))
 }
 
-/// Fails if an ordinary role can create objects, or owns one, in a schema that the extension's scripts search:
-/// its own, and those of the extensions that any of its versions requires.
-async fn check_only_superusers_write(session: &Session, name: &str) -> Result<(), DatabasesError> {
+/// Finds an ordinary role that can create objects, or owns one, in a schema that the extension's scripts search:
+/// its own or its `target`, and those of the extensions that any of its versions requires.
+async fn find_ordinary_writer(
+    session: &Session,
+    name: &str,
+    target: Option<&str>,
+) -> Result<Option<(String, String)>, SqlError> {
     const WHAT: &str = "find who can write an extension's schemas";
     const QUERY: &str = "
         SELECT nspname::text, rolname::text
-          FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace, pg_roles r
-         WHERE (extname = $1::text::name OR extname IN
+          FROM pg_namespace n LEFT JOIN pg_extension ON n.oid = extnamespace, pg_roles r
+         WHERE (nspname = $2::text::name OR extname = $1::text::name OR extname IN
                 (SELECT unnest(requires) FROM pg_available_extension_versions WHERE name = $1::text::name))
            AND NOT rolsuper AND rolname <> 'pg_database_owner'
            AND (pg_has_role(r.oid, nspowner, 'MEMBER') OR has_schema_privilege(r.oid, n.oid, 'CREATE') OR EXISTS (
@@ -235,10 +303,8 @@ async fn check_only_superusers_write(session: &Session, name: &str) -> Result<()
                    AND classid <> 'pg_extension'::regclass AND s.deptype = 'o' AND s.refobjid = r.oid
                    AND s.dbid = (SELECT oid FROM pg_database WHERE datname = current_database())))
          ORDER BY r.oid DESC LIMIT 1";
-    let rows = session.rows(WHAT, QUERY, &[&name]).await?;
-    let Some(row) = rows.first() else { return Ok(()) };
-    let (schema, role) = (column(WHAT, row, 0)?, column(WHAT, row, 1)?);
-    Err(DatabasesError::UnsafeExtensionUpdate { name: name.to_owned(), schema, role })
+    let rows = session.rows(WHAT, QUERY, &[&name, &target]).await?;
+    rows.first().map(|row| Ok((column(WHAT, row, 0)?, column(WHAT, row, 1)?))).transpose()
 }
 
 /// Applies `change` to the number of unfinished `CREATE EXTENSION` attempts per extension, and returns the

@@ -5,18 +5,18 @@
 
 use super::DatabasesError;
 use super::contents::DatabaseContents;
-use super::grants::Access;
+use super::grants::{Access, team_roles};
 use super::registry::Registry;
 use crate::server::session::{Session, column};
 
-/// Returns the first thing that the role `$1` cannot use. `$2` is true for write access. `$3` lists the roles of
+/// Returns the first thing that the role `$1` cannot use in the schema `$4`. `$2` is true for write access. `$3` lists the roles of
 /// the database's namespace, or is NULL for the cluster's.
 ///
 /// Tables that other roles than the owner create later were never covered. So their tables count only if the
 /// role can use no table at all, as after a restore by the superuser without owners and privileges.
 const QUERY: &str = "
 WITH db AS (SELECT oid, datdba FROM pg_database WHERE datname = current_database()),
-     schema AS (SELECT oid FROM pg_namespace WHERE nspname = 'public'),
+     schema AS (SELECT oid FROM pg_namespace WHERE nspname = $4::text::name),
      role AS (SELECT oid, rolcanlogin FROM pg_roles WHERE rolname = $1::text::name
               UNION ALL SELECT 0::oid, false WHERE $1 = 'public'),
      relations AS (
@@ -34,7 +34,7 @@ WITH db AS (SELECT oid, datdba FROM pg_database WHERE datname = current_database
 SELECT place, lost FROM (
     SELECT 0 AS place, '' AS lost FROM db, role WHERE rolcanlogin AND NOT has_database_privilege(role.oid, db.oid, 'CONNECT')
     UNION ALL
-    SELECT 1, 'the schema public' FROM schema WHERE NOT has_schema_privilege($1::text::name, oid, 'USAGE')
+    SELECT 1, 'the schema ' || $4::text FROM schema WHERE NOT has_schema_privilege($1::text::name, oid, 'USAGE')
     UNION ALL
     SELECT CASE WHEN is_owners THEN 2 ELSE 3 END, format('the %s %I', kind, relname) FROM relations
      WHERE NOT is_usable AND (is_owners OR NOT EXISTS (SELECT FROM relations WHERE is_usable))
@@ -53,12 +53,14 @@ pub(super) async fn check_grants(
     contents: &DatabaseContents,
 ) -> Result<(), DatabasesError> {
     const WHAT: &str = "check the rights in spec.grants";
-    let team_roles = match contents.tenant.as_ref().filter(|tenant| !tenant.is_clusters()) {
-        Some(team) => Some(Registry::read(session).await?.roles_of(&team.namespace)),
-        None => None,
-    };
+    let team_roles = team_roles(&Registry::read(session).await?, contents);
+    let mut wanted = Vec::new();
     for (role, grant) in &contents.grants {
-        let rows = session.rows(WHAT, QUERY, &[role, &(grant.access == Access::Write), &team_roles]).await?;
+        wanted
+            .extend(grant.schemas().into_iter().map(|schema| (role, grant.access == Access::Write, schema)));
+    }
+    for (role, writes, schema) in wanted {
+        let rows = session.rows(WHAT, QUERY, &[role, &writes, &team_roles, &schema]).await?;
         let Some(row) = rows.first() else { continue };
         let role = role.clone();
         return Err(match column::<i32>(WHAT, row, 0)? {

@@ -56,6 +56,12 @@ pub(super) struct RegistryEntry {
     /// Whether the role was given `REPLICATION` for the resource.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) replication: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) createrole: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) bypassrls: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) noinherit: bool,
     /// The role's connection limit that was last applied for the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) connection_limit: Option<i32>,
@@ -75,6 +81,12 @@ pub(super) struct RegistryEntry {
     /// The rights that each role was granted on the tables of the database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) grants: BTreeMap<String, Access>,
+    /// The schemas of each role in `grants`, unless that is just `public`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) grant_schemas: BTreeMap<String, BTreeSet<String>>,
+    /// The roles that were granted `CONNECT` because they are in `grants`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) connecting: BTreeSet<String>,
     /// Whether `grants` were applied for an earlier resource. They are then applied once more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) inherited: bool,
@@ -99,6 +111,11 @@ impl RegistryEntry {
             member_of: BTreeSet::new(),
             createdb: false,
             replication: false,
+            createrole: false,
+            bypassrls: false,
+            noinherit: false,
+            grant_schemas: BTreeMap::new(),
+            connecting: BTreeSet::new(),
             connection_limit: None,
             parameters: Parameters::new(),
             owner: None,

@@ -7,9 +7,14 @@ use std::collections::BTreeSet;
 use super::parameters::{Parameters, update_parameters};
 use super::registry::{Registry, RegistryEntry};
 use super::{Claim, DatabasesError, ExistingRole, Home, ObjectKind, home_of, in_transaction};
+use crate::catalog::roles::{check_reserved_roles, ensure_monitor_role};
 use crate::catalog::scram::Verifier;
+use crate::replication::logical_slots::lost::ensure_slots_role;
 use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::Session;
+
+/// The attributes that reach beyond a role's own objects. Such a role gets no members, and no team takes it over.
+pub(super) const WIDE_RIGHTS: [&str; 3] = ["replication", "createrole", "bypassrls"];
 
 #[derive(Debug, Clone)]
 pub struct RoleSpec {
@@ -31,9 +36,13 @@ pub struct PasswordSpec {
 }
 
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the attributes of a role")]
 pub struct RoleOptions {
     pub createdb: bool,
     pub replication: bool,
+    pub createrole: bool,
+    pub bypassrls: bool,
+    pub noinherit: bool,
     pub connection_limit: Option<i32>,
     pub parameters: Parameters,
 }
@@ -41,7 +50,11 @@ pub struct RoleOptions {
 /// Creates a role, or applies what has changed in its resource. Returns true if the role should log in, but
 /// its Secret may not work, because a user has set its password or has locked it by SQL.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
-    in_transaction(session, ensure_role_in_transaction(session, role)).await
+    let may_not_work = in_transaction(session, ensure_role_in_transaction(session, role)).await?;
+    if role.options.createrole {
+        check_reserved_roles(session, None).await?;
+    }
+    Ok(may_not_work)
 }
 
 async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
@@ -70,34 +83,12 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
         (Some(existing), Some(recorded)) if recorded.oid == Some(existing.oid) => recorded.clone(),
         (Some(existing), _) => take_over_role(&registry, role, existing)?,
     };
-    let groups = &before.member_of;
     if before.login != Some(role.login) {
         statements.push(format!("ALTER ROLE {name} {login}"));
     }
-    if role.options.replication && !before.replication {
-        check_no_members(session, &role.name).await?;
-    }
+    prepare_wide_rights(session, role, &before).await?;
     statements.extend(attribute_changes(&name, &before, &role.options));
-    for group in groups.difference(&role.member_of) {
-        if ExistingRole::read(session, group).await?.is_some() {
-            statements.push(format!("REVOKE {} FROM {name}", quote_identifier(group)?));
-        }
-    }
-    for group in role.member_of.difference(groups) {
-        if ExistingRole::read(session, group)
-            .await?
-            .is_some_and(|group| group.privileged || group.replication)
-        {
-            return Err(DatabasesError::Privileged(group.clone()));
-        }
-        if let Some(tenant) = role.claim.tenant.as_ref().filter(|tenant| tenant.own_roles.contains(group))
-            && let Home::Namespace(home) = home_of(session, &registry, tenant, group).await?
-            && home != tenant.namespace
-        {
-            return Err(DatabasesError::MistakenGroup { group: group.clone(), home });
-        }
-        statements.push(format!("GRANT {} TO {name}", quote_identifier(group)?));
-    }
+    statements.extend(membership_changes(session, &registry, role, &before).await?);
     let mut stored = existing.and_then(|existing| existing.password);
     if before.password.is_none()
         && stored.as_ref().is_some_and(|stored| stored.starts_with("md5"))
@@ -128,6 +119,9 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
         member_of: role.member_of.clone(),
         createdb: role.options.createdb,
         replication: role.options.replication,
+        createrole: role.options.createrole,
+        bypassrls: role.options.bypassrls,
+        noinherit: role.options.noinherit,
         connection_limit: role.options.connection_limit,
         parameters: role.options.parameters.clone(),
         ..RegistryEntry::new(ObjectKind::Role, &role.name, oid)
@@ -152,12 +146,76 @@ pub(super) async fn forbid_login(session: &Session, uid: &str, name: &str) -> Re
     Ok(())
 }
 
-/// A member could use the role's `REPLICATION` through `SET ROLE`.
-async fn check_no_members(session: &Session, name: &str) -> Result<(), DatabasesError> {
+async fn membership_changes(
+    session: &Session,
+    registry: &Registry,
+    role: &RoleSpec,
+    before: &RegistryEntry,
+) -> Result<Vec<String>, DatabasesError> {
+    let (name, groups, mut statements) = (quote_identifier(&role.name)?, &before.member_of, Vec::new());
+    let regrants = before.noinherit != role.options.noinherit && has_membership_options(session).await?;
+    let option = if regrants { format!(" WITH INHERIT {}", !role.options.noinherit) } else { String::new() };
+    for group in groups.difference(&role.member_of) {
+        if ExistingRole::read(session, group).await?.is_some() {
+            statements.push(format!("REVOKE {} FROM {name}", quote_identifier(group)?));
+        }
+    }
+    for group in role.member_of.iter().filter(|group| regrants || !groups.contains(*group)) {
+        if ExistingRole::read(session, group)
+            .await?
+            .is_some_and(|group| group.privileged || group.wide_rights.contains(&true))
+        {
+            return Err(DatabasesError::Privileged(group.clone()));
+        }
+        if let Some(tenant) = role.claim.tenant.as_ref().filter(|tenant| tenant.own_roles.contains(group))
+            && let Home::Namespace(home) = home_of(session, registry, tenant, group).await?
+            && home != tenant.namespace
+        {
+            return Err(DatabasesError::MistakenGroup { group: group.clone(), home });
+        }
+        statements.push(format!("GRANT {} TO {name}{option}", quote_identifier(group)?));
+    }
+    Ok(statements)
+}
+
+/// From PostgreSQL 16 on, each membership has its own `INHERIT`, and `CREATEROLE` manages only roles that it administers.
+async fn has_membership_options(session: &Session) -> Result<bool, DatabasesError> {
+    const QUERY: &str = "SELECT current_setting('server_version_num')::int >= 160000";
+    Ok(session.value("read the server's version", QUERY, &[]).await?)
+}
+
+fn given_wide_rights(entry: &RegistryEntry) -> [bool; 3] {
+    [entry.replication, entry.createrole, entry.bypassrls]
+}
+
+async fn prepare_wide_rights(
+    session: &Session,
+    role: &RoleSpec,
+    before: &RegistryEntry,
+) -> Result<(), DatabasesError> {
+    let wanted = [role.options.replication, role.options.createrole, role.options.bypassrls];
+    for ((field, wanted), given) in WIDE_RIGHTS.into_iter().zip(wanted).zip(given_wide_rights(before)) {
+        if wanted && !given {
+            check_no_members(session, &role.name, field).await?;
+        }
+    }
+    if role.options.createrole && !before.createrole {
+        if !has_membership_options(session).await? {
+            return Err(DatabasesError::UnlimitedCreaterole);
+        }
+        // Otherwise the role could take these names, and get what users grant to them or the agent stores on them.
+        ensure_monitor_role(session).await?;
+        ensure_slots_role(session).await?;
+    }
+    Ok(())
+}
+
+/// A member could use the role's attribute through `SET ROLE`.
+async fn check_no_members(session: &Session, name: &str, field: &'static str) -> Result<(), DatabasesError> {
     const QUERY: &str = "SELECT min(pg_get_userbyid(member)::text) FROM pg_auth_members
                           WHERE roleid = (SELECT oid FROM pg_authid WHERE rolname = $1::text::name)";
     let member: Option<String> = session.value("find the members of a role", QUERY, &[&name]).await?;
-    member.map_or(Ok(()), |member| Err(DatabasesError::ReplicationWithMember(member)))
+    member.map_or(Ok(()), |member| Err(DatabasesError::WideRightWithMember { field, member }))
 }
 
 /// Whether no line of `pg_hba.conf` can admit the role by an MD5 hash. Groups and patterns count as matching. A file
@@ -179,13 +237,16 @@ async fn is_locked(session: &Session, name: &str) -> Result<bool, DatabasesError
 /// The statements for the attributes that have changed in the resource. `name` is quoted.
 fn attribute_changes(name: &str, before: &RegistryEntry, wanted: &RoleOptions) -> Vec<String> {
     let mut statements = Vec::new();
-    if before.createdb != wanted.createdb {
-        statements
-            .push(format!("ALTER ROLE {name} {}", if wanted.createdb { "CREATEDB" } else { "NOCREATEDB" }));
-    }
-    if before.replication != wanted.replication {
-        let attribute = if wanted.replication { "REPLICATION" } else { "NOREPLICATION" };
-        statements.push(format!("ALTER ROLE {name} {attribute}"));
+    for (attribute, before, wanted) in [
+        ("CREATEDB", before.createdb, wanted.createdb),
+        ("REPLICATION", before.replication, wanted.replication),
+        ("CREATEROLE", before.createrole, wanted.createrole),
+        ("BYPASSRLS", before.bypassrls, wanted.bypassrls),
+        ("INHERIT", !before.noinherit, !wanted.noinherit),
+    ] {
+        if before != wanted {
+            statements.push(format!("ALTER ROLE {name} {}{attribute}", if wanted { "" } else { "NO" }));
+        }
     }
     if before.connection_limit != wanted.connection_limit {
         let limit = wanted.connection_limit.unwrap_or(-1);
@@ -206,12 +267,14 @@ fn take_over_role(
     let stored = existing.password.as_deref().and_then(Verifier::parse);
     // A resource that has the role's password already gains no rights by getting the role back.
     let has_password = role.password.as_ref().is_some_and(|ours| stored.as_ref() == Some(&ours.verifier));
-    // `REPLICATION` that a resource has given is no obstacle in the cluster's namespace, and always one elsewhere.
-    let replication = existing.replication && earlier.is_some_and(|earlier| earlier.replication);
+    // A wide right that a resource has given is no obstacle in the cluster's namespace, and always one elsewhere.
+    let recorded = earlier.map(given_wide_rights).unwrap_or_default();
+    let given: [bool; 3] = std::array::from_fn(|index| existing.wide_rights[index] && recorded[index]);
+    let [replication, createrole, bypassrls] = given;
     let is_foreign = role.claim.tenant.as_ref().is_some_and(|tenant| !tenant.is_clusters());
-    let is_privileged = existing.privileged || (existing.replication && !replication);
+    let is_privileged = existing.privileged || existing.wide_rights != given;
     let gains_nothing = earlier.is_some() && has_password;
-    if (is_privileged && !gains_nothing) || (replication && is_foreign) {
+    if (is_privileged && !gains_nothing) || (given.contains(&true) && is_foreign) {
         return Err(DatabasesError::Privileged(role.name.clone()));
     }
     let salt = stored.map(|stored| stored.salt_text());
@@ -221,6 +284,9 @@ fn take_over_role(
         member_of: earlier.map(|earlier| earlier.member_of.clone()).unwrap_or_default(),
         createdb: earlier.is_some_and(|earlier| earlier.createdb),
         replication,
+        createrole,
+        bypassrls,
+        noinherit: earlier.is_some_and(|earlier| earlier.noinherit),
         connection_limit: earlier.and_then(|earlier| earlier.connection_limit),
         parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
         ..RegistryEntry::new(ObjectKind::Role, &role.name, Some(existing.oid))

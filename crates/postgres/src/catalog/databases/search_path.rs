@@ -50,6 +50,13 @@ pub(super) async fn ensure_in_search_path(
     Ok(())
 }
 
+/// The names of the extensions in the schema `extensions`, separated by commas.
+pub async fn list_in_extensions(session: &Session) -> Result<Option<String>, SqlError> {
+    const QUERY: &str = "SELECT string_agg(extname, ', ' ORDER BY extname) FROM pg_extension
+                           JOIN pg_namespace n ON n.oid = extnamespace WHERE nspname = $1::text::name";
+    session.value("list the extensions in their schema", QUERY, &[&EXTENSIONS]).await
+}
+
 /// Sets the path only once, so that a `RESET` by SQL stays too.
 async fn append_once(session: &Session, uid: &str, database: &str) -> Result<(), DatabasesError> {
     let mut registry = Registry::read(session).await?;

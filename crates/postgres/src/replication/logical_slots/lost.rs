@@ -60,11 +60,16 @@ impl StoredNames {
         const WHAT: &str = "store the names of slots";
         let json = serde_json::to_string(self).unwrap_or_default();
         let text = quote_literal(&json).map_err(|_| SqlError::Answer { what: WHAT, value: json })?;
-        if !role_exists(session, SLOTS_ROLE).await? {
-            session.batch(WHAT, "CREATE ROLE matriarch_slots NOLOGIN").await?;
-        }
+        ensure_slots_role(session).await?;
         session.batch(WHAT, &format!("COMMENT ON ROLE {SLOTS_ROLE} IS {text}")).await
     }
+}
+
+pub(crate) async fn ensure_slots_role(session: &Session) -> Result<(), SqlError> {
+    if !role_exists(session, SLOTS_ROLE).await? {
+        session.batch("store the names of slots", "CREATE ROLE matriarch_slots NOLOGIN").await?;
+    }
+    Ok(())
 }
 
 fn is_slot_name(name: &str) -> bool {

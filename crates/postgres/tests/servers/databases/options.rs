@@ -27,8 +27,12 @@ each_major!(a_roles_options_follow_the_resource_and_changes_by_sql_stay, async |
     create_shop(&session).await;
     let plain = role("r", false, "first");
     let apply = async |createdb, connection_limit, pairs: &[(&str, &str)]| {
-        let options =
-            RoleOptions { createdb, replication: false, connection_limit, parameters: parameters(pairs) };
+        let options = RoleOptions {
+            createdb,
+            connection_limit,
+            parameters: parameters(pairs),
+            ..RoleOptions::default()
+        };
         ensure_role(&session, &RoleSpec { options, ..plain.clone() }).await
     };
     let pairs = [("search_path", r#""$user", Sales,"It's, A""#), ("timezone", "Europe/Paris")];

@@ -15,7 +15,7 @@ const RELEASED_LIST: &str =
 const RELEASED_REGISTRY: &str =
     include_str!("../../../../../tests/released/v2/databases/two-teams/registry.json");
 
-fn tenant(namespace: &str, own_roles: &[&str]) -> Tenant {
+pub(super) fn tenant(namespace: &str, own_roles: &[&str]) -> Tenant {
     Tenant {
         namespace: namespace.to_owned(),
         cluster_namespace: "shop".to_owned(),
@@ -31,7 +31,7 @@ fn claim_of(uid: &str, tenant: Tenant) -> Claim {
 }
 
 /// A role without a password, as the operator requests it first.
-fn role_of(namespace: &str, uid: &str, name: &str) -> RoleSpec {
+pub(super) fn role_of(namespace: &str, uid: &str, name: &str) -> RoleSpec {
     let claim = claim_of(uid, tenant(namespace, &[]));
     RoleSpec { claim, name: name.to_owned(), password: None, ..role(uid, false, "") }
 }
@@ -40,7 +40,7 @@ fn with_password(role: RoleSpec, password: &str) -> RoleSpec {
     RoleSpec { password: Some(PasswordSpec { verifier: Verifier::new(password), generated: true }), ..role }
 }
 
-fn assigned(mut claim: Claim) -> Claim {
+pub(super) fn assigned(mut claim: Claim) -> Claim {
     claim.tenant.as_mut().unwrap().assigned = true;
     claim
 }
@@ -52,16 +52,19 @@ fn cards(namespace: &str, uid: &str) -> DatabaseSpec {
     DatabaseSpec { claim, name, owner, ..database(uid, false) }
 }
 
-fn granting(tenant: Tenant, grants: &[(&str, Access, Option<&str>)]) -> DatabaseContents {
+pub(super) fn granting(tenant: Tenant, grants: &[(&str, Access, Option<&str>)]) -> DatabaseContents {
     let grants = grants.iter().map(|(role, access, namespace)| {
-        ((*role).to_owned(), Grant { access: *access, namespace: namespace.map(str::to_owned) })
+        (
+            (*role).to_owned(),
+            Grant { access: *access, namespace: namespace.map(str::to_owned), schemas: BTreeSet::new() },
+        )
     });
     DatabaseContents { grants: grants.collect(), tenant: Some(tenant), ..DatabaseContents::default() }
 }
 
 /// Team A has the role `cards` and the database `cards` with the table `cards`. Team B has the role `reports`.
 /// Returns a session in `postgres` and one in `cards`.
-async fn two_teams(member: &PgMember) -> (Session, Session) {
+pub(super) async fn two_teams(member: &PgMember) -> (Session, Session) {
     let session = member.session().await;
     ensure_role(&session, &with_password(role_of("team-a", "r", "cards"), "first")).await.unwrap();
     ensure_role(&session, &role_of("team-b", "b", "reports")).await.unwrap();
@@ -471,7 +474,10 @@ each_major!(a_role_with_replication_stays_manageable_and_in_the_clusters_namespa
     assert!(!session.get::<bool>(REPLICATES).await);
     ensure_role(&session, &member).await.unwrap();
     let refused = ensure_role(&session, &feed("third", true)).await;
-    assert!(matches!(refused, Err(DatabasesError::ReplicationWithMember(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(DatabasesError::WideRightWithMember { field: "replication", .. })),
+        "{refused:?}"
+    );
 
     session.sql("ALTER ROLE feed REPLICATION").await;
     expect_privileged(&feed("fourth", false)).await;

@@ -1,0 +1,59 @@
+//! Finds out whether a new pod can use the extensions that its predecessor could (decision 110).
+
+use std::collections::BTreeSet;
+
+use postgres::catalog::modules::find_unloadable;
+use postgres::files::durable;
+use postgres::files::durable_file::DurableFile;
+use postgres::files::extension_images::{ExtensionImages, MountedImage};
+use serde::{Deserialize, Serialize};
+
+use crate::server::local_server::LocalServer;
+
+/// What the volume remembers of the last pod that served on it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct ModuleNote {
+    mounted: BTreeSet<String>,
+    /// These did not load before either, so they are no reason to halt a roll-out.
+    unloadable: BTreeSet<String>,
+}
+
+fn note_file(server: &LocalServer) -> DurableFile<ModuleNote> {
+    DurableFile::new(server.layout.state_directory().join("modules.json"))
+}
+
+fn load_note(server: &LocalServer) -> ModuleNote {
+    note_file(server).load().ok().flatten().unwrap_or_default()
+}
+
+fn mounted_modules(server: &LocalServer) -> anyhow::Result<BTreeSet<String>> {
+    let major = server.binaries()?.major();
+    Ok(ExtensionImages::of_this_pod().of_major(major).flat_map(MountedImage::module_names).collect())
+}
+
+pub(super) fn find_missing_files() -> Option<String> {
+    ExtensionImages::of_this_pod().0.iter().find_map(|image| Some(image.check_files().err()?.to_string()))
+}
+
+pub(super) async fn find_lost_module(server: &LocalServer) -> anyhow::Result<Option<String>> {
+    let note = load_note(server);
+    let expected = &(&note.mounted | &mounted_modules(server)?) - &note.unloadable;
+    Ok(find_unloadable(&server.layout, &expected).await?.pop_first().map(|(module, why)| {
+        format!(
+            "an installed extension needs the module {module}, which does not load: {why}; correct the image or its \
+             libraryPaths, or drop the extension first"
+        )
+    }))
+}
+
+/// Call this only while the pod serves.
+pub(super) async fn note_modules(server: &LocalServer) -> anyhow::Result<()> {
+    let mounted = mounted_modules(server)?;
+    let unloadable = find_unloadable(&server.layout, &mounted).await?.into_keys().collect();
+    let (note, file) = (ModuleNote { mounted, unloadable }, note_file(server));
+    if note != load_note(server) {
+        durable::run_in_order(move || file.store(&note)).await??;
+    }
+    Ok(())
+}
