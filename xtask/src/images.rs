@@ -1,6 +1,7 @@
 //! Builds container images as cached archives and loads them into the nodes of the rig. Needs neither a
 //! container engine nor a registry.
 
+mod applications;
 mod architecture;
 mod archive;
 pub(crate) mod clock;
@@ -11,6 +12,7 @@ pub(crate) mod emulated;
 mod ldap;
 mod patroni;
 pub(crate) mod pgbackrest;
+mod postgis;
 mod preloading;
 mod product;
 mod sbom;
@@ -84,6 +86,10 @@ enum Extra {
     Clouds,
     /// Debian's LDAP server, slapd.
     Ldap,
+    /// Airflow, Keycloak, osm2pgsql and pypgstac.
+    Applications,
+    /// PostgreSQL 18, and an extension image for it.
+    Postgis,
 }
 
 #[derive(clap::Subcommand)]
@@ -133,6 +139,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
             images.push((oldest.reference(), oldest.ensure(&cache)?));
         }
         Some(Extra::Ldap) => images.push((ldap::REFERENCE.to_owned(), ldap::ensure(&cache)?)),
+        Some(Extra::Applications) => {
+            images.push((applications::REFERENCE.to_owned(), applications::ensure(&cache)?));
+        }
+        Some(Extra::Postgis) => images.extend(postgis::ensure(&cache)?),
         Some(Extra::S3) => images.push(stores::s3(&cache)?),
         Some(Extra::Clouds) => images.extend([stores::azure(&cache)?, stores::gcs(&cache)?]),
         Some(Extra::Drivers) => images.push((drivers::REFERENCE.to_owned(), drivers::ensure(&cache)?)),

@@ -151,6 +151,14 @@ impl E2eWorld {
         self.rig(&["shell", node, "sh", "-c", script]).await
     }
 
+    /// Runs a command in the network namespace of the pod with this address.
+    pub(crate) async fn shell_beside(&self, node: &str, address: &str, command: &str) -> Result<String> {
+        let script = format!(
+            "for pod in /var/run/netns/*; do nsenter --net=$pod ip -o address | grep -qF ' {address}/' && exec nsenter --net=$pod {command}; done; exit 1"
+        );
+        self.shell(node, &script).await
+    }
+
     /// Runs a command of the rig, such as `["node", "cut", "node1"]`.
     pub(crate) async fn rig(&self, arguments: &[&str]) -> Result<String> {
         self.xtask("rig", arguments).await

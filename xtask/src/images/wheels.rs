@@ -18,6 +18,8 @@ pub(crate) fn install(label: &str, requirements: &Path, library: &Path) -> Resul
     let mut install = pip();
     install.args(["install", "--quiet", "--no-deps", "--require-hashes", "--only-binary=:all:"]);
     install.args(["--no-compile", "--implementation=cp", "--python-version", PYTHON]);
+    // An old pip compares that requirement with the host's Python.
+    install.arg("--ignore-requires-python");
     for platform in ["manylinux2014_x86_64", "manylinux_2_28_x86_64"] {
         install.args(["--platform", platform]);
     }

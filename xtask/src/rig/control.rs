@@ -157,6 +157,7 @@ fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Resul
         format!("--kubelet-client-key={}", pki("kubelet-client.key")),
         format!("--kubelet-certificate-authority={}", pki("ca.crt")),
         "--kubelet-preferred-address-types=InternalIP".into(),
+        "--feature-gates=ImageVolume=true".into(),
         "--allow-privileged=true".into(),
         "--enable-aggregator-routing=true".into(),
         format!("--requestheader-client-ca-file={}", pki("ca.crt")),

@@ -202,7 +202,7 @@ fn kubelet(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<String> {
         "tlsPrivateKeyFile": layout.pki(&format!("{}.key", node.name())),
         "imageGCHighThresholdPercent": 100,
         "evictionHard": {"memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%"},
-        "nodeStatusUpdateFrequency": "5s",
+        "nodeStatusUpdateFrequency": "5s", "featureGates": {"ImageVolume": true},
     })
     .to_string())
 }

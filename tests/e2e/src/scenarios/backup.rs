@@ -6,7 +6,7 @@ mod clones;
 mod collations;
 mod continuity;
 mod distant;
-mod drill;
+pub(super) mod drill;
 mod fit;
 mod gap;
 mod go_back;
@@ -111,7 +111,7 @@ pub(crate) async fn restored(world: &E2eWorld) -> Result<()> {
 }
 
 /// Waits until all WAL written so far is archived, and returns the name of the last segment.
-async fn archive_all(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
+pub(super) async fn archive_all(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
     // Write a WAL record first, because `pg_switch_wal()` does nothing if the current segment is empty.
     sql(world, cluster, "SELECT pg_logical_emit_message(true, 'e2e', 'switch')").await?;
     let last = sql(world, cluster, "SELECT pg_walfile_name(pg_switch_wal())").await?;
@@ -194,7 +194,7 @@ async fn request_backup(world: &E2eWorld, cluster: &Cluster, name: &str) -> Resu
 }
 
 /// Waits until the condition `BackupHealthy` is true, which implies that a backup is complete.
-async fn wait_for_backup(world: &E2eWorld, cluster: &Cluster) -> Result<BackupStatus> {
+pub(super) async fn wait_for_backup(world: &E2eWorld, cluster: &Cluster) -> Result<BackupStatus> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     wait::until(&format!("{} is backed up", cluster.name), BACKUP_TIMEOUT, async || {
         let status = clusters.get(&cluster.name).await?.status.unwrap_or_default();

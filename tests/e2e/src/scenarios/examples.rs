@@ -1,5 +1,9 @@
 //! Runs the README's first steps and the `CronJob` for dumps, with the rig's image in place of the official one.
 
+pub(crate) mod applications;
+pub(crate) mod extension_images;
+mod installation;
+
 use anyhow::{Result, ensure};
 use serde_json::json;
 

@@ -6,6 +6,7 @@ pub(crate) mod extensions;
 mod logins;
 pub(crate) mod reads;
 pub(super) mod sidecar;
+pub(crate) mod start;
 pub(crate) mod volumes;
 
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //! This scenario fails if an unchanged status or EndpointSlice is rewritten, or if the operator's own writes
 //! keep triggering new reconciles.
 
+pub(crate) mod watches;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
@@ -20,8 +22,11 @@ use crate::world::{E2eWorld, kib_to_mib, rig_directory, show};
 const OPERATOR_USER_PREFIX: &str = "system:serviceaccount:matriarch:";
 /// A cluster counts as idle once nothing but Leases has been written for this long.
 const QUIET_TIME: Duration = Duration::from_secs(5);
-const MINUTE: Duration = Duration::from_secs(60);
-/// Per minute. The leader renews the cluster's Lease every 10 s, and one extra renewal is allowed.
+/// Every watch ends once in this time.
+const MINUTES: u32 = 5;
+/// Per minute, of all three members.
+const MAX_MEMBER_REQUESTS: u32 = 36;
+/// Per minute. The leader renews the cluster's Lease every 9.5 s.
 const MAX_MEMBER_RENEWALS: u32 = 7;
 /// Per minute. The operator renews its own Lease every 5 s, and a few extra renewals are allowed.
 const MAX_OPERATOR_RENEWALS: u32 = 20;
@@ -44,27 +49,31 @@ pub(crate) async fn at_rest(world: &E2eWorld) -> Result<()> {
     })
     .await?;
     let from = Timestamp::now();
-    tokio::time::sleep(MINUTE).await;
+    tokio::time::sleep(Duration::from_secs(60) * MINUTES).await;
     let to = Timestamp::now();
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
 
     let requests = requests(&audit_log, from, to, &users)?;
     let (mut by_members, mut renewals) = (0, 0);
     for (request, count) in &requests {
-        world.say(format!("in a minute: {count} × {request}"));
+        world.say(format!("in {MINUTES} minutes: {count} × {request}"));
         if request.user.starts_with(&members) {
             by_members += count;
             if request.writes() {
                 ensure!(request.object == "leases/pg", "a member at rest writes: {request}");
-                ensure!(*count <= MAX_MEMBER_RENEWALS, "{count} renewals in a minute");
+                ensure!(*count <= MINUTES * MAX_MEMBER_RENEWALS, "{count} renewals in {MINUTES} minutes");
             }
         } else if request.writes() {
             ensure!(request.object.starts_with("leases/"), "the operator at rest writes: {request}");
             renewals += count;
         }
     }
-    world.say(format!("in a minute: {by_members} requests by the three members, reads included"));
-    ensure!(renewals <= MAX_OPERATOR_RENEWALS, "the operator wrote its Lease {renewals} times in a minute");
+    world.say(format!("in {MINUTES} minutes: {by_members} requests by the three members, reads included"));
+    ensure!(by_members <= MINUTES * MAX_MEMBER_REQUESTS, "too many requests at rest");
+    ensure!(
+        renewals <= MINUTES * MAX_OPERATOR_RENEWALS,
+        "the operator wrote its Lease {renewals} times in {MINUTES} minutes"
+    );
 
     let agents = resident_memory("matriarch-agent", Some(&cluster.namespace))?;
     ensure!(agents.len() == 3, "{} pods with an agent on this machine", agents.len());

@@ -67,14 +67,7 @@ pub(super) async fn measure(
     cluster.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
     wait_for_backup(world, &cluster).await?;
     sql(world, &cluster, PAYLOAD).await?;
-    let line =
-        format!("setsid -f {} delay-line {round_trip} > /dev/null 2>&1", std::env::current_exe()?.display());
-    store::run_beside(world, &namespace, &line).await?;
-    wait::until("the store is distant", FORM_TIMEOUT, async || {
-        let took = time_script(world, &cluster, ": < /dev/tcp/s3/7070").await?;
-        wait::when(took >= Duration::from_millis(round_trip).as_secs_f64(), || format!("{took} s to connect"))
-    })
-    .await?;
+    delay_store(world, &cluster, round_trip).await?;
 
     let (mut pushes, mut fetches) = (Vec::new(), Vec::new());
     let mut earlier = Vec::new();
@@ -116,7 +109,7 @@ fn rate(segments: &[String], seconds: f64) -> f64 {
 }
 
 /// pgBackRest with the agent's configuration, so that compression and encryption are the same.
-fn pgbackrest() -> String {
+pub(super) fn pgbackrest() -> String {
     let configuration = format!("{}/pgbackrest/archive-main/pgbackrest.conf", paths::TLS);
     format!("{}/pgbackrest --config={configuration} --stanza=postgres", paths::PGBACKREST)
 }
@@ -151,7 +144,7 @@ async fn run_peer(world: &E2eWorld, cluster: &Cluster, rep: u32, segments: &[Str
 }
 
 /// Runs a script in the member, and returns its seconds.
-async fn time_script(world: &E2eWorld, cluster: &Cluster, script: &str) -> Result<f64> {
+pub(super) async fn time_script(world: &E2eWorld, cluster: &Cluster, script: &str) -> Result<f64> {
     let script = format!("a=$(date +%s%N); {script}; echo $(( ($(date +%s%N) - a) / 1000000 ))");
     Ok(run_in_member(world, cluster, &["bash", "-ec", &script]).await?.trim().parse::<f64>()? / 1000.0)
 }
@@ -172,4 +165,15 @@ async fn restore(world: &E2eWorld, cluster: &Cluster, rep: u32, before: &str, la
     ensure!(seconds > 0.0, "the segments were not replayed in order");
     copy.delete(world).await?;
     Ok(seconds)
+}
+
+pub(super) async fn delay_store(world: &E2eWorld, cluster: &Cluster, round_trip: u64) -> Result<()> {
+    let line =
+        format!("setsid -f {} delay-line {round_trip} > /dev/null 2>&1", std::env::current_exe()?.display());
+    store::run_beside(world, &cluster.namespace, &line).await?;
+    wait::until("the store is distant", FORM_TIMEOUT, async || {
+        let took = time_script(world, cluster, ": < /dev/tcp/s3/7070").await?;
+        wait::when(took >= Duration::from_millis(round_trip).as_secs_f64(), || format!("{took} s to connect"))
+    })
+    .await
 }

@@ -35,7 +35,7 @@ pub(crate) async fn drills(world: &E2eWorld) -> Result<()> {
 
 /// Schedules a drill that runs the SQL `checks`. Waits until the condition `RestoreDrillPassed` has the given
 /// `status`, and then until the temporary cluster and its volume are gone.
-pub(super) async fn drill(
+pub(crate) async fn drill(
     world: &E2eWorld,
     cluster: &Cluster,
     checks: &Value,

@@ -7,6 +7,8 @@
 //! first. The two pgbench runs happen at the same time, in two pods with equal CPU shares. The CPU time for
 //! archiving counts against the share of the pod that archives.
 
+mod restore;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -51,9 +53,15 @@ pub(crate) struct Arguments {
     /// Measures only pushing and fetching WAL.
     #[arg(long)]
     only_wal: bool,
+    /// Instead, measures restores of `--megabytes` at `--round-trip` with this many processes.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=32), conflicts_with = "only_wal")]
+    restore_processes: Option<u16>,
 }
 
 pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
+    if let Some(processes) = arguments.restore_processes {
+        return Box::pin(restore::measure(world, arguments, processes)).await;
+    }
     let Arguments { reps, round_trip, wal_megabytes, .. } = *arguments;
     let mut rows = Box::pin(distant::measure(world, reps, round_trip, wal_megabytes)).await?;
     if !arguments.only_wal {

@@ -18,7 +18,7 @@ pub(super) const CREDENTIALS: [(&str, &str); 2] =
 /// The name of the Secret with the encryption key of the backups.
 pub(super) const KEY: &str = "backup-key";
 
-pub(super) fn backup() -> Value {
+pub(crate) fn backup() -> Value {
     json!({"repositories": [s3()]})
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn set_reachable(world: &E2eWorld, namespace: &str, reachable: 
 }
 
 /// Starts the S3 server, and creates the Secrets for its clients. Returns the server's CA certificate.
-pub(super) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
+pub(crate) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
     set_secret(world, namespace, KEY, &json!({"passphrase": "also-only-for-tests"})).await?;
     let [(_, access), (_, secret)] = CREDENTIALS;
     let container = json!({
@@ -116,8 +116,5 @@ pub(crate) async fn start_server(
 pub(super) async fn run_beside(world: &E2eWorld, namespace: &str, command: &str) -> Result<()> {
     let pod = world.api::<Pod>(namespace).get(S3_SERVER).await?;
     let address = pod.status.and_then(|status| status.pod_ip).context("the store has no address")?;
-    let script = format!(
-        "for pod in /var/run/netns/*; do nsenter --net=$pod ip -o address | grep -qF ' {address}/' && exec nsenter --net=$pod {command}; done; exit 1"
-    );
-    world.shell(&node(world, namespace).await?, &script).await.map(drop)
+    world.shell_beside(&node(world, namespace).await?, &address, command).await.map(drop)
 }
