@@ -27,7 +27,6 @@ pub mod reconcile;
 pub mod runner;
 mod settings_entry;
 pub mod status;
-pub mod update_queue;
 pub mod validate;
 pub mod watches;
 mod writes;

@@ -31,9 +31,9 @@ use crate::{
     http,
     metrics::ReconcileMetrics,
     namespace_deletion,
+    reconcile::UpdateQueue,
     reconcile::{ElectionPauses, ReconcileContext},
     runner::run_controller,
-    update_queue::UpdateQueue,
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

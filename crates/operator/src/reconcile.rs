@@ -35,11 +35,13 @@ mod context;
 mod election_pause;
 mod error;
 mod leader_probe;
+mod update_queue;
 
 use checks::{check_deletion, check_election, check_record};
 pub use context::ReconcileContext;
 pub use election_pause::ElectionPauses;
 pub use error::Error;
+pub use update_queue::UpdateQueue;
 
 /// The requeue interval while the cluster is changing. The next step may become due without a watch event,
 /// for example when a pod reaches a certain age.

@@ -1,5 +1,7 @@
 //! `spec.postgres`: the settings of PostgreSQL that users control.
 
+pub(super) mod extension_image;
+
 use std::collections::BTreeMap;
 
 use kube::KubeSchema;

@@ -52,7 +52,7 @@ pub struct Choices {
     pub place: Option<Place>,
 }
 
-/// The permission of [`crate::update_queue`] to roll out a new default image.
+/// The permission of [`crate::reconcile::UpdateQueue`] to roll out a new default image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Place {

@@ -6,7 +6,7 @@ use tokio::sync::Semaphore;
 use super::election_pause::ElectionPauses;
 use crate::{
     apply::Applier, build::network_policy::OperatorPods, config::Defaults, metrics::ReconcileMetrics,
-    update_queue::UpdateQueue,
+    reconcile::UpdateQueue,
 };
 
 /// Except for `update_queue`, the mutable state in this context is only an optimization. No decision depends on it.

@@ -107,7 +107,7 @@ pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext>
         defaults,
         metrics: ReconcileMetrics::new().0,
         election_pauses: ElectionPauses::default(),
-        update_queue: operator::update_queue::UpdateQueue::with_places(5),
+        update_queue: operator::reconcile::UpdateQueue::with_places(5),
     })
 }
 
