@@ -31,8 +31,7 @@ use crate::{
     http,
     metrics::ReconcileMetrics,
     namespace_deletion,
-    reconcile::UpdateQueue,
-    reconcile::{ElectionPauses, ReconcileContext},
+    reconcile::{ElectionPauses, ReconcileContext, UpdateQueue},
     runner::run_controller,
 };
 

@@ -4,9 +4,9 @@ use kubernetes::{Calls, events::EventRecorder};
 use tokio::sync::Semaphore;
 
 use super::election_pause::ElectionPauses;
+use super::update_queue::UpdateQueue;
 use crate::{
     apply::Applier, build::network_policy::OperatorPods, config::Defaults, metrics::ReconcileMetrics,
-    reconcile::UpdateQueue,
 };
 
 /// Except for `update_queue`, the mutable state in this context is only an optimization. No decision depends on it.

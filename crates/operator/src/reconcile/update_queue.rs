@@ -74,11 +74,18 @@ impl UpdateQueue {
 
 async fn list(clusters: &Api<Root>) -> Vec<ClusterId> {
     loop {
-        match tokio::time::timeout(LIST_TIMEOUT, clusters.list(&ListParams::default())).await {
-            Ok(Ok(list)) => return list.iter().filter_map(living_id).collect(),
-            Ok(Err(error)) if ErrorClass::of(&error) == ErrorClass::Denied => return Vec::new(),
+        match kubernetes::bounded(
+            "list postgresclusters",
+            LIST_TIMEOUT,
+            clusters.list(&ListParams::default()),
+        )
+        .await
+        {
+            Ok(list) => return list.iter().filter_map(living_id).collect(),
+            // Such a namespace rolls out nothing, and must not hold up the others.
+            Err(error) if error.class() == ErrorClass::Denied => return Vec::new(),
             // The controller's own watch logs the cause.
-            _ => tokio::time::sleep(LIST_PAUSE).await,
+            Err(_) => tokio::time::sleep(LIST_PAUSE).await,
         }
     }
 }

@@ -2,11 +2,13 @@
 
 use api::names;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 
 use crate::config::Defaults;
 use crate::dereference::ObservedCluster;
 use crate::dereference::choices::{Choices, Place};
+use crate::dereference::facts::MemberFacts;
 use crate::validate::choices::{image_in_pod_template, image_of};
 use crate::validate::image_update::{ImageUpdate, allowed_update, parse_windows};
 use crate::validate::{maintenance_windows, validate};
@@ -48,12 +50,17 @@ impl Standing {
     fn of_placed(observed: &ObservedCluster, place: Place) -> Self {
         let (mut are_all_ready, mut is_any_unready) =
             (observed.facts.missing_in_any_pool().is_empty(), !observed.facts.missing_members().is_empty());
+        let wanted = image_in_pod_template(&observed.cluster).unwrap_or_else(|| place.image.clone());
         for pod in &observed.objects.pods {
             let image = pod.spec.as_ref().and_then(|pod| image_of(&pod.containers, names::CONTAINER));
-            let is_new = image.as_ref() == Some(&place.image);
-            let is_ready = observed.facts.member(&pod.name_any()).is_some_and(|it| it.ready);
+            let is_new = image.as_ref() == Some(&wanted);
+            let is_ready = observed.facts.member(&pod.name_any()).is_some_and(MemberFacts::is_pod_ready);
             are_all_ready &= is_new && is_ready;
-            is_any_unready |= is_new && !is_ready;
+            is_any_unready |= is_new && (!is_ready || has_restarted(pod));
+        }
+        // Pods with an image of their own say nothing about the default.
+        if are_all_ready && wanted != place.image {
+            return Self::Outside;
         }
         let is_halted = observed.objects.template_memory().given_up.is_some()
             || observed
@@ -88,6 +95,12 @@ impl Standing {
     pub(super) fn granted(image: String, granted_at: Timestamp) -> Self {
         Self::Placed { place: Place { image, granted_at, is_reached: false }, is_stuck: false }
     }
+}
+
+/// A pod that keeps crashing may happen to be ready when it is looked at.
+fn has_restarted(pod: &Pod) -> bool {
+    let mut containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    containers.any(|it| it.name == names::CONTAINER && it.restart_count > 0)
 }
 
 /// Whether the operator would now begin to roll out `image` by itself, if there were no queue.
