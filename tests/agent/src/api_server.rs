@@ -38,6 +38,8 @@ struct StoreContent {
     last_writes: BTreeMap<(String, String), String>,
     /// The writer and the reason of each Kubernetes Event.
     sent_events: Vec<(String, String)>,
+    watch_delay: Duration,
+    request_count: usize,
 }
 
 #[derive(Clone)]
@@ -75,6 +77,15 @@ impl FakeApiServer {
     /// Creates or replaces an object, as the operator or a user would.
     pub fn put(&self, resource: &str, object: Value) {
         self.store.put(resource, object);
+    }
+
+    /// From now on, watches deliver their events late. Other requests stay fast.
+    pub fn delay_watches(&self, delay: Duration) {
+        self.store.state.lock().unwrap().watch_delay = delay;
+    }
+
+    pub fn request_count(&self) -> usize {
+        self.store.state.lock().unwrap().request_count
     }
 
     pub fn has_event(&self, writer: &str, reason: &str) -> bool {
@@ -141,6 +152,7 @@ async fn handle_request(
     body: Bytes,
 ) -> Response {
     let request = parse_request(&uri);
+    store.state.lock().unwrap().request_count += 1;
     let writer = headers.get("authorization").and_then(|it| it.to_str().ok()).unwrap_or_default();
     let writer = writer.trim_start_matches("Bearer ");
     let sent: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
@@ -238,6 +250,10 @@ fn watch_changes(store: &Arc<ObjectStore>, request: &ParsedRequest<'_>) -> Respo
                     lines.push('\n');
                 }
                 if !lines.is_empty() {
+                    let delay = store.state.lock().unwrap().watch_delay;
+                    if !delay.is_zero() {
+                        tokio::time::sleep(delay).await;
+                    }
                     return Some((Ok::<_, std::convert::Infallible>(lines), (store, versions, seen)));
                 }
                 if tokio::time::timeout_at(until, versions.changed()).await.is_err() {

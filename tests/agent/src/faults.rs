@@ -3,4 +3,5 @@
 pub(crate) mod damaged_files;
 pub(crate) mod disks;
 pub(crate) mod full_volumes;
+pub(crate) mod late_watches;
 pub(crate) mod stuck_receiver;

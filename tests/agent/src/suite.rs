@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Trial};
 use postgres::Binaries;
 
-use crate::faults::{damaged_files, disks, full_volumes, stuck_receiver};
+use crate::faults::{damaged_files, disks, full_volumes, late_watches, stuck_receiver};
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
@@ -27,6 +27,7 @@ pub(crate) fn main() -> ExitCode {
         vec![on_new_cluster("slow-switchover", slow::switch_over_with_dirty_pages).with_kind("long")],
         vec![on_new_cluster("slow-stop", slow::stop_with_dirty_pages).with_kind("long")],
         vec![on_new_cluster("stuck-receiver", stuck_receiver::scenario).with_kind("long")],
+        vec![on_new_cluster("late-watches", late_watches::scenario).with_kind("long")],
         vec![on_new_cluster("subscriptions", subscriptions::scenario).with_kind("long")],
         major_upgrade::trials(),
         import::trials(),

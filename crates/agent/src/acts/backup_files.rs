@@ -100,3 +100,17 @@ fn allocated_bytes(directory: &Path) -> u64 {
     };
     entries.map(size).sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::default_processes;
+
+    #[test]
+    fn a_restore_uses_the_processors_that_its_memory_allows() {
+        for (processors, mebibytes, expected) in
+            [(4, None, 4), (64, None, 8), (64, Some(384), 3), (4, Some(64), 1)]
+        {
+            assert_eq!(default_processes(processors, mebibytes.map(|it: u64| it << 20)), expected);
+        }
+    }
+}

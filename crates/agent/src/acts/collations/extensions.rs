@@ -24,7 +24,10 @@ fn note_file(server: &LocalServer) -> DurableFile<ModuleNote> {
 }
 
 fn load_note(server: &LocalServer) -> ModuleNote {
-    note_file(server).load().ok().flatten().unwrap_or_default()
+    let loaded = note_file(server).load().inspect_err(|error| {
+        tracing::warn!(error = telemetry::report(error), "only the modules that are mounted now are checked");
+    });
+    loaded.ok().flatten().unwrap_or_default()
 }
 
 fn mounted_modules(server: &LocalServer) -> anyhow::Result<BTreeSet<String>> {

@@ -26,7 +26,18 @@ pub(crate) async fn add_and_break(world: &E2eWorld) -> Result<()> {
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": spec})).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     let good = listing(&json!({}));
-    cluster.patch(world, &good).await?;
+    // A member that lacks the image cannot start with this library.
+    let preloading = |libraries| json!({"spec": {"postgres": {"sharedPreloadLibraries": libraries}}});
+    let mut both = preloading(json!(["postgis-3"]));
+    merge(&mut both, &good);
+    for (edit, is_loaded) in [(both, true), (preloading(Value::Null), false)] {
+        cluster.patch(world, &edit).await?;
+        wait::until("the primary has restarted", FORM_TIMEOUT, async || {
+            let loaded = sql(world, &cluster, "SHOW shared_preload_libraries").await?;
+            Ok(if loaded.contains("postgis-3") == is_loaded { Ok(()) } else { Err(loaded) })
+        })
+        .await?;
+    }
     wait::until("all members have the image", HEAL_TIMEOUT, async || {
         let create =
             "CREATE EXTENSION postgis; SET ROLE app; CREATE TABLE places AS SELECT ST_Point(13, 52) AS at";
