@@ -26,6 +26,8 @@ pub(super) async fn measure(world: &E2eWorld, arguments: &Arguments, processes: 
     for table in 1..arguments.megabytes / 100 {
         psql(&format!("CREATE TABLE data{table} AS TABLE data")).await?;
     }
+    // Otherwise autovacuum writes all tables into the WAL after the backup, and each round replays more.
+    psql("VACUUM (FREEZE, ANALYZE)").await?;
     psql("CHECKPOINT").await?;
     let mut backup = backup();
     backup["processes"] = json!(processes);
