@@ -23,10 +23,12 @@ const TIMEOUTS: &str = "SELECT concat_ws(' ', current_setting('wal_sender_timeou
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     cluster.writer.stop();
+    cluster.change_settings(&json!({"oldestAgent": 2}));
     let (publisher, ()) = tokio::try_join!(Publisher::start(cluster), cluster.start_both())?;
     let (first, second) = (cluster.member("pg-0"), cluster.member("pg-1"));
     subscribe(first, &publisher).await?;
     wait_for(&first.layout, TIMEOUTS, "5s 5s 100ms").await?;
+    cluster.change_settings(&json!({"oldestAgent": api::AgentRevision::CURRENT}));
     wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
     wait_for(&second.layout, TIMEOUTS, "1min 5s 100ms").await?;
 
