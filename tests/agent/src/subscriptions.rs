@@ -28,7 +28,8 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     let (first, second) = (cluster.member("pg-0"), cluster.member("pg-1"));
     subscribe(first, &publisher).await?;
     wait_for(&first.layout, TIMEOUTS, "5s 5s 100ms").await?;
-    cluster.change_settings(&json!({"oldestAgent": api::AgentRevision::CURRENT}));
+    // From revision 4 on, a restarted leader would wait as a standby, and its workers would not run at all.
+    cluster.change_settings(&json!({"oldestAgent": 3}));
     wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
     wait_for(&second.layout, TIMEOUTS, "1min 5s 100ms").await?;
 
