@@ -16,6 +16,7 @@ mod databases;
 mod dry_run;
 mod fake_api;
 mod import;
+mod leadership;
 mod login_secrets;
 mod lost_record;
 mod obstacles;
