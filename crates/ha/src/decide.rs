@@ -40,7 +40,7 @@ use crate::action::{ServerAction, StopMode};
 use crate::announcement::Announcement;
 use crate::decision::{Decision, Reason};
 use crate::memory::{Memory, Reported};
-use crate::record::{Phase, Record, is_older};
+use crate::record::{Record, is_older};
 use crate::rules::Rule;
 use crate::types::{Epoch, Instant};
 use crate::view::{Postgres, RecordView, View};
@@ -157,7 +157,7 @@ fn without_record(
     out: &mut Decision,
     newest_known: Option<Record>,
 ) {
-    if let Some(record) = newest_known.filter(|record| record.phase == Phase::Running) {
+    if let Some(record) = newest_known.filter(|record| record.phase.has_data()) {
         let snapshot = Snapshot { record: &record, version: None, confirmed_at: None };
         with_record(memory, view, now, out, snapshot);
     } else if matches!(view.postgres, Postgres::Primary(_)) {
@@ -170,7 +170,7 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
     let view = comparable.as_ref().unwrap_or(view);
     let mut ctx = DecisionContext { memory, view, now, snapshot, out };
     observe(&mut ctx);
-    if snapshot.record.phase == Phase::Uninitialised {
+    if !snapshot.record.phase.has_data() {
         bootstrap::initialise_cluster(&mut ctx);
         return;
     }

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use crate::decide::newest_known;
 use crate::electorate::Electorate;
 use crate::memory::Memory;
-use crate::record::{LeaderId, Phase, Record};
+use crate::record::{LeaderId, Record};
 use crate::self_report::older_life_may_lead;
 use crate::types::{Boot, Epoch, MemberId, MemberName};
 use crate::view::{RecordView, View};
@@ -193,7 +193,7 @@ fn newest(answers: &BTreeMap<MemberName, Kept>) -> Result<Record, NotRebuilt> {
     let kept = || answers.values().filter_map(|kept| kept.record.as_ref());
     let newest = kept().max_by_key(|record| (record.epoch, record.generation, record.written));
     // Older agents leave the generation at 0, so their records cannot be ordered within an epoch.
-    let newest = newest.filter(|record| record.generation > 0 && record.phase == Phase::Running);
+    let newest = newest.filter(|record| record.generation > 0 && record.phase.has_data());
     let newest = newest.ok_or(NotRebuilt::NothingKept)?;
     if kept().any(|record| !newest.supersedes(record)) {
         return Err(NotRebuilt::Contradiction { generation: newest.generation, epoch: newest.epoch });
@@ -234,7 +234,7 @@ mod tests {
 
     fn record(epoch: u64, generation: u64) -> Record {
         let mut record = Record::uninitialised("cluster");
-        (record.phase, record.epoch, record.generation) = (Phase::Running, Epoch(epoch), generation);
+        (record.phase, record.epoch, record.generation) = (crate::Phase::Running, Epoch(epoch), generation);
         record.lease_uid = Some("of the lost one".to_owned());
         record.leader = Some(LeaderId {
             name: id(0).name,

@@ -24,6 +24,24 @@ pub enum Phase {
     Running,
 }
 
+impl Phase {
+    /// Whether a database exists, so that no member may create one.
+    pub const fn has_data(self) -> bool {
+        match self {
+            Self::Uninitialised => false,
+            Self::Running => true,
+        }
+    }
+
+    /// Whether the members replace a leader that has failed.
+    pub const fn holds_elections(self) -> bool {
+        match self {
+            Self::Uninitialised => false,
+            Self::Running => true,
+        }
+    }
+}
+
 /// Identifies a leader: the member, and the life (pod UID and boot) in which that member leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

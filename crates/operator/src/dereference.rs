@@ -142,7 +142,7 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
     let stateful_sets: Vec<_> = stateful_set.iter().chain(pools.stateful_sets.values()).collect();
     let warnings = read_warnings(calls, namespace, &pods, &stateful_sets).await;
     let references = references::read_versions(calls, namespace, spec.pod_template.as_ref()).await?;
-    let has_data = matches!(&record, RecordRead::Known(it) if it.record().phase != ha::Phase::Uninitialised);
+    let has_data = matches!(&record, RecordRead::Known(it) if it.record().phase.has_data());
     let restore_source = match &spec.bootstrap.restore {
         Some(restore) if !has_data => Box::pin(restore_source::read(calls, namespace, restore)).await?,
         _ => None,

@@ -205,7 +205,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
             None => Phase::NoMaster,
         };
     };
-    if record.phase == ha::Phase::Uninitialised || record.leader.is_none() {
+    if !record.phase.has_data() || record.leader.is_none() {
         return Phase::Initialising;
     }
     if record.handover.is_some() {

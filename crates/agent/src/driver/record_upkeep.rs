@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ha::{Decision, Instant, MemberId, Phase, Postgres, Record, RecordView, View};
+use ha::{Decision, Instant, MemberId, Postgres, Record, RecordView, View};
 use tokio::task::JoinHandle;
 
 use crate::acts::context::Context;
@@ -49,7 +49,7 @@ impl RecordUpkeep {
         let kept = view.promise.last_record.as_ref();
         let newer = kept.is_none_or(|kept| record.supersedes(kept) && kept != record.as_ref());
         let idle = self.writing.as_ref().is_none_or(JoinHandle::is_finished);
-        if newer && idle && record.phase == Phase::Running {
+        if newer && idle && record.phase.has_data() {
             let (promise, record) = (context.promise.clone(), Record::clone(record));
             let (me, boot) = (view.member.clone(), view.boot);
             self.writing = Some(tokio::spawn(async move {

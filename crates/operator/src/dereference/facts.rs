@@ -203,7 +203,7 @@ impl ClusterFacts {
             electorate_leaders: electorates.iter().map(|it| it.leader.name.0.clone()).collect(),
             refused_pods: refused.map(|(pod, why)| (pod.clone(), PodObstacle::of_refused_pod(why))).collect(),
             leader: record.and_then(|record| record.leader.as_ref()).map(|leader| leader.name.0.clone()),
-            uninitialised: record.is_some_and(|record| record.phase == ha::Phase::Uninitialised),
+            uninitialised: record.is_some_and(|record| !record.phase.has_data()),
             good_hash: observed
                 .template_memory()
                 .last_good

@@ -131,7 +131,7 @@ pub fn find(cluster: &PostgresCluster, objects: &ObservedObjects, now: Timestamp
 
 fn state_of_new_pool(cluster: &str, objects: &ObservedObjects, pool: &PoolId) -> PoolState {
     let has_data = match objects.known_record() {
-        Some(record) => record.phase != ha::Phase::Uninitialised,
+        Some(record) => record.phase.has_data(),
         // The pool's members may be needed to restore a lost record.
         None => objects.claims_of(cluster, pool).next().is_some(),
     };

@@ -15,7 +15,7 @@ use api::{
     PostgresCluster,
     requests::{Request as _, RequestReason, Switchover},
 };
-use ha::{Epoch, Phase, Record};
+use ha::{Epoch, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
@@ -88,7 +88,7 @@ pub(super) async fn is_electing(
 ) -> Result<bool, CallError> {
     let RecordRead::Known(snapshot) = record else { return Ok(false) };
     let record = snapshot.record();
-    let Some(leader) = record.leader.as_ref().filter(|_| record.phase == Phase::Running) else {
+    let Some(leader) = record.leader.as_ref().filter(|_| record.phase.holds_elections()) else {
         return Ok(false);
     };
     // After the commit of a major upgrade, members and clients wait for the operator.

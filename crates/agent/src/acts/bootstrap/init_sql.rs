@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use api::{ObjectKey, SqlFile};
-use ha::Phase;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use postgres::catalog::script::{Contents, Script, ScriptSession};
@@ -99,8 +98,7 @@ pub(super) async fn wait_until_unwanted(
     is_wanted: impl Fn(&api::MemberSettings) -> bool,
 ) -> &'static str {
     let (mut record, mut files) = (context.record.subscribe(), context.cluster_config.subscribe());
-    let is_initialised =
-        |state: &KnownRecord| state.record().is_some_and(|record| record.phase != Phase::Uninitialised);
+    let is_initialised = |state: &KnownRecord| state.record().is_some_and(|record| record.phase.has_data());
     let has_changed =
         |known: &ClusterConfig| known.settings.as_ref().is_some_and(|settings| !is_wanted(settings));
     tokio::select! {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use api::{Init, MemberSettings, Origin, Restore, SqlFile, names};
-use ha::{Bootstrap, MemberId, Phase, Record};
+use ha::{Bootstrap, MemberId, Record};
 use postgres::Layout;
 use postgres::command::initdb::{Initdb, LocaleProvider};
 use postgres::files::binaries::Binaries;
@@ -29,7 +29,7 @@ const INITDB_TIMEOUT: Duration = Duration::from_secs(600);
 /// PostgreSQL's first start has succeeded.
 pub(crate) async fn initialise(context: &Context) -> anyhow::Result<()> {
     let record = context.record.read_now().await.context("the record cannot be read")?;
-    ensure!(record.phase == Phase::Uninitialised, "the cluster has been initialised already");
+    ensure!(!record.phase.has_data(), "the cluster has been initialised already");
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let promise = context.promise.get();
     ensure!(promise.bootstrap != Bootstrap::Member, "this volume belongs to a recorded cluster");
@@ -173,7 +173,7 @@ pub(crate) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
     let record = context.record.read_now().await.context("the record cannot be read")?;
     let promise = context.promise.get();
     ensure!(promise.bootstrap == Bootstrap::Unrecorded, "this volume may hold a recorded copy");
-    ensure!(record.phase == Phase::Running, "no other member has initialised the cluster");
+    ensure!(record.phase.has_data(), "no other member has initialised the cluster");
     ensure!(!record.names(&context.member()), "the record names this member");
     let settings = context.settings()?;
     let is_same = record.system_identifier.is_some() && record.system_identifier == promise.system_identifier;

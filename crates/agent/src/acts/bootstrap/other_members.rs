@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use ha::{Condition, MemberName, Phase};
+use ha::{Condition, MemberName};
 
 use crate::acts::context::Context;
 use crate::clock;
@@ -16,7 +16,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Waits while a member with a lower ordinal restores. Only one member restores; the others clone its data.
 pub(super) async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
     loop {
-        if context.record.get().record().is_some_and(|record| record.phase != Phase::Uninitialised) {
+        if context.record.get().record().is_some_and(|record| record.phase.has_data()) {
             bail!("another member was faster");
         }
         if !is_lower_ordinal_initialising(context) {

@@ -75,7 +75,7 @@ async fn try_take_turn(context: &Context, last: &mut Sighting) -> anyhow::Result
     }
     // Read the record after the status, so that the swap cannot replace the report of the first leader.
     let record = context.record.read_now().await.context("the record cannot be read")?;
-    ensure!(record.phase == Phase::Uninitialised, "another member was faster");
+    ensure!(!record.phase.has_data(), "another member was faster");
     let stored = stored.unwrap_or_default();
     let taken = ImportStatus { member: context.config.pod_name.clone(), report: None, ..stored.clone() };
     Ok((swap_status(context, &cluster, taken).await? == Publication::Stored).then_some(stored))
