@@ -24,6 +24,7 @@ pub mod choices;
 pub mod claims;
 pub mod facts;
 mod import;
+pub mod leadership;
 pub mod major_upgrade;
 pub mod objects;
 pub mod obstacle;

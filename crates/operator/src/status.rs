@@ -131,7 +131,7 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     let upgraded = facts.upgrade.as_ref().and(objects.templates.as_ref()).and_then(Choices::from_config_map);
     PostgresClusterStatus {
         observed_generation: cluster.metadata.generation,
-        phase: Some(phase(inputs)),
+        phase: Some(ready::phase(inputs)),
         instances: i32::try_from(existing.count()).ok(),
         ready_instances: i32::try_from(ready).ok(),
         selector: Some(names::labels::pool_selector_text(&cluster.name_any(), DEFAULT_POOL)),
@@ -146,7 +146,7 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
             .and_then(|record| record.system_identifier)
             .map(|identifier| identifier.to_string())
             .or(before.system_identifier)
-            .filter(|_| !facts.uninitialised),
+            .filter(|_| !facts.leadership.is_uninitialised()),
         faulty_volumes: facts.faults.all.clone(),
         last_remount: volume_fault::new_remount(inputs).or(before.last_remount),
         correctable: inputs.correctable.clone(),
@@ -187,49 +187,6 @@ fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
         restore_drill: None,
         last_failover: None,
         ..current.clone()
-    }
-}
-
-fn phase(inputs: &StatusInputs<'_>) -> Phase {
-    let ObservedCluster { objects, facts, .. } = inputs.observed;
-    if inputs.is_stopped() {
-        return Phase::Stopped;
-    }
-    if inputs.is_stopping() || inputs.upgrade_pause().is_some() {
-        return Phase::Updating;
-    }
-    let Some(record) = objects.known_record().filter(|_| facts.outdated_record.is_none()) else {
-        return match inputs.routed_member() {
-            _ if objects.is_new_cluster() => Phase::Initialising,
-            Some(_) => Phase::Degraded,
-            None => Phase::NoMaster,
-        };
-    };
-    if !record.phase.has_data() || record.leader.is_none() {
-        return Phase::Initialising;
-    }
-    if record.handover.is_some() {
-        return Phase::SwitchingOver;
-    }
-    if inputs.leader_doubt().is_some() {
-        return Phase::Degraded;
-    }
-    if !inputs.observed.facts.writable {
-        return if facts.members.is_empty() { Phase::Stopped } else { Phase::FailingOver };
-    }
-    if inputs.commit_stall().is_some() || !facts.faults.all.is_empty() {
-        return Phase::Degraded;
-    }
-    match inputs.progress {
-        Progress::Rolling(_)
-        | Progress::Replacing(_)
-        | Progress::Restarting(_)
-        | Progress::Scaling(_)
-        | Progress::Upgrading(_) => Phase::Updating,
-        Progress::Settled if restore_skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
-        Progress::Settled if facts.unready_side_cars().next().is_some() => Phase::Degraded,
-        Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,
-        Progress::Settled => Phase::Degraded,
     }
 }
 

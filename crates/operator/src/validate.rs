@@ -115,7 +115,7 @@ fn with_volume_sizes(observed: &ObservedCluster, mut cluster: ValidatedCluster) 
 /// its class. Once the cluster has data, a changed class is accepted and applies to new volumes.
 fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     let Some(wanted) = &observed.cluster.spec.storage.storage_class else { return Ok(()) };
-    if !observed.facts.uninitialised {
+    if !observed.facts.leadership.is_uninitialised() {
         return Ok(());
     }
     let other = observed.objects.claims.iter().filter(|claim| is_bound(claim)).find_map(|claim| {

@@ -13,7 +13,8 @@ pub(crate) const HOW_TO_GET_READY: &str =
 /// The slots, if the current leader has reported them.
 pub(crate) fn of_current_leader(observed: &ObservedCluster) -> Option<&[LogicalSlotStatus]> {
     let (status, record) = (observed.cluster.status.as_ref()?, observed.objects.known_record()?);
-    let is_current = observed.facts.writable && u64::try_from(status.epoch?) == Ok(record.epoch.0);
+    let is_current =
+        observed.facts.leadership.accepts_writes() && u64::try_from(status.epoch?) == Ok(record.epoch.0);
     status.logical_slots.as_deref().filter(|_| is_current)
 }
 
@@ -53,7 +54,7 @@ pub(super) fn switchover_wait(observed: &ObservedCluster, successors: &[&str]) -
 /// Like [`switchover_wait`], for a plan that asks the leader to leave.
 pub(crate) fn plan_wait(observed: &ObservedCluster, plan: &ClusterPlan) -> Option<String> {
     let (facts, leaving) = (&observed.facts, &plan.instructions.handover_away);
-    let leader = facts.leader.as_ref().filter(|leader| leaving.contains(*leader))?;
+    let leader = facts.leadership.leader().filter(|leader| leaving.contains(*leader))?;
     if facts.members.get(leader)?.terminating {
         return None;
     }

@@ -145,12 +145,12 @@ fn are_members_prepared(facts: &ClusterFacts, target: &UpgradeTarget) -> bool {
     };
     let is_joining = |pod: &String| {
         let has_place = facts.is_passive(pod)
-            || facts.leader.as_ref() == Some(pod)
+            || facts.leadership.is_leader(pod)
             || facts.in_current_electorate.contains(pod);
         facts.member(pod).is_some_and(|it| it.age < JOINING_TIME && !(it.is_pod_ready() && has_place))
     };
     let electable = facts.wanted_electable();
-    facts.writable
+    facts.leadership.accepts_writes()
         && electable.iter().all(has_next)
         && !electable.iter().chain(&facts.wanted_passive()).any(is_joining)
 }

@@ -62,7 +62,7 @@ pub fn build_objects(
     let mut certificates = certificates::build(cluster, &existing.certificates, &facts.certificates, *now)?;
     foreign_certificate::substitute(&mut certificates, cluster, existing, *now);
     let mut role = rbac::role(cluster, &plan.role_pods(facts));
-    if facts.uninitialised || existing.is_new_cluster() {
+    if facts.leadership.is_uninitialised() || existing.is_new_cluster() {
         rbac::allow_init_sql(&mut role, cluster);
         rbac::allow_import(&mut role, cluster);
     }

@@ -142,8 +142,8 @@ fn planned_members(facts: &ClusterFacts, scaling: &Scaling) -> BTreeSet<String> 
 fn unelectable(facts: &ClusterFacts, scaling: &Scaling) -> BTreeSet<String> {
     let stays_alone = facts.wanted_electable().len() == 1
         && facts.when_short == WhenShort::Block
-        && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
-        && facts.leader == Some(names::pod(&facts.cluster, 0));
+        && (facts.leadership.accepts_writes() || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
+        && facts.leadership.is_leader(&names::pod(&facts.cluster, 0));
     if stays_alone { scaling.leaving.clone() } else { BTreeSet::new() }
 }
 
@@ -153,6 +153,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::dereference::facts::{ClaimFacts, MemberFacts, VolumeLocation};
+    use crate::dereference::leadership::Leadership;
 
     pub(crate) fn make_plan(facts: &ClusterFacts, targets: &Targets) -> ClusterPlan {
         super::make_plan(facts, targets, &RequestedSteps::default())
@@ -175,8 +176,7 @@ pub(crate) mod tests {
             instances: n,
             replicas: Some(n),
             members: (0..n).map(|ordinal| (format!("pg-{ordinal}"), member(ordinal))).collect(),
-            leader: Some("pg-0".into()),
-            writable: true,
+            leadership: Leadership::of("pg-0", true),
             in_any_electorate: standbys.clone(),
             in_current_electorate: standbys,
             acks: u32::from(n > 1),
@@ -252,7 +252,7 @@ pub(crate) mod tests {
         let facts = ClusterFacts {
             cluster: "pg".into(),
             instances: 3,
-            uninitialised: true,
+            leadership: Leadership::Uninitialised,
             ..ClusterFacts::default()
         };
         let plan = make_plan(&facts, &Targets::of_default_pool("old", None));
@@ -263,7 +263,12 @@ pub(crate) mod tests {
     #[test]
     fn with_block_leaving_standbys_stay_electable_while_the_leader_does_not_write() {
         for (writable, unelectable) in [(true, 2), (false, 0)] {
-            let facts = ClusterFacts { instances: 1, when_short: WhenShort::Block, writable, ..healthy(3) };
+            let facts = ClusterFacts {
+                instances: 1,
+                when_short: WhenShort::Block,
+                leadership: Leadership::of("pg-0", writable),
+                ..healthy(3)
+            };
             assert_eq!(
                 make_plan(&facts, &Targets::of_default_pool("old", None)).instructions.unelectable.len(),
                 unelectable

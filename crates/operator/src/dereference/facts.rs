@@ -20,6 +20,7 @@ use kubernetes::{
     pods::PodFacts,
 };
 
+use super::leadership::Leadership;
 use super::{
     claims,
     major_upgrade::ObservedUpgrade,
@@ -48,12 +49,7 @@ pub struct ClusterFacts {
     pub passive: BTreeMap<String, MemberFacts>,
     /// Why Kubernetes refuses to create each missing pod, by pod name.
     pub refused_pods: BTreeMap<String, PodObstacle>,
-    /// The leader in the record; `None` when there is none or the record is not known.
-    pub leader: Option<String>,
-    /// Whether `leader` accepts writes.
-    pub writable: bool,
-    /// Whether the record is known and says that the cluster has never had data.
-    pub uninitialised: bool,
+    pub leadership: Leadership,
     /// The hash of the last template with which all pods of the default pool were ready.
     pub good_hash: Option<String>,
     pub in_any_electorate: BTreeSet<String>,
@@ -196,14 +192,12 @@ impl ClusterFacts {
                 .map(|it| it.members.into_keys().collect())
                 .unwrap_or_default(),
             replicas,
-            writable: is_writable(cluster, observed, &members),
+            leadership: Leadership::new(record, is_writable(cluster, observed, &members)),
             members,
             passive,
             pools,
             electorate_leaders: electorates.iter().map(|it| it.leader.name.0.clone()).collect(),
             refused_pods: refused.map(|(pod, why)| (pod.clone(), PodObstacle::of_refused_pod(why))).collect(),
-            leader: record.and_then(|record| record.leader.as_ref()).map(|leader| leader.name.0.clone()),
-            uninitialised: record.is_some_and(|record| !record.phase.has_data()),
             good_hash: observed
                 .template_memory()
                 .last_good
@@ -276,7 +270,7 @@ impl ClusterFacts {
 
     /// The members that the record names. An election may need any of them.
     pub fn recorded_members(&self) -> impl Iterator<Item = &String> {
-        self.in_any_electorate.iter().chain(&self.leader).chain(&self.electorate_leaders)
+        self.in_any_electorate.iter().chain(self.leadership.leader()).chain(&self.electorate_leaders)
     }
 
     /// Returns the obstacles that keep members from becoming ready, each with the name of its pod.

@@ -148,8 +148,8 @@ fn stage_before_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> Up
         return UpgradeStage::Pending;
     }
     let is_restarting = cluster.status.as_ref().is_some_and(|status| {
-        status.master == facts.leader
-            && !(facts.writable && status.epoch == i64::try_from(record.epoch.0).ok())
+        status.master.as_ref() == facts.leadership.leader()
+            && !(facts.leadership.accepts_writes() && status.epoch == i64::try_from(record.epoch.0).ok())
     });
     if record.upgrade.is_some() {
         UpgradeStage::Converting
@@ -171,7 +171,9 @@ fn stage_after_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> Upg
         // The conditions beside an earlier step may be from before the commit.
         Some(UpgradeStep::Done) if !awaits_backup => UpgradeStage::RemovingNext,
         Some(UpgradeStep::Done) => UpgradeStage::BackingUp,
-        step if step != Some(UpgradeStep::Finishing) && !observed.facts.writable => UpgradeStage::Starting,
+        step if step != Some(UpgradeStep::Finishing) && !observed.facts.leadership.accepts_writes() => {
+            UpgradeStage::Starting
+        }
         _ if is_analysed => UpgradeStage::BackingUp,
         _ => UpgradeStage::Analysing,
     }

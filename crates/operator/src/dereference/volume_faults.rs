@@ -71,7 +71,7 @@ fn next_remount(
     faulty: &[FaultyVolume],
     now: Timestamp,
 ) -> Option<RemountStep> {
-    let leader = facts.leader.as_ref().filter(|_| !cluster.spec.paused)?;
+    let leader = facts.leadership.leader().filter(|_| !cluster.spec.paused)?;
     let elapsed = |time: &Time| Duration::try_from(now.duration_since(time.0)).unwrap_or_default();
     let mut due = faulty.iter().filter_map(|FaultyVolume { member, fault, since }| {
         let pod = facts.member(member)?;

@@ -53,7 +53,7 @@ impl DataOrigin {
 impl ObservedCluster {
     /// Whether the cluster has data, or may have some.
     pub fn has_data(&self) -> bool {
-        !self.facts.uninitialised && !self.objects.is_new_cluster()
+        !self.facts.leadership.is_uninitialised() && !self.objects.is_new_cluster()
     }
 
     /// Whether the data is older than this PostgresCluster.
@@ -84,7 +84,7 @@ impl ObservedCluster {
     /// False for adopted data without a note, until PostgreSQL has run on it.
     pub fn is_version_known(&self) -> bool {
         !self.has_adopted_data()
-            || self.facts.writable
+            || self.facts.leadership.accepts_writes()
             || self.volume_note().is_some_and(|note| note.version.is_some())
     }
 }

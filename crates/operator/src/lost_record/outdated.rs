@@ -61,7 +61,8 @@ async fn ask_unless_confirmed(
     };
     // A former leader that has missed its failover confirms its own old record. But it does not serve, or
     // its standbys do not.
-    let is_whole = facts.writable && facts.in_any_electorate.iter().all(|pod| facts.is_ready(pod));
+    let is_whole =
+        facts.leadership.accepts_writes() && facts.in_any_electorate.iter().all(|pod| facts.is_ready(pod));
     let was_outdated =
         cluster.status.iter().flat_map(|it| &it.conditions).any(|it| it.reason == reasons::RECORD_OUTDATED);
     if let Some(leader) = record.leader.as_ref().filter(|_| is_whole && !was_outdated)

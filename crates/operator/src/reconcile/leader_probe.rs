@@ -14,7 +14,7 @@ use crate::lost_record::build_member_client;
 /// Whether the leader's agent answers. `None` if it was not asked.
 pub(super) async fn probe_if_in_doubt(observed: &ObservedCluster) -> Option<bool> {
     let ObservedCluster { cluster, objects, facts, .. } = observed;
-    let name = facts.leader.as_ref()?;
+    let name = facts.leadership.leader()?;
     let pod = objects.pod(name)?;
     let is_in_doubt = if facts.is_ready(name) {
         let mut members = cluster.status.iter().flat_map(|it| &it.members);

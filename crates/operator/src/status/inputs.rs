@@ -160,9 +160,9 @@ impl<'a> StatusInputs<'a> {
     /// Says how Kubernetes and the operator's own probe disagree about the leader, if they do.
     pub(super) fn leader_doubt(&self) -> Option<String> {
         let facts = &self.observed.facts;
-        let (name, member) = facts.members.get_key_value(facts.leader.as_ref()?)?;
+        let (name, member) = facts.members.get_key_value(facts.leadership.leader()?)?;
         let why = match self.leader_answers? {
-            false if facts.writable => {
+            false if facts.leadership.accepts_writes() => {
                 "a member misses it and the operator cannot reach it, but Kubernetes still calls its pod ready"
             }
             true if !member.ready && self.is_routed(member) => {
@@ -180,7 +180,8 @@ impl<'a> StatusInputs<'a> {
             (&record.leader.as_ref()?.name.0, self.observed.cluster.status.as_ref()?.epoch?);
         let member = self.reported_members().iter().find(|member| member.name == *leader)?;
         let problem = member.problem.as_ref()?;
-        let is_current = self.observed.facts.writable && u64::try_from(epoch) == Ok(record.epoch.0);
+        let is_current =
+            self.observed.facts.leadership.accepts_writes() && u64::try_from(epoch) == Ok(record.epoch.0);
         (is_current && member.problem_code == Some(api::ProblemCode::CommitsWait))
             .then(|| format!("{leader} leads, but {problem}"))
     }

@@ -67,7 +67,7 @@ pub(super) fn proxy_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> 
         None if inputs.observed.lately_reported_import().is_some() => {
             (reasons::IMPORTING, "proxies serve once the import has ended")
         }
-        None if !inputs.observed.facts.writable => {
+        None if !inputs.observed.facts.leadership.accepts_writes() => {
             (reasons::NO_MASTER, "only a leader adds proxies, see the condition Ready")
         }
         None if is_unrouted => {
@@ -124,7 +124,7 @@ fn find_obstacle(observed: &ObservedCluster, proxy: &ObservedProxy) -> Option<St
     proxy.pods.iter().filter(|pod| !is_ending(pod) && !is_ready(pod)).find_map(|pod| {
         let age = Duration::try_from(observed.now.duration_since(pod.creation_timestamp()?.0)).ok()?;
         let obstacle = PodObstacle::find(pod, age, &observed.objects).map(|it| it.why().to_owned());
-        let is_cut_off = age >= REPORTED_AFTER && pod_phase(pod) == Some("Running") && observed.facts.writable;
+        let is_cut_off = age >= REPORTED_AFTER && pod_phase(pod) == Some("Running") && observed.facts.leadership.accepts_writes();
         let cut_off = || format!("is not ready; its node has failed, or it reaches no member on port {}, which NetworkPolicies must allow; see its log", ports::PROXY_EVENTS);
         Some(format!("{} {}", pod.name_any(), obstacle.map(|why| format!("does not run: {why}")).or_else(|| is_cut_off.then(cut_off))?))
     })

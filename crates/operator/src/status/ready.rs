@@ -1,5 +1,6 @@
-//! The condition `Ready`.
+//! The phase and the condition `Ready`.
 
+use api::Phase;
 use api::conditions::{reasons, types};
 use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, record::RecordRead};
@@ -7,6 +8,56 @@ use kubernetes::{conditions::WantedCondition, record::RecordRead};
 use super::{
     conditions::problem, first_primary::first_primary, inputs::StatusInputs, restore_skipped, volume_fault,
 };
+use crate::build::plan::actions::Progress;
+use crate::dereference::ObservedCluster;
+use crate::dereference::leadership::Leadership;
+
+pub(super) fn phase(inputs: &StatusInputs<'_>) -> Phase {
+    let ObservedCluster { objects, facts, .. } = inputs.observed;
+    if inputs.is_stopped() {
+        return Phase::Stopped;
+    }
+    if inputs.is_stopping() || inputs.upgrade_pause().is_some() {
+        return Phase::Updating;
+    }
+    let without_record = || match inputs.routed_member() {
+        _ if objects.is_new_cluster() => Phase::Initialising,
+        Some(_) => Phase::Degraded,
+        None => Phase::NoMaster,
+    };
+    if facts.outdated_record.is_some() {
+        return without_record();
+    }
+    match facts.leadership {
+        Leadership::Unknown => without_record(),
+        Leadership::Uninitialised | Leadership::Leaderless => Phase::Initialising,
+        Leadership::Led { .. } if objects.known_record().is_some_and(|it| it.handover.is_some()) => {
+            Phase::SwitchingOver
+        }
+        Leadership::Led { .. } if inputs.leader_doubt().is_some() => Phase::Degraded,
+        Leadership::Led { writable: false, .. } if facts.members.is_empty() => Phase::Stopped,
+        Leadership::Led { writable: false, .. } => Phase::FailingOver,
+        Leadership::Led { writable: true, .. } => phase_while_serving(inputs),
+    }
+}
+
+fn phase_while_serving(inputs: &StatusInputs<'_>) -> Phase {
+    let facts = &inputs.observed.facts;
+    if inputs.commit_stall().is_some() || !facts.faults.all.is_empty() {
+        return Phase::Degraded;
+    }
+    match inputs.progress {
+        Progress::Rolling(_)
+        | Progress::Replacing(_)
+        | Progress::Restarting(_)
+        | Progress::Scaling(_)
+        | Progress::Upgrading(_) => Phase::Updating,
+        Progress::Settled if restore_skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
+        Progress::Settled if facts.unready_side_cars().next().is_some() => Phase::Degraded,
+        Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,
+        Progress::Settled => Phase::Degraded,
+    }
+}
 
 pub(super) fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
     let without_record = |reason, message: String| match inputs.routed_member() {
@@ -46,7 +97,13 @@ pub(super) fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
 }
 
 fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCondition {
-    let Some(leader) = &record.leader else { return first_primary(inputs) };
+    let leader = match (&inputs.observed.facts.leadership, &record.leader) {
+        (Leadership::Led { .. }, Some(leader)) => leader,
+        (Leadership::Led { .. }, None)
+        | (Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless, _) => {
+            return first_primary(inputs);
+        }
+    };
     let (facts, name, epoch) = (&inputs.observed.facts, &leader.name, record.epoch);
     if let Some(pause) = inputs.upgrade_pause() {
         let why = facts.obstacle(&name.0).map(|it| it.why().to_owned()).or_else(|| problem(inputs, &name.0));
@@ -62,7 +119,7 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     if let Some(message) = inputs.leader_doubt() {
         return WantedCondition::unknown(types::READY, reasons::UNKNOWN, message);
     }
-    if facts.writable {
+    if facts.leadership.accepts_writes() {
         let message = format!("{name} accepts writes in epoch {epoch}");
         let ready = WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
         return restore_skipped::not_ready(inputs.observed).unwrap_or(ready);

@@ -101,7 +101,7 @@ fn restart(
     let mut pods = objects.pods.iter().filter(|pod| !is_ending(&pod.name_any()));
     let is_new = pods.all(|pod| pod.annotations().get(labels::RESTARTED_AT) == Some(&request.0));
     // No pod is ready before an import has succeeded, which may take hours or a further restart.
-    let awaits_import = facts.uninitialised && cluster.spec.bootstrap.import.is_some();
+    let awaits_import = facts.leadership.is_uninitialised() && cluster.spec.bootstrap.import.is_some();
     let is_back = |pod: &String| awaits_import && facts.member(pod).is_some();
     if is_done::<Restart>(cluster) || (is_new && facts.missing_members().iter().all(is_back)) {
         return Verdict::new(Reason::Completed, "no pod is older than the request");

@@ -20,7 +20,7 @@ pub(super) fn volume_faulty(inputs: &StatusInputs<'_>) -> Option<WantedCondition
 /// `Ready`, if the leader cannot commit because of its volume.
 pub(super) fn not_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let facts = &inputs.observed.facts;
-    let leader = facts.leader.as_ref()?;
+    let leader = facts.leadership.leader()?;
     let faulty = facts.faults.all.iter().find(|it| it.member == *leader && it.fault.blocks_writes())?;
     let message = format!("the leader cannot commit: {}", describe(inputs, faulty));
     Some(WantedCondition::new(types::READY, false, reasons::VOLUME_FAULTY, message))

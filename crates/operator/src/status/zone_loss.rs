@@ -28,7 +28,7 @@ pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCond
         );
         return Some(WantedCondition::unknown(SURVIVES_ZONE_LOSS, reasons::ZONE_UNKNOWN, message));
     }
-    let zone = facts.zones.get(facts.leader.as_ref()?).filter(|_| zones.len() > 1)?;
+    let zone = facts.zones.get(facts.leadership.leader()?).filter(|_| zones.len() > 1)?;
     let no = |message: String| {
         Some(WantedCondition::new(SURVIVES_ZONE_LOSS, false, reasons::WITHIN_ONE_ZONE, message))
     };

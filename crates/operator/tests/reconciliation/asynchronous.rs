@@ -5,6 +5,7 @@ use crate::common::{MINIMAL, cluster, led_by_pg_0, member_pod, nothing, observed
 use api::PostgresCluster;
 use jiff::Timestamp;
 use kubernetes::nodes::{NodeLookup, VolumeHost};
+use operator::dereference::leadership::Leadership;
 use operator::{
     build::plan::{
         replacement::{ReplacementStep, decide_replacement},
@@ -41,7 +42,11 @@ fn observed() -> ObservedObjects {
 }
 
 fn facts_of(cluster: &PostgresCluster, observed: &ObservedObjects) -> ClusterFacts {
-    ClusterFacts { replicas: Some(3), writable: true, ..ClusterFacts::new(cluster, observed, now()) }
+    let mut facts = ClusterFacts { replicas: Some(3), ..ClusterFacts::new(cluster, observed, now()) };
+    if let Leadership::Led { writable, .. } = &mut facts.leadership {
+        *writable = true;
+    }
+    facts
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn the_last_report_of_a_silent_node_does_not_make_a_member_ready() {
     let mut objects = with_shipper(&running());
     objects.pods[0].spec = parse(json!({"nodeName": "n1", "containers": []}));
     objects.nodes.insert("n1".into(), NodeLookup::Known(NodeFacts { silent: true, ..NodeFacts::default() }));
-    assert!(!observe(&cluster(MINIMAL), &objects).facts.writable);
+    assert!(!observe(&cluster(MINIMAL), &objects).facts.leadership.accepts_writes());
 }
 
 #[test]

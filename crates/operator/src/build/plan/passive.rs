@@ -15,6 +15,7 @@ use super::{
     targets::Targets,
 };
 use crate::build::requests::reclone::RecloneStep;
+use crate::dereference::leadership::Leadership;
 use crate::dereference::{
     facts::{ClusterFacts, MemberFacts},
     obstacle::PodObstacle,
@@ -112,7 +113,10 @@ fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option
 }
 
 fn restart(facts: &ClusterFacts, pool: &PoolFacts) -> Option<Disruption> {
-    facts.leader.as_ref()?;
+    match facts.leadership {
+        Leadership::Led { .. } => {}
+        Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => return None,
+    }
     let all = members(facts, pool);
     let wait = |why: String| Some(Disruption::Wait(Progress::Restarting(why)));
     if let Some((pod, _)) = all.iter().find(|(_, it)| it.ready && !it.is_held && it.pending_restart.is_none())

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::actions::Progress;
+use crate::dereference::leadership::Leadership;
 use crate::dereference::{
     facts::ClusterFacts,
     pool_facts::{PoolFacts, PoolState},
@@ -12,11 +13,14 @@ use crate::dereference::{
 /// The removed pools that have no pods left. A spare's StatefulSet stays while the record names one of its
 /// members, so that a stopped cluster can start that member with its own template.
 pub(super) fn find_finished(facts: &ClusterFacts) -> BTreeSet<PoolId> {
+    match facts.leadership {
+        Leadership::Led { .. } => {}
+        Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => return BTreeSet::new(),
+    }
     let is_finished = |pool: &&PoolFacts| {
         let is_needed = !pool.is_passive() && facts.recorded_members().any(|pod| pool.ordinal(pod).is_some());
         pool.is_leaving()
             && pool.replicas == Some(0)
-            && facts.leader.is_some()
             && !is_needed
             && facts.all_members().all(|(_, member)| member.pool != pool.id)
     };

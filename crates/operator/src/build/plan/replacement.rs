@@ -15,6 +15,7 @@ use api::names;
 
 use super::actions::{HeldMember, PodDeletion};
 use crate::dereference::facts::{ClaimFacts, ClusterFacts, MemberFacts, VolumeLocation};
+use crate::dereference::leadership::Leadership;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplacementStep {
@@ -117,7 +118,10 @@ pub(super) fn decide_among(facts: &ClusterFacts, pods: Vec<String>) -> Replaceme
 /// recreated. Once there is data, this happens only if the claim asks for what the spec has taken back.
 pub fn replace_uncorrected_claim(facts: &ClusterFacts) -> Option<Replacement> {
     let unfit = |claim: &&ClaimFacts| {
-        claim.outdated && !claim.bound && !claim.terminating && (facts.uninitialised || claim.withdrawn)
+        claim.outdated
+            && !claim.bound
+            && !claim.terminating
+            && (facts.leadership.is_uninitialised() || claim.withdrawn)
     };
     facts.all_members().filter(|(_, member)| waits_for_a_node(member)).find_map(|(pod, member)| {
         let claim = member.claim.as_ref().filter(unfit)?;
@@ -165,7 +169,12 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
     if facts.passive.get(pod).is_some_and(|member| member.is_held) {
         return Some(("its replay is held, and a new copy would begin at the present".to_owned(), false));
     }
-    let Some(leader) = &facts.leader else { return Some(("there is no leader".to_owned(), false)) };
+    let leader = match &facts.leadership {
+        Leadership::Led { pod, .. } => pod,
+        Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => {
+            return Some(("there is no leader".to_owned(), false));
+        }
+    };
     if leader == pod {
         return Some(("the record says that it leads".to_owned(), false));
     }
@@ -180,7 +189,7 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
     }
     // A ready leader is not enough. If the record was restored from a backup, it can name a former leader
     // that now runs as a ready standby.
-    if !facts.writable {
+    if !facts.leadership.accepts_writes() {
         return Some((format!("the leader {leader} does not accept writes"), false));
     }
     let needed = facts.acks.max(1) as usize;
@@ -282,10 +291,12 @@ mod tests {
     #[test]
     fn s6_the_records_leader_is_never_replaced() {
         assert_eq!(
-            held(&ClusterFacts { leader: Some("pg-2".into()), ..gone() }),
+            held(&ClusterFacts { leadership: Leadership::of("pg-2", true), ..gone() }),
             "pg-2 its node n3 is gone, but the record says that it leads"
         );
-        assert!(held(&ClusterFacts { leader: None, ..gone() }).contains("there is no leader"));
+        assert!(
+            held(&ClusterFacts { leadership: Leadership::Unknown, ..gone() }).contains("there is no leader")
+        );
     }
 
     #[test]
@@ -299,7 +310,10 @@ mod tests {
 
     #[test]
     fn s6_the_leader_must_accept_writes() {
-        assert!(held(&ClusterFacts { writable: false, ..gone() }).contains("pg-0 does not accept writes"));
+        assert!(
+            held(&ClusterFacts { leadership: Leadership::of("pg-0", false), ..gone() })
+                .contains("pg-0 does not accept writes")
+        );
     }
 
     #[test]
@@ -329,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_claim_from_before_a_correction_is_made_anew_only_while_it_has_no_volume() {
-        let mut facts = ClusterFacts { leader: None, uninitialised: true, ..gone() };
+        let mut facts = ClusterFacts { leadership: Leadership::Uninitialised, ..gone() };
         let unfit = ClaimFacts { bound: false, outdated: true, ..claim() };
         let made_anew = |facts: &mut ClusterFacts, claim: ClaimFacts| {
             facts.members.get_mut("pg-2").unwrap().claim = Some(claim);
@@ -339,7 +353,7 @@ mod tests {
         assert_eq!(made_anew(&mut facts, unfit.clone()), expected);
         assert_eq!(made_anew(&mut facts, ClaimFacts { bound: true, ..unfit.clone() }), None);
         assert_eq!(made_anew(&mut facts, ClaimFacts { outdated: false, ..unfit.clone() }), None);
-        facts.uninitialised = false;
+        facts.leadership = Leadership::Leaderless;
         assert_eq!(made_anew(&mut facts, unfit.clone()), None);
         assert_eq!(made_anew(&mut facts, ClaimFacts { withdrawn: true, ..unfit }), expected);
     }

@@ -7,6 +7,7 @@
 //! Some parameters, such as `max_connections`, must be lowered on the primary first (P19).
 
 use crate::dereference::facts::ClusterFacts;
+use crate::dereference::leadership::Leadership;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestartStep {
@@ -17,7 +18,10 @@ pub enum RestartStep {
 }
 
 pub fn decide_restart(facts: &ClusterFacts) -> RestartStep {
-    let Some(leader) = &facts.leader else { return RestartStep::Done };
+    let leader = match &facts.leadership {
+        Leadership::Led { pod, .. } => pod,
+        Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => return RestartStep::Done,
+    };
     let members = || facts.members.iter();
     // A member that has not reported `pending_restart` may be restarting right now. Its pod can still be
     // ready, because readiness lags behind for a moment.

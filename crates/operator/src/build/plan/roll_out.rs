@@ -9,6 +9,7 @@ use api::WhenShort;
 
 use super::{actions::PodDeletion, targets::Targets, template::ROLL_OUT_TIMEOUT};
 use crate::dereference::facts::{ClusterFacts, MemberFacts};
+use crate::dereference::leadership::Leadership;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollOutStep {
@@ -38,7 +39,7 @@ pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDel
             Some(obstacle) => obstacle.why(),
             None if targets.is_given_up(member) => "it does not become ready",
             None if member.never_started => "it never started",
-            None if facts.uninitialised => "there is no data yet",
+            None if facts.leadership.is_uninitialised() => "there is no data yet",
             None if is_stuck_without_rollback(facts, pod, member) => "it does not become ready",
             None => return None,
         };
@@ -53,8 +54,9 @@ pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDel
 /// A cluster that adopts volumes with a wrong image or version has data, but no template to roll back to.
 /// Nor has a new pool.
 fn is_stuck_without_rollback(facts: &ClusterFacts, pod: &str, member: &MemberFacts) -> bool {
-    facts.pool_of(pod).map_or(facts.good_hash.is_none() && !facts.writable, |pool| pool.good_hash.is_none())
-        && !member.recovering
+    facts.pool_of(pod).map_or(facts.good_hash.is_none() && !facts.leadership.accepts_writes(), |pool| {
+        pool.good_hash.is_none()
+    }) && !member.recovering
         && member.unready_for > ROLL_OUT_TIMEOUT
 }
 
@@ -85,7 +87,12 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
     if let Some((pod, why)) = facts.unready_side_cars().find(|(pod, _)| is_on_trial(pod)) {
         return RollOutStep::Wait(format!("{pod}: {why}"));
     }
-    let Some(leader) = &facts.leader else { return RollOutStep::Wait("there is no leader".to_owned()) };
+    let leader = match &facts.leadership {
+        Leadership::Led { pod, .. } => pod,
+        Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => {
+            return RollOutStep::Wait("there is no leader".to_owned());
+        }
+    };
     let candidate =
         old.iter().rev().filter(|pod| **pod != leader).min_by_key(|pod| facts.pool_of(pod).is_some());
     let pod = candidate.map_or(leader, |pod| *pod);
@@ -147,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_member_that_never_ran_on_adopted_volumes_is_replaced_after_a_correction() {
-        let mut facts = ClusterFacts { writable: false, good_hash: None, ..healthy(1) };
+        let mut facts =
+            ClusterFacts { leadership: Leadership::of("pg-0", false), good_hash: None, ..healthy(1) };
         let member = facts.members.get_mut("pg-0").unwrap();
         (member.ready, member.unready_for) = (false, ROLL_OUT_TIMEOUT * 2);
         assert_eq!(find_broken_pod(&facts, "new", None).unwrap().pod, "pg-0");
@@ -179,7 +187,7 @@ mod tests {
 
         updated(&mut facts, "pg-1");
         assert_eq!(step(&facts), ("pg-0".into(), false), "the leader gives up the leadership first");
-        facts.leader = Some("pg-1".into());
+        facts.leadership = Leadership::of("pg-1", true);
         facts.in_any_electorate = ["pg-2".to_owned()].into();
         facts.in_current_electorate = facts.in_any_electorate.clone();
         assert_eq!(step(&facts), ("pg-0".into(), true));
@@ -201,7 +209,7 @@ mod tests {
 
     #[test]
     fn k16_nothing_is_deleted_while_there_is_no_leader() {
-        let facts = ClusterFacts { leader: None, ..healthy(3) };
+        let facts = ClusterFacts { leadership: Leadership::Unknown, ..healthy(3) };
         assert_eq!(decide_roll_out(&facts, "new"), RollOutStep::Wait("there is no leader".into()));
     }
 
@@ -218,7 +226,7 @@ mod tests {
         facts.members.get_mut("pg-2").unwrap().obstacle = None;
         assert_eq!(broken(&facts, "new", None), None, "the member may be cloning");
         assert_eq!(broken(&facts, "new", Some("old")).unwrap(), "pg-2", "its template was rolled back");
-        let first = ClusterFacts { uninitialised: true, ..facts.clone() };
+        let first = ClusterFacts { leadership: Leadership::Uninitialised, ..facts.clone() };
         assert_eq!(broken(&first, "new", None).unwrap(), "pg-2", "there is no data to clone yet");
         facts.members.get_mut("pg-2").unwrap().never_started = true;
         assert_eq!(

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::actions::Progress;
+use crate::dereference::leadership::Leadership;
 use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts, pool_id::PoolId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,22 +79,24 @@ pub(super) fn scale_pool(facts: &ClusterFacts, pool: &PoolFacts) -> Scaling {
         return Scaling { progress: Progress::Scaling(why), ..settled(now) };
     }
     let all: Vec<String> = leaving.iter().cloned().collect();
-    let leads = facts.leader.as_ref().filter(|leader| leaving.contains(*leader));
     // A pool without members would be started again for a former leader that the record still names.
     let is_needed = |pod: &&String| {
         facts.in_any_electorate.contains(*pod)
             || (pool.instances == 0 && facts.electorate_leaders.contains(*pod))
     };
     let voting: Vec<String> = leaving.iter().filter(is_needed).cloned().collect();
-    let waiting = match (leads, &facts.leader) {
-        _ if facts.uninitialised => None,
-        (_, Some(_)) if pool.is_passive() => None,
-        (Some(leader), _) => Some(format!("{leader} leads; it is removed after a switchover")),
-        (None, None) => Some("no member is removed while there is no leader".to_owned()),
-        (None, Some(_)) if !voting.is_empty() => {
+    let waiting = match &facts.leadership {
+        Leadership::Unknown | Leadership::Leaderless => {
+            Some("no member is removed while there is no leader".to_owned())
+        }
+        Leadership::Led { .. } if pool.is_passive() => None,
+        Leadership::Led { pod, .. } if leaving.contains(pod) => {
+            Some(format!("{pod} leads; it is removed after a switchover"))
+        }
+        Leadership::Led { .. } if !voting.is_empty() => {
             Some(format!("{} must leave the synchronous standbys before removal", voting.join(", ")))
         }
-        (None, Some(_)) => None,
+        Leadership::Led { .. } | Leadership::Uninitialised => None,
     };
     match waiting {
         Some(why) => Scaling { leaving, progress: Progress::Scaling(why), ..settled(now) },
@@ -134,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_leader_is_never_removed() {
-        let mut facts = ClusterFacts { instances: 2, leader: Some("pg-2".into()), ..healthy(3) };
+        let mut facts = ClusterFacts { instances: 2, leadership: Leadership::of("pg-2", true), ..healthy(3) };
         facts.in_any_electorate.clear();
         assert_eq!(decide_scaling(&facts).replicas, 3);
         assert!(decide_scaling(&facts).leaving.contains("pg-2"));
@@ -142,19 +145,28 @@ mod tests {
 
     #[test]
     fn no_member_is_removed_while_there_is_no_leader() {
-        assert_eq!(decide_scaling(&ClusterFacts { instances: 1, leader: None, ..healthy(3) }).replicas, 3);
+        assert_eq!(
+            decide_scaling(&ClusterFacts { instances: 1, leadership: Leadership::Unknown, ..healthy(3) })
+                .replicas,
+            3
+        );
     }
 
     #[test]
     fn before_there_is_data_any_member_may_be_removed() {
-        let facts = ClusterFacts { instances: 1, leader: None, uninitialised: true, ..healthy(3) };
+        let facts = ClusterFacts { instances: 1, leadership: Leadership::Uninitialised, ..healthy(3) };
         assert_eq!(decide_scaling(&facts).replicas, 1);
     }
 
     #[test]
     fn a_start_without_a_known_record_includes_every_volume() {
         let unrecorded_copies = ["pg-0".to_owned(), "pg-2".to_owned()].into();
-        let stopped = ClusterFacts { replicas: Some(0), leader: None, unrecorded_copies, ..healthy(1) };
+        let stopped = ClusterFacts {
+            replicas: Some(0),
+            leadership: Leadership::Unknown,
+            unrecorded_copies,
+            ..healthy(1)
+        };
         assert_eq!(decide_scaling(&stopped).replicas, 3);
     }
 }

@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{WhenShort, names};
 
 use super::{actions::Progress, scaling::Scaling};
+use crate::dereference::leadership::Leadership;
 use crate::dereference::{
     facts::{ClusterFacts, MemberFacts},
     pool_facts::PoolFacts,
@@ -40,11 +41,13 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
         return Scaling { leaving: BTreeSet::new(), progress: Progress::Settled, ..step(0, String::new()) };
     }
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
+    let leader = match &facts.leadership {
+        Leadership::Led { pod, .. } => Some(pod),
+        Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => None,
+    };
     // If the leader or the first member is broken, stop all members at once. The first member may then lack
     // the newest data, so on the next start `decide_scaling` starts every member that may have that data.
-    let Some(leader) =
-        facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
-    else {
+    let Some(leader) = leader.filter(|leader| now > 0 && is_intact(leader) && is_intact(&first)) else {
         let left: Vec<String> = facts.all_members().map(|(pod, _)| facts.describe(pod)).collect();
         return step(0, format!("waiting for the end of {}", left.join(", ")));
     };
@@ -81,7 +84,7 @@ mod tests {
 
     #[test]
     fn the_first_member_leads_and_stops_last_and_all_stay_in_the_plan() {
-        let mut facts = ClusterFacts { instances: 0, leader: Some("pg-2".into()), ..healthy(3) };
+        let mut facts = ClusterFacts { instances: 0, leadership: Leadership::of("pg-2", true), ..healthy(3) };
         let step = |facts: &mut ClusterFacts| {
             let plan = make_plan(facts, &Targets::of_default_pool("new", None));
             assert_eq!(
@@ -92,7 +95,7 @@ mod tests {
             (plan.replicas, plan.instructions.handover_away.len())
         };
         assert_eq!(step(&mut facts), (3, 2));
-        facts.leader = Some("pg-0".into());
+        facts.leadership = Leadership::of("pg-0", true);
         assert_eq!(step(&mut facts), (3, 2), "commits still wait for the standbys");
         facts.in_any_electorate.clear();
         assert_eq!((step(&mut facts).0, step(&mut facts).0), (1, 1));
@@ -104,7 +107,7 @@ mod tests {
 
     #[test]
     fn after_a_stop_without_a_switchover_the_last_leader_starts_too() {
-        let mut facts = ClusterFacts { instances: 0, leader: Some("pg-2".into()), ..healthy(3) };
+        let mut facts = ClusterFacts { instances: 0, leadership: Leadership::of("pg-2", true), ..healthy(3) };
         facts.members.remove("pg-0");
         assert_eq!(decide_stop(&facts).replicas, 0);
         facts.members.clear();
@@ -122,7 +125,8 @@ mod tests {
     #[test]
     fn a_slow_switchover_is_waited_for_and_a_broken_leader_is_not() {
         for (leader, seconds, replicas) in [("pg-2", 5, 3), ("pg-0", 5, 3), ("pg-2", 60, 0)] {
-            let mut facts = ClusterFacts { instances: 0, leader: Some(leader.into()), ..healthy(3) };
+            let mut facts =
+                ClusterFacts { instances: 0, leadership: Leadership::of(leader, true), ..healthy(3) };
             facts.in_any_electorate.clear();
             let member = facts.members.get_mut(leader).unwrap();
             (member.ready, member.unready_for) = (false, Duration::from_secs(seconds));

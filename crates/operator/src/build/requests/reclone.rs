@@ -71,7 +71,7 @@ fn judge(
     if !has_claim {
         return refuse_claim(observed, member, uid);
     }
-    if facts.leader.as_ref() == Some(member) {
+    if facts.leadership.is_leader(member) {
         let message = format!(
             "{member} was the leader, whose copy of the data is never deleted; switch over first, then {ASK_AGAIN}"
         );

@@ -19,6 +19,7 @@ use super::{
     Verdict, final_status, is_member,
     reclone::{self, RecloneStep},
 };
+use crate::dereference::leadership::Leadership;
 use crate::{
     build::config_map,
     dereference::{ObservedCluster, claims, facts::ClusterFacts, pool_id::PoolId},
@@ -134,8 +135,12 @@ fn judge<'a>(
     for pod in renewed.iter().chain(&facts.wanted_electable()) {
         check_ready(facts, pod, renewed.contains(pod))?;
     }
-    if !facts.writable {
-        return stop(Reason::NoLeader, "no member accepts writes");
+    match facts.leadership {
+        Leadership::Led { writable: true, .. } => {}
+        Leadership::Led { writable: false, .. }
+        | Leadership::Unknown
+        | Leadership::Uninitialised
+        | Leadership::Leaderless => return stop(Reason::NoLeader, "no member accepts writes"),
     }
     for volume in due.iter().filter(|it| !facts.is_passive(&it.pod)) {
         check_usage_known(observed, volume)?;
@@ -162,7 +167,7 @@ fn in_order<'a>(facts: &ClusterFacts, old: &'a [OldVolume<'a>]) -> Vec<&'a OldVo
     due.sort_by_key(|it| {
         // A deletion that a crash has interrupted is finished first.
         let is_intact = it.claim.metadata.deletion_timestamp.is_none();
-        let (role, leads) = (it.pool.role, facts.leader.as_ref() == Some(&it.pod));
+        let (role, leads) = (it.pool.role, facts.leadership.is_leader(&it.pod));
         (is_intact, role == Some(PoolRole::Delayed), facts.is_passive(&it.pod), leads, role.is_some())
     });
     due
@@ -185,7 +190,7 @@ fn replace(facts: &ClusterFacts, volume: &OldVolume<'_>) -> Verdict<RecloneStep>
         );
         return Verdict::new(Reason::CopyNeeded, message);
     }
-    let leads = |pod: &String| facts.leader.as_ref() == Some(pod);
+    let leads = |pod: &String| facts.leadership.is_leader(pod);
     let is_outside =
         |pod: &String| *pod != member && !leads(pod) && !facts.in_current_electorate.contains(pod);
     if let Some(other) = facts.wanted_electable().into_iter().find(is_outside) {

@@ -11,6 +11,7 @@ use ha::Record;
 use super::{
     CREATED_WITH_CLUSTER, Verdict, final_status, how_to_ask, is_member, passive_member, unknown_member,
 };
+use crate::dereference::leadership::Leadership;
 use crate::{build::logical_slots, dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 type SwitchoverVerdict = Verdict<RequestedSwitchover>;
@@ -71,7 +72,7 @@ fn find_begun(
     }
     let ha::SwitchedOver { epoch, to } =
         record.switched_over.as_ref().filter(|it| matches(it.epoch, &it.to))?;
-    Some(if observed.facts.leader.as_ref() == Some(&to.0) && !observed.facts.writable {
+    Some(if observed.facts.leadership.is_leader(&to.0) && !observed.facts.leadership.accepts_writes() {
         Verdict::new(Reason::InProgress, format!("{to} has taken over, and does not accept writes yet"))
     } else {
         Verdict::new(Reason::Completed, format!("{to} took over from the leader of epoch {epoch}"))
@@ -92,7 +93,7 @@ fn find_refusal(
     let valid = valid?;
     match &request.to {
         _ if facts.instances == 0 => Some(Reason::Stopped),
-        Some(to) if facts.leader.as_ref() == Some(to) => Some(Reason::IsLeader),
+        Some(to) if facts.leadership.is_leader(to) => Some(Reason::IsLeader),
         Some(to) if facts.is_passive(to) => Some(Reason::NotElectable),
         Some(to) if !is_member(facts, to) && facts.members.contains_key(to) => Some(Reason::NotElectable),
         Some(to) if !is_member(facts, to) => Some(Reason::UnknownMember),
@@ -131,7 +132,7 @@ fn refuse(observed: &ObservedCluster, request: &Switchover, reason: Reason) -> S
 /// Says how to ask for a switchover now. Keeps `to` if it names a standby.
 fn remedy(observed: &ObservedCluster, to: Option<&str>) -> String {
     let facts = &observed.facts;
-    let (Some(record), Some(leader)) = (observed.objects.known_record(), &facts.leader) else {
+    let (Some(record), Some(leader)) = (observed.objects.known_record(), facts.leadership.leader()) else {
         return r#"when the cluster has a leader, write for example {"epoch":7,"to":"pg-1"} with the epoch from status.epoch"#.to_owned();
     };
     let to = to.filter(|to| facts.faults.of(to).is_none());
@@ -145,8 +146,14 @@ fn remedy(observed: &ObservedCluster, to: Option<&str>) -> String {
 /// use hours before its stop.
 fn await_successor(observed: &ObservedCluster, request: &Switchover) -> SwitchoverVerdict {
     let facts = &observed.facts;
-    let Some(leader) = facts.leader.as_ref().filter(|_| facts.writable) else {
-        return Verdict::new(Reason::NoLeader, "no member accepts writes; the condition Ready says why");
+    let leader = match &facts.leadership {
+        Leadership::Led { pod, writable: true } => pod,
+        Leadership::Led { writable: false, .. }
+        | Leadership::Unknown
+        | Leadership::Uninitialised
+        | Leadership::Leaderless => {
+            return Verdict::new(Reason::NoLeader, "no member accepts writes; the condition Ready says why");
+        }
     };
     let is_candidate = |pod: &String| pod != leader && request.to.as_ref().is_none_or(|to| to == pod);
     let candidates: Vec<String> = facts.wanted_electable().into_iter().filter(is_candidate).collect();
