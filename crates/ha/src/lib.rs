@@ -42,7 +42,7 @@ pub use logical::{Logical, drops_own_slots, must_end_consumers};
 pub use lost_record::{Kept, NotRebuilt, Unconfirmed};
 pub use memory::Memory;
 pub use promise::{Bootstrap, Promise};
-pub use record::{DataLoss, Handover, HistoryEntry, LeaderId, Phase, Record, SwitchedOver};
+pub use record::{BackupDirectory, DataLoss, Handover, HistoryEntry, LeaderId, Phase, Record, SwitchedOver};
 pub use rules::{Rule, Rules};
 pub use settings::{DurabilityMode, Forced, RequestedSwitchover, Settings, WhenShort};
 pub use types::{Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version};

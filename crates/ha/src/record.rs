@@ -4,6 +4,10 @@
 //! The record changes only by compare-and-swap, on the `resourceVersion` that the writer's decision was based
 //! on. Agents never create the record. A missing record does not prove that there is no leader.
 
+mod backup_directory;
+
+pub use backup_directory::BackupDirectory;
+
 use serde::{Deserialize, Serialize};
 
 use crate::electorate::Electorate;

@@ -118,7 +118,7 @@ impl Archiving {
         notes.archive_gaps = Some(gaps);
         let reports = || locked.iter().map(|state| &state.status);
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
-        let cluster_uid = directory_of(wanted, record);
+        let cluster_uid = directory_of(wanted, record).to_string();
         if status.cluster_uid != cluster_uid || !reports().eq(&status.repositories) {
             *status = Arc::new(BackupStatus { cluster_uid, repositories: reports().cloned().collect() });
         }

@@ -8,9 +8,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context as _;
-use api::{BackupStatus, MemberSettings};
+use api::MemberSettings;
 use backup::{DirectoryName, PgBackRest, RestoredFrom};
-use ha::Record;
+use ha::{BackupDirectory, Record};
 use postgres::files::durable;
 use serde::{Deserialize, Serialize};
 
@@ -28,13 +28,13 @@ struct SourceNote {
 }
 
 /// The directory that the cluster writes to, according to `record`.
-pub(crate) fn directory_of(settings: &MemberSettings, record: &Record) -> String {
-    BackupStatus::directory(&settings.cluster.identity, record.upgraded.as_ref().map(|it| it.major))
+pub(crate) fn directory_of(settings: &MemberSettings, record: &Record) -> BackupDirectory {
+    BackupDirectory { cluster_uid: settings.cluster.identity.clone(), ..record.backup_directory() }
 }
 
 /// The directory for this member's data. Fails if the cluster was upgraded and this member was not, because the
 /// first write binds a directory to its major version.
-pub(super) fn own_directory(context: &BackupContext) -> anyhow::Result<String> {
+pub(super) fn own_directory(context: &BackupContext) -> anyhow::Result<BackupDirectory> {
     let record = context.protocol.last_known_record().context("the record has not been read yet")?;
     if let Some(upgraded) = &record.upgraded {
         let major = context.server.binaries()?.major();
@@ -78,7 +78,7 @@ pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> a
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
     };
-    let directory = own_directory(context)?;
+    let directory = own_directory(context)?.to_string();
     let restored_from = note.filter(|it| it.cluster_uid == directory).map(|it| it.restored_from);
     let mut former_owners = BTreeSet::new();
     if let Some(earlier) = repository.read_name().await? {

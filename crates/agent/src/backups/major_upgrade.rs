@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use api::major_upgrade::{ObstacleCode, UpgradeObstacle};
-use api::{BackupStatus, BackupType, Repository, Size, Volume};
+use api::{BackupType, Repository, Size, Volume};
 use backup::RestoredFrom;
 use futures::future::try_join_all;
 use ha::Position;
@@ -126,16 +126,15 @@ pub(crate) async fn link_directories(
     major: u16,
     stop: Position,
 ) -> anyhow::Result<()> {
-    let server = &context.server;
+    let (server, old) = (&context.server, own_directory(context)?);
     let from = RestoredFrom {
-        cluster_uid: own_directory(context)?,
+        cluster_uid: old.to_string(),
         last_segment: Some(server.segment_size().await?.file_name(stop.timeline, stop.lsn)),
         // This makes `restore.optional` ask until the new directory has a backup.
         to_target: true,
         former_major: Some(server.binaries()?.major().0),
     };
-    let directory =
-        BackupStatus::directory(&context.cluster_config.settings()?.cluster.identity, Some(major));
+    let directory = ha::BackupDirectory { upgraded_to: Some(major), ..old }.to_string();
     note_source(&server.layout.upgrade_data(), &directory, from).await
 }
 

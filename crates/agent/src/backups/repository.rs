@@ -29,7 +29,8 @@ pub(super) async fn open_own(
     task: &str,
     standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
-    let (directory, subdirectory) = (own_directory(context)?, format!("{task}-{}", destination.name()));
+    let (directory, subdirectory) =
+        (own_directory(context)?.to_string(), format!("{task}-{}", destination.name()));
     let repository = read(context, &destination.repository, Some(&directory)).await?;
     configure(context, repository, &subdirectory, standby).await
 }

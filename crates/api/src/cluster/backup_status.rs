@@ -21,29 +21,9 @@ pub struct BackupStatus {
 }
 
 impl BackupStatus {
-    /// The name of a cluster's directory. Each major upgrade begins a new one.
-    pub fn directory(first_uid: &str, upgraded_to: Option<u16>) -> String {
-        upgraded_to.map_or_else(|| first_uid.to_owned(), |major| format!("{first_uid}-{major}"))
-    }
-
-    /// Whether the cluster wrote to `directory` before a major upgrade.
-    pub fn was_upgraded_from(&self, directory: &str) -> bool {
-        let ((uid, major), (own_uid, own_major)) =
-            (split_directory(directory), split_directory(&self.cluster_uid));
-        uid == own_uid && major < own_major
-    }
-
     /// The report on the repository of this name.
     pub fn repository(&self, name: &str) -> Option<&RepositoryStatus> {
         self.repositories.iter().find(|repository| repository.name == name)
-    }
-}
-
-/// The reverse of [`BackupStatus::directory`]. The last part of a UID is longer than a major version.
-fn split_directory(directory: &str) -> (&str, Option<u16>) {
-    match directory.rsplit_once('-') {
-        Some((uid, major)) if major.len() == 2 => (uid, major.parse().ok()),
-        _ => (directory, None),
     }
 }
 

@@ -9,7 +9,7 @@ mod temporary;
 
 use std::time::Duration;
 
-use api::{BackupStatus, PostgresCluster, RestoreDrillStatus, conditions::reasons, names};
+use api::{PostgresCluster, RestoreDrillStatus, conditions::reasons, names};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -130,7 +130,7 @@ async fn awaits_backup_after_upgrade(
     let lease = context.calls.get::<Lease>(&namespace, &name).await?;
     let Some(RecordRead::Known(snapshot)) = lease.map(RecordRead::of) else { return Ok(false) };
     let Some(upgraded) = &snapshot.record().upgraded else { return Ok(false) };
-    let directory = BackupStatus::directory(&snapshot.record().cluster_uid, Some(upgraded.major));
+    let directory = snapshot.record().backup_directory().to_string();
     let report = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
     let is_current =
         version == Some(upgraded.major.into()) && report.is_some_and(|it| it.cluster_uid == directory);

@@ -9,6 +9,7 @@ use api::{
     },
     names::{self, labels},
 };
+use ha::BackupDirectory;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
@@ -95,7 +96,7 @@ fn status_from_before_upgrade(
 ) -> Option<PostgresBackupStatus> {
     let before = object.status.as_ref().filter(|it| it.phase == Some(BackupPhase::Completed))?;
     let directory = before.cluster_uid.as_ref()?;
-    now?.was_upgraded_from(directory).then(|| {
+    BackupDirectory::parse(&now?.cluster_uid).succeeds(&BackupDirectory::parse(directory)).then(|| {
         let message = format!(
             "it was made before a major upgrade, and stays until you delete its directory; to restore it, set the old spec.version, and bootstrap.restore.clusterUid to {directory}"
         );

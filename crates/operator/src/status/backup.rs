@@ -3,7 +3,7 @@
 use api::backups::StoredBackup;
 use api::conditions::{reasons, types};
 use api::major_upgrade::UpgradeStep;
-use api::{ArchiveGap, BackupStatus, GapCause, PostgresCluster, RepositoryStatus};
+use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
 use kube::ResourceExt as _;
 use kubernetes::conditions::WantedCondition;
 
@@ -12,7 +12,7 @@ use crate::dereference::ObservedCluster;
 /// The directory that the last major upgrade has begun.
 pub(super) fn upgraded_directory(observed: &ObservedCluster) -> Option<String> {
     let record = observed.objects.known_record()?;
-    Some(BackupStatus::directory(&record.cluster_uid, Some(record.upgraded.as_ref()?.major)))
+    record.upgraded.is_some().then(|| record.backup_directory().to_string())
 }
 
 /// Whether that directory is known to lack a backup, even if no leader has read it yet.

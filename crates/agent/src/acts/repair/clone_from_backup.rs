@@ -50,7 +50,7 @@ pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstr
     let wanted = settings.backup.as_ref()?;
     let (written, gaps) = (leader_position(context, from)?, context.backups.archiving.gaps().clone());
     let room = free_bytes(context).ok()?.min(settings.storage_bytes.unwrap_or(u64::MAX));
-    let directory = directory_of(&settings, record);
+    let directory = directory_of(&settings, record).to_string();
     for repository in wanted.written() {
         if gaps.contains_key(&repository.name) {
             continue;
