@@ -18,6 +18,7 @@ mod fixtures;
 pub(crate) mod major_upgrade;
 mod next_backup;
 mod ownership;
+pub(crate) mod reading;
 mod report;
 mod repository;
 mod standby;

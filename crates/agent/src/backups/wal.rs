@@ -7,7 +7,6 @@ pub(crate) mod gaps;
 pub(crate) mod history_files;
 pub(crate) mod lag;
 pub(crate) mod own_wal;
-pub(crate) mod read_ahead;
 pub(crate) mod requests;
 pub(crate) mod transfers;
 pub(crate) mod wal_push;

@@ -3,8 +3,6 @@
 //! The agent copies a backup. PostgreSQL then replays the WAL that was archived after the backup, with the
 //! gate closed. The server becomes the first primary of the new cluster, on a new timeline.
 
-mod chain;
-mod directories;
 mod dropped_database;
 mod end;
 mod fit;
@@ -13,7 +11,6 @@ mod plan;
 mod recovery;
 mod room;
 mod selection;
-mod source;
 mod wal_fetch;
 
 use std::time::Duration;
@@ -36,12 +33,12 @@ use crate::acts::backup_files::BackupCopy;
 use crate::acts::context::Context;
 use crate::acts::stop;
 use crate::backups::directory_name;
+use crate::backups::reading::source::{self, Retries, Source};
 use crate::routes::apply_status;
 pub(super) use fit::ensure_fits;
 use original::{OriginalPosition, OriginalReport};
 use plan::RestorePlan;
 use recovery::ReplayEnd;
-use source::{Retries, Source};
 
 /// The end of a restore is written to the status in this many attempts, with [`REPORT_PAUSE`] between them.
 const REPORT_ATTEMPTS: u32 = 300;
@@ -100,7 +97,9 @@ async fn restore_and_verify(
     let selected = Box::pin(selection::select(context, wanted, restore)).await.context(CORRECT_SOURCE)?;
     let Some(selected) = selected else { return Ok(None) };
     let source =
-        Source::open(context, source::repository(wanted)?, &selected.uid).await.context(CORRECT_SOURCE)?;
+        Source::open(&context.backups, &context.act_progress, source::repository(wanted)?, &selected.uid)
+            .await
+            .context(CORRECT_SOURCE)?;
     let info = source.repository.info().await.context(CORRECT_SOURCE)?;
     // Report a mistake in the target before waiting for the original.
     let size = Box::pin(fit::check_source(&source.repository, &info, restore, binaries.major()))

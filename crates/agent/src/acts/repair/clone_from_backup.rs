@@ -18,7 +18,7 @@ use super::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::acts::backup_files::BackupCopy;
 use crate::acts::context::Context;
 use crate::backups::directory_name::directory_of;
-use crate::backups::wal::read_ahead::ReadAhead;
+use crate::backups::reading::read_ahead::ReadAhead;
 use crate::backups::{is_abandoned, open};
 
 /// This timeout is short, so that an unresponsive repository does not delay cloning from the leader.

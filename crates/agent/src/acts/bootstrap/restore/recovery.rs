@@ -19,11 +19,11 @@ use postgres::wal::timeline_history::History;
 
 use super::original::OriginalPosition;
 use super::plan::RestorePlan;
-use super::source::Source;
 use super::wal_fetch::{UnreadableFile, WalFetcher};
 use crate::acts::bootstrap::init_attempt::Interrupted;
 use crate::acts::context::Context;
 use crate::acts::{start, stop};
+use crate::backups::reading::source::Source;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

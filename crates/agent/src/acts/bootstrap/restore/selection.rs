@@ -6,11 +6,11 @@ use anyhow::{Context as _, bail};
 use api::{MemberSettings, Origin, Repository, Restore};
 use backup::PgBackRest;
 
-use super::chain::{self, Choice, Doubt};
-use super::directories::{self, Owner};
-use super::source::{self, SUBDIRECTORY};
 use crate::acts::context::Context;
 use crate::backups::open;
+use crate::backups::reading::chain::{self, Choice, Doubt};
+use crate::backups::reading::directories::{self, Owner};
+use crate::backups::reading::source::{self, SUBDIRECTORY};
 
 /// A restore that names its directory waits this long to learn whether there is a later one.
 const LATER_TIMEOUT: Duration = Duration::from_secs(60);

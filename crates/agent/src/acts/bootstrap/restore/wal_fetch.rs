@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use super::original::OriginalPosition;
 use super::plan::RestorePlan;
-use super::source::{Retries, Source};
 use crate::acts::context::Context;
-use crate::backups::wal::read_ahead::ReadAhead;
+use crate::backups::reading::read_ahead::ReadAhead;
+use crate::backups::reading::source::{Retries, Source};
 use crate::backups::wal::transfers::MAX_AT_ONCE;
 use crate::cli::archive_command::quote;
 use crate::cli::restore_command::{FETCHED, MISSING};

@@ -7,7 +7,7 @@ use backup::PgBackRest;
 use ha::Lsn;
 use postgres::wal::SegmentSize;
 
-use super::transfers::{self, Transfers};
+use crate::backups::wal::transfers::{self, Transfers};
 
 /// Segments that nobody has asked for may take one of this many parts of the volume's free space.
 const SPACE_PARTS: u64 = 4;

@@ -9,7 +9,7 @@ use backup::RestoredFrom;
 use super::directories::{Directory, Owner};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Choice<'a> {
+pub(crate) enum Choice<'a> {
     Restore(&'a Directory),
     /// The cluster has no backup in this repository.
     Empty,
@@ -18,7 +18,7 @@ pub(super) enum Choice<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Doubt {
+pub(crate) enum Doubt {
     #[error("a directory without a name may hold this cluster's newest backups")]
     Unnamed,
     #[error("a directory of this cluster was continued by a cluster of another name or namespace")]
@@ -35,7 +35,7 @@ pub(super) enum Doubt {
     UpgradeWithoutBackup,
 }
 
-pub(super) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
+pub(crate) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
     let (backed_up, without_backup): (Vec<&Directory>, Vec<&Directory>) =
         all.iter().filter(|it| it.belongs_to(owner)).partition(|it| it.last_backup.is_some());
     let is_continued = |earlier: &Directory| {
@@ -89,7 +89,7 @@ pub(super) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
 }
 
 /// A directory in which `owner` went on after it was restored from `uid`. Prefers the one with the last backup.
-pub(super) fn find_later<'a>(all: &'a [Directory], owner: Owner<'_>, uid: &str) -> Option<&'a Directory> {
+pub(crate) fn find_later<'a>(all: &'a [Directory], owner: Owner<'_>, uid: &str) -> Option<&'a Directory> {
     let later = all.iter().filter(|it| it.belongs_to(owner) && link_to(all, it, uid).is_some());
     later.max_by(|one, other| one.backup_time().cmp(&other.backup_time()))
 }

@@ -14,33 +14,33 @@ const MAX_DESCRIBED: usize = 4;
 
 /// The directory of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Directory {
-    pub(super) uid: String,
-    pub(super) name: Option<DirectoryName>,
+pub(crate) struct Directory {
+    pub(crate) uid: String,
+    pub(crate) name: Option<DirectoryName>,
     /// The label of the last complete backup.
-    pub(super) last_backup: Option<String>,
+    pub(crate) last_backup: Option<String>,
     /// Read only for the directories of the [`Owner`] that asks.
-    pub(super) last_segment: Option<String>,
+    pub(crate) last_segment: Option<String>,
 }
 
 /// The namespace and the name of a PostgresCluster, which stay the same when it is created again.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Owner<'a> {
-    pub(super) namespace: &'a str,
-    pub(super) cluster: &'a str,
+pub(crate) struct Owner<'a> {
+    pub(crate) namespace: &'a str,
+    pub(crate) cluster: &'a str,
 }
 
 impl Directory {
-    pub(super) fn belongs_to(&self, owner: Owner<'_>) -> bool {
+    pub(crate) fn belongs_to(&self, owner: Owner<'_>) -> bool {
         self.name.as_ref().is_some_and(|it| it.namespace == owner.namespace && it.cluster == owner.cluster)
     }
 
-    pub(super) fn was_taken_from(&self, owner: Owner<'_>) -> bool {
+    pub(crate) fn was_taken_from(&self, owner: Owner<'_>) -> bool {
         let former = format!("{}/{}", owner.namespace, owner.cluster);
         !self.belongs_to(owner) && self.name.as_ref().is_some_and(|it| it.former_owners.contains(&former))
     }
 
-    pub(super) fn backup_time(&self) -> Option<&str> {
+    pub(crate) fn backup_time(&self) -> Option<&str> {
         backup_time(self.last_backup.as_deref()?)
     }
 }
@@ -68,12 +68,12 @@ impl fmt::Display for Directory {
 }
 
 /// The entries of `parent` that can be the directories of clusters.
-pub(super) async fn list(parent: &PgBackRest) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn list(parent: &PgBackRest) -> anyhow::Result<Vec<String>> {
     Ok(parent.list().await?.into_iter().filter(|name| is_plain_name(name)).collect())
 }
 
 /// Fails unless the store answers every request, because a directory that is left out may be the newest.
-pub(super) async fn read_all(parent: &PgBackRest, owner: Owner<'_>) -> anyhow::Result<Vec<Directory>> {
+pub(crate) async fn read_all(parent: &PgBackRest, owner: Owner<'_>) -> anyhow::Result<Vec<Directory>> {
     let uids = list(parent).await?;
     ensure!(
         uids.len() <= MAX_DIRECTORIES,
@@ -102,7 +102,7 @@ async fn read(files: PgBackRest, uid: &str, owner: Owner<'_>) -> Result<Option<D
 }
 
 /// Lists the directories of `owner` first, and among equals those with the newest backups.
-pub(super) fn describe<'a>(all: impl IntoIterator<Item = &'a Directory>, owner: Owner<'_>) -> String {
+pub(crate) fn describe<'a>(all: impl IntoIterator<Item = &'a Directory>, owner: Owner<'_>) -> String {
     let mut all: Vec<&Directory> = all.into_iter().collect();
     all.sort_by_key(|it| std::cmp::Reverse((it.belongs_to(owner), it.backup_time().map(str::to_owned))));
     let mut parts: Vec<String> = all.iter().take(MAX_DESCRIBED).map(ToString::to_string).collect();

@@ -10,10 +10,10 @@ use api::{MemberSettings, Repository};
 use backup::{Info, PgBackRest};
 use ha::Instant;
 
-use crate::acts::context::Context;
-use crate::backups::open;
+use crate::acts::act_progress::ActProgress;
+use crate::backups::{BackupContext, open};
 
-pub(super) const SUBDIRECTORY: &str = "restore";
+pub(crate) const SUBDIRECTORY: &str = "restore";
 /// An operation is given up after this many failures in a row without progress, while the store answers.
 const MAX_FAILURES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -23,22 +23,23 @@ const STALL_NOTICED_AFTER: Duration = Duration::from_secs(15);
 const TOLERATED_OUTAGE: Duration = Duration::from_secs(600);
 
 /// The directory of the original cluster in a repository.
-pub(super) struct Source<'a> {
-    context: &'a Context,
+pub(crate) struct Source<'a> {
+    context: &'a BackupContext,
+    progress: &'a ActProgress,
     spec: &'a Repository,
     cluster: String,
-    pub(super) repository: PgBackRest,
+    pub(crate) repository: PgBackRest,
 }
 
 /// The failures of one operation.
 #[derive(Debug, Default)]
-pub(super) struct Retries {
+pub(crate) struct Retries {
     failures: u32,
     advanced_at: Option<Instant>,
 }
 
 /// The repository that `bootstrap.restore` names.
-pub(super) fn repository(wanted: &MemberSettings) -> anyhow::Result<&Repository> {
+pub(crate) fn repository(wanted: &MemberSettings) -> anyhow::Result<&Repository> {
     let backup = wanted.backup.as_ref().context("spec.backup is missing")?;
     let name = wanted.restore.as_ref().and_then(|restore| restore.repository.as_ref());
     let name = name.context("bootstrap.restore names no repository")?;
@@ -47,27 +48,28 @@ pub(super) fn repository(wanted: &MemberSettings) -> anyhow::Result<&Repository>
 }
 
 impl<'a> Source<'a> {
-    pub(super) async fn open(
-        context: &'a Context,
+    pub(crate) async fn open(
+        context: &'a BackupContext,
+        progress: &'a ActProgress,
         spec: &'a Repository,
         cluster: &str,
     ) -> anyhow::Result<Self> {
-        let repository = open(&context.backups, spec, Some(cluster), SUBDIRECTORY).await?;
-        Ok(Self { context, spec, cluster: cluster.to_owned(), repository })
+        let repository = open(context, spec, Some(cluster), SUBDIRECTORY).await?;
+        Ok(Self { context, progress, spec, cluster: cluster.to_owned(), repository })
     }
 
     /// Returns when the operation that failed with `error` should be tried again, however long the store is
     /// away. Fails with that error if the store answers and the operation keeps failing.
-    pub(super) async fn prepare_retry(
+    pub(crate) async fn prepare_retry(
         &self,
         retries: &mut Retries,
         error: anyhow::Error,
     ) -> anyhow::Result<()> {
         tracing::warn!(error = format!("{error:#}"), "reading from the repository has failed");
-        let advanced_at = self.context.act_progress.advanced_at();
+        let advanced_at = self.progress.advanced_at();
         let has_advanced = std::mem::replace(&mut retries.advanced_at, advanced_at) != advanced_at;
         let (_, was_away) = self.await_info().await;
-        self.context.act_progress.forget_obstacle();
+        self.progress.forget_obstacle();
         retries.failures = if was_away || has_advanced { 1 } else { retries.failures + 1 };
         if retries.failures >= MAX_FAILURES {
             return Err(error);
@@ -77,19 +79,19 @@ impl<'a> Source<'a> {
     }
 
     /// Reports a store that is away while a copy runs, because pgBackRest retries for minutes before it fails.
-    pub(super) async fn explain_stalls(&self) -> std::convert::Infallible {
+    pub(crate) async fn explain_stalls(&self) -> std::convert::Infallible {
         loop {
-            let before = self.context.act_progress.advanced_at();
+            let before = self.progress.advanced_at();
             tokio::time::sleep(STALL_NOTICED_AFTER).await;
-            if self.context.act_progress.advanced_at() == before {
+            if self.progress.advanced_at() == before {
                 self.await_info().await;
             }
         }
     }
 
     /// Reads the repository's contents as soon as the store answers. Also returns whether it had to wait.
-    pub(super) async fn await_info(&self) -> (Info, bool) {
-        let (progress, mut was_away) = (&self.context.act_progress, false);
+    pub(crate) async fn await_info(&self) -> (Info, bool) {
+        let (progress, mut was_away) = (&self.progress, false);
         loop {
             let error = match self.repository.info().await {
                 Ok(info) if !info.backup.is_empty() => {
@@ -107,9 +109,7 @@ impl<'a> Source<'a> {
             progress.note_obstacle(why, TOLERATED_OUTAGE);
             tokio::time::sleep(RETRY_PAUSE).await;
             // Write the configuration again, because the keys of the store may have been replaced.
-            if let Err(error) =
-                open(&self.context.backups, self.spec, Some(&self.cluster), SUBDIRECTORY).await
-            {
+            if let Err(error) = open(self.context, self.spec, Some(&self.cluster), SUBDIRECTORY).await {
                 tracing::warn!(error = format!("{error:#}"), "cannot read the repository's Secrets again");
             }
         }
@@ -117,7 +117,7 @@ impl<'a> Source<'a> {
 
     /// Copies a file of the archive to `to`. Returns false if the archive lacks it, and fails if it is
     /// unreadable.
-    pub(super) async fn fetch(&self, file: &str, to: &std::path::Path) -> anyhow::Result<bool> {
+    pub(crate) async fn fetch(&self, file: &str, to: &std::path::Path) -> anyhow::Result<bool> {
         let (data, mut retries) = (self.context.server.layout.data(), Retries::default());
         loop {
             match self.repository.fetch_to(file, &data, to).await {
