@@ -20,7 +20,6 @@ use kubernetes::{
 
 use crate::{
     apply::ApplyOutcome,
-    build::plan::actions::Progress,
     dereference::{ObservedCluster, choices::Choices, pool_id::PoolId},
 };
 
