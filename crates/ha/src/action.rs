@@ -38,6 +38,8 @@ pub enum Purpose {
     BeginUpgrade,
     /// Replaces the old system by the new one, for good: sets [`Record::upgraded`] (§11).
     CommitUpgrade,
+    /// Changes [`Record::site`] (§13).
+    Site,
 }
 
 /// A compare-and-swap: write `record` if the Lease still has the version `expect`.
@@ -271,6 +273,9 @@ pub enum ServerAction {
     Adopt {
         system_identifier: u64,
     },
+    Site {
+        step: crate::site::SiteStep,
+    },
 }
 
 /// A [`ServerAction`] without its fields, for remembering which actions were started.
@@ -301,6 +306,9 @@ pub enum ServerActionKind {
     Revert,
     DiscardConversion,
     Adopt,
+    NoteTenure,
+    RestoreCopy,
+    ArchiveRest,
 }
 
 impl ServerAction {
@@ -331,6 +339,7 @@ impl ServerAction {
             Self::Revert => ServerActionKind::Revert,
             Self::DiscardConversion => ServerActionKind::DiscardConversion,
             Self::Adopt { .. } => ServerActionKind::Adopt,
+            Self::Site { step } => step.kind(),
         }
     }
 }
@@ -364,6 +373,9 @@ impl ServerActionKind {
             Self::Revert => "returning to the old version",
             Self::DiscardConversion => "removing the files of an abandoned upgrade",
             Self::Adopt => "switching to the upgraded data",
+            Self::NoteTenure => "noting which site is active",
+            Self::RestoreCopy => "restoring a backup of the active site",
+            Self::ArchiveRest => "archiving the last WAL of this site",
         }
     }
 
@@ -395,6 +407,9 @@ impl ServerActionKind {
             Self::Revert => "revert",
             Self::DiscardConversion => "discard-conversion",
             Self::Adopt => "adopt",
+            Self::NoteTenure => "note-tenure",
+            Self::RestoreCopy => "restore-copy",
+            Self::ArchiveRest => "archive-rest",
         }
     }
 }

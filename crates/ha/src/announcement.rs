@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::record::Record;
+use crate::site::SiteNews;
 use crate::types::{Boot, Epoch, Instant, Lsn, MemberId, MemberName, Position, Timeline};
 use crate::upgrade::UpgradeNews;
 use crate::volume::VolumeNews;
@@ -153,6 +154,8 @@ pub struct Announcement {
     pub upgrade: UpgradeNews,
     #[serde(default, skip_serializing_if = "VolumeNews::is_empty")]
     pub volume: VolumeNews,
+    #[serde(default, skip_serializing_if = "SiteNews::is_empty")]
+    pub site: SiteNews,
     /// For display only: whether PostgreSQL needs a restart to apply changed parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
@@ -174,6 +177,7 @@ impl Announcement {
     /// Whether the sender's positions can be compared with those of `record` and its leader (§11).
     pub fn is_of(&self, record: &Record) -> bool {
         record.has_system(self.system_identifier)
+            && (record.is_standby_site() || record.has_tenure(self.site.tenure.as_ref()))
     }
 }
 

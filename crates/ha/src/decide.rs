@@ -25,6 +25,7 @@ mod recorded_leader;
 mod repair;
 mod shadow;
 mod shortened_log;
+mod site;
 mod standby;
 mod suspicion;
 mod switchover;
@@ -50,6 +51,7 @@ use context::{DecisionContext, Snapshot};
 
 pub use context::names_for;
 pub(crate) use decoding::with_failover;
+pub(crate) use site::{SiteMemory, site_news};
 pub(crate) use switchover::is_request_due;
 pub use switchover::{PROXY_QUIET_TIMEOUT, lags_for_switchover};
 
@@ -174,7 +176,7 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
         bootstrap::initialise_cluster(&mut ctx);
         return;
     }
-    if !upgrade::takes_over(&mut ctx) {
+    if !upgrade::takes_over(&mut ctx) && !site::takes_over(&mut ctx) {
         decide_by_role(&mut ctx);
         upgrade::work_when_idle(&mut ctx);
     }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
 use crate::announcement::Echo;
+use crate::site::SiteOrders;
 use crate::types::{Epoch, Instant, Lsn, MemberId, MemberName, Position};
 use crate::upgrade::GiveUp;
 use crate::volume::{Fault, VolumeNews};
@@ -313,4 +314,6 @@ pub struct Decision {
     /// For the next announcement. Decision logs omit it, so that those of older agents still replay.
     #[serde(skip)]
     pub volume: VolumeNews,
+    #[serde(skip)]
+    pub site: SiteOrders,
 }

@@ -25,6 +25,7 @@ pub mod record;
 pub mod rules;
 pub mod self_report;
 pub mod settings;
+pub mod site;
 pub mod types;
 pub mod upgrade;
 pub mod view;

@@ -119,6 +119,7 @@ pub struct Memory {
     pub(crate) began_upgrade: Option<u64>,
     /// The attempt at a major upgrade that the record shows.
     pub(crate) attempt: Option<Attempt>,
+    pub(crate) site: crate::decide::SiteMemory,
 }
 
 /// What an agent remembers of one attempt at a major upgrade.

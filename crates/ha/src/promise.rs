@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::record::{LeaderId, Record};
+use crate::site::SitePromise;
 use crate::types::{Boot, Epoch, Incarnation, MemberId, Position, Timeline};
 use crate::volume::PageDamage;
 
@@ -72,6 +73,8 @@ pub struct Promise {
     pub damaged_wal_end: Option<Position>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page_damage: Option<PageDamage>,
+    #[serde(default, skip_serializing_if = "SitePromise::is_empty")]
+    pub site: SitePromise,
 }
 
 impl Promise {
@@ -92,6 +95,7 @@ impl Promise {
             wrote: None,
             damaged_wal_end: None,
             page_damage: None,
+            site: SitePromise::default(),
         }
     }
 
@@ -107,6 +111,10 @@ impl Promise {
         self.system_identifier = Some(system_identifier);
         self.last_timeline = Timeline(1);
         self.planted.clear();
+        let upgraded = self.last_record.as_ref().and_then(|record| record.upgraded.as_ref());
+        if let Some((copy, upgraded)) = self.site.copy.as_mut().zip(upgraded) {
+            copy.upgrade(upgraded.major, system_identifier);
+        }
         (self.wrote, self.damaged_wal_end) = (None, None);
     }
 
@@ -130,6 +138,7 @@ impl Promise {
         if self.bootstrap == Bootstrap::Unrecorded && record.names(me) && record.shows_a_primary() {
             self.bootstrap = Bootstrap::Member;
         }
+        self.note_first_tenure();
         let this_life = |leader: &LeaderId| leader.member() == *me && leader.boot == boot;
         let Some(leader) = record.leader.as_ref().filter(|leader| leader.member() == *me) else { return };
         let replaces = if this_life(leader) {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::electorate::Electorate;
 use crate::settings::RequestedSwitchover;
+use crate::site::SiteRecord;
 use crate::types::{Boot, Epoch, Incarnation, Lsn, MemberId, MemberName, Position, Timeline};
 use crate::upgrade::{Upgrade, Upgraded};
 
@@ -24,8 +25,12 @@ pub const HISTORY_KEPT: usize = 64;
 pub enum Phase {
     /// The operator has created the record, and there has been no leader yet.
     Uninitialised,
-    /// The cluster has had a leader. This phase is final.
+    /// The cluster has had a leader.
     Running,
+    /// Like `Running`, with a tenure. Older agents refuse this phase, whereas they would drop an unknown field.
+    Active,
+    /// The partner site may write. There is no leader (§13).
+    Standby,
 }
 
 impl Phase {
@@ -33,15 +38,15 @@ impl Phase {
     pub const fn has_data(self) -> bool {
         match self {
             Self::Uninitialised => false,
-            Self::Running => true,
+            Self::Running | Self::Active | Self::Standby => true,
         }
     }
 
     /// Whether the members replace a leader that has failed.
     pub const fn holds_elections(self) -> bool {
         match self {
-            Self::Uninitialised => false,
-            Self::Running => true,
+            Self::Uninitialised | Self::Standby => false,
+            Self::Running | Self::Active => true,
         }
     }
 }
@@ -83,9 +88,17 @@ pub struct Handover {
     /// The user's request that this switchover fulfils, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestedSwitchover>,
+    /// The UID of the partner site, if that takes over instead of a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to_site: Option<String>,
 }
 
 impl Handover {
+    /// Whether `member` must leave the leader time to start again, instead of taking over.
+    pub(crate) fn holds_back(&self, member: &MemberName) -> bool {
+        self.to_site.is_some() || self.only_successor().is_some_and(|only| only != member)
+    }
+
     /// The member that a user has named as the only successor.
     pub fn only_successor(&self) -> Option<&MemberName> {
         self.request.as_ref()?.to.as_ref()
@@ -198,6 +211,9 @@ pub struct Record {
     /// The digest of the most recent attempt at a major upgrade. This field is never cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempted_upgrade: Option<String>,
+    /// Set in the phases `Active` and `Standby`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Box<SiteRecord>>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
@@ -229,6 +245,7 @@ impl Record {
             upgrade: None,
             upgraded: None,
             attempted_upgrade: None,
+            site: None,
         }
     }
 

@@ -151,6 +151,22 @@ pub enum Rule {
     DamagedStandbyIsCloned,
     /// A primary whose gate has never opened is not fenced for silence (§5).
     ClosedGateNeedsNoFence,
+    /// A site that has created a database admits no client until the group lists no other (§13).
+    ConfirmOrigin,
+    /// A promotion outranks a switchover that it has not seen (§13).
+    PromoteOutranks,
+    /// A site stops writing when it reads that its tenure is over (§13).
+    ReplacedSiteStops,
+    /// A new life lists the group before it leads (§13).
+    ListBeforeLeading,
+    /// A copy with WAL beyond the fork receives no WAL of the new tenure (§13).
+    StrandedGetsNoWal,
+    /// After a switchover, only a copy that ends at the notice's position takes over (§13).
+    TakeOverAtEnd,
+    /// A copy that ends before its tenure's fork wins no election (§13).
+    WinnerHasFork,
+    /// A stranded copy stays until its commits are restorable (§13).
+    RescueBeforeRestore,
 
     // The rules of the generic Lease election:
     /// The holder's deadline counts from when a request is sent, not from the response.

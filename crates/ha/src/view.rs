@@ -12,6 +12,7 @@ use crate::logical::Logical;
 use crate::promise::Promise;
 use crate::record::Record;
 use crate::settings::Settings;
+use crate::site::SiteView;
 use crate::types::{
     Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version,
 };
@@ -172,6 +173,17 @@ pub struct Primary {
     pub wal_begins: Option<Lsn>,
 }
 
+impl Primary {
+    /// How far enough standbys for a commit have flushed. `None` if commits wait for none.
+    pub fn replicated(&self) -> Option<Lsn> {
+        let Names::Quorum { members, acks } = &self.names else { return None };
+        let mut flushed: Vec<Lsn> =
+            members.iter().filter_map(|it| self.walsenders.get(it)?.flushed).collect();
+        flushed.sort_unstable();
+        Some(flushed.into_iter().nth_back((*acks as usize).saturating_sub(1)).unwrap_or_default())
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 pub enum Postgres {
@@ -318,6 +330,9 @@ pub struct View {
     pub upgrade: UpgradeView,
     #[serde(default)]
     pub volume: VolumeView,
+    /// `None` unless the settings name a site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Box<SiteView>>,
 }
 
 impl View {

@@ -72,6 +72,14 @@ awaited! {
     Volume = "a successful probe of the volume",
     RepairTurn = "its turn to be repaired",
     Authority = "a confirmation, before anybody is served",
+    Group = "a listing of the group",
+    SoleOrigin = "a group without another origin",
+    StandbyRecord = "the record of a standby site",
+    SiteBackup = "a backup that the tenure continues",
+    Rescue = "the rescue of a stranded copy",
+    RestoreTurn = "its turn to be restored",
+    Takeover = "the best copy to take over",
+    ActiveSite = "its site to be active",
 }
 
 impl Awaited {
@@ -83,6 +91,24 @@ impl Awaited {
                 "it waits for the Kubernetes API server to confirm an update of the cluster's Lease"
             }
             Self::Recovery => "PostgreSQL replays WAL",
+            Self::Group => {
+                "it reads in the backup repositories which site is active; the condition StandbySiteCurrent says what it finds"
+            }
+            Self::SoleOrigin => {
+                "it accepts clients once every repository shows that the partner site has created no database; see the conditions StandbySiteCurrent and SiteConflict"
+            }
+            Self::StandbyRecord => {
+                "the partner site has taken over, so this one stops and becomes the standby site"
+            }
+            Self::SiteBackup => "it waits for a backup of the active site that has its major version",
+            Self::Rescue => {
+                "it may have commits that the active site lacks, and is restored anew once they are in a repository"
+            }
+            Self::RestoreTurn => {
+                "it cannot follow the active site, and is restored anew after another member"
+            }
+            Self::Takeover => "its site is about to take over",
+            Self::ActiveSite => "delayed standbys rest while their site is the standby site",
             Self::Promotion => "it is being promoted to primary",
             Self::EndOfPod => "its pod is terminating",
             Self::DataAtRest => "it waits for PostgreSQL to stop, before the first primary is chosen",

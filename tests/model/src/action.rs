@@ -63,6 +63,7 @@ impl ModelAction {
                     Purpose::Narrow => SwapKind::Narrow,
                     Purpose::BeginUpgrade => SwapKind::BeginUpgrade,
                     Purpose::CommitUpgrade => SwapKind::CommitUpgrade,
+                    Purpose::Site => unreachable!("the model has no site"),
                     Purpose::Bootstrap | Purpose::Force | Purpose::Handover | Purpose::Renew => {
                         SwapKind::Other
                     }
@@ -107,6 +108,7 @@ impl ModelAction {
             ServerAction::Revert => Self::Upgrade(UpgradeAction::Revert),
             ServerAction::DiscardConversion => Self::Upgrade(UpgradeAction::Discard),
             ServerAction::Adopt { .. } => Self::Upgrade(UpgradeAction::Adopt),
+            ServerAction::Site { .. } => unreachable!("the model has no site"),
             // Members start with a full copy of the data, and the model has no replication slots or roles.
             ServerAction::Initialise
             | ServerAction::WipeUnrecorded

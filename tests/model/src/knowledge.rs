@@ -307,6 +307,7 @@ impl Knowledge {
             logical: None,
             volume: ha::VolumeView { was_proven: !own.unproven, ..ha::VolumeView::default() },
             upgrade: own.upgrade.to_real(own.known.as_deref(), own.attempts),
+            site: None,
         }
     }
 }

@@ -117,6 +117,7 @@ impl World {
             | ServerAction::Revert
             | ServerAction::DiscardConversion
             | ServerAction::Adopt { .. } => self.begin_upgrade_act(m, &action),
+            ServerAction::Site { .. } => unreachable!("only the worlds of `sites` have one"),
             // These actions need a stopped server, and do nothing otherwise.
             ServerAction::Rewind { .. }
             | ServerAction::Reclone { .. }
@@ -444,6 +445,7 @@ impl World {
             | ServerAction::Link { .. }
             | ServerAction::Revert
             | ServerAction::DiscardConversion
+            | ServerAction::Site { .. }
             | ServerAction::Adopt { .. } => {}
         }
         self.wake_agent(m);

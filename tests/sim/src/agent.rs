@@ -148,6 +148,7 @@ impl World {
             logical: self.logical_view(member),
             upgrade: self.upgrade_view(member).unwrap_or_default(),
             volume: agent.volume.view,
+            site: None,
         })
     }
 

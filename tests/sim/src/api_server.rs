@@ -112,7 +112,7 @@ impl ApiServer {
 
     /// Asks for a switchover by editing the record, as an administrator could by hand.
     pub(crate) fn request_switchover(&mut self, to: Option<MemberName>) {
-        self.record.handover = Some(Handover { to, request: None });
+        self.record.handover = Some(Handover { to, request: None, to_site: None });
         self.record.generation += 1;
         self.version += 1;
     }

@@ -90,7 +90,8 @@ fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     // While the other standbys hold back for a user's choice, that member must not win with less than theirs.
-    let is_exclusive = ctx.record().handover.as_ref()?.only_successor().is_some();
+    let handover = ctx.record().handover.as_ref()?;
+    let is_exclusive = handover.only_successor().is_some() || handover.to_site.is_some();
     let held_back = if is_exclusive { switchover::ONLY_SUCCESSOR_DELAY } else { Duration::ZERO };
     Some(ended.unwrap_or(announced).after(switchover::SWITCHOVER_TIMEOUT + held_back))
         .filter(|until| ctx.now < *until)

@@ -36,7 +36,7 @@ pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
         });
         return;
     }
-    if view.terminating {
+    if view.terminating || !super::site::may_create_data(ctx) {
         return;
     }
     if !ctx.is_electable() {
@@ -98,5 +98,6 @@ fn record_first_leader(ctx: &mut DecisionContext<'_>, epoch: Epoch, timeline: Ti
         _ => first.lease_uid,
     };
     first.remember_term(None);
+    super::site::begin_unconfirmed(ctx, &mut first);
     ctx.swap(first, Purpose::Bootstrap);
 }

@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::site;
 use crate::action::{Purpose, ServerAction};
 use crate::announcement::Condition;
 use crate::decision::Reason;
@@ -146,8 +147,12 @@ fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, 
     if ctx.holds(Rule::LeaseAtWin) && !asynchronous::may_elect(ctx) {
         return;
     }
+    if site::awaits_listing(ctx) {
+        return;
+    }
     let votes = collect_votes(ctx);
-    let is_elected = votes_elect(ctx, &votes, end) || shortened_log::has_outwaited_bar(ctx, end);
+    let is_elected = (votes_elect(ctx, &votes, end) || shortened_log::has_outwaited_bar(ctx, end))
+        && !site::lacks_fork(ctx, end);
     let is_unproven = is_elected && needs_unproven(ctx, &votes, end);
     if !is_elected {
         ctx.because(Reason::ElectorateNotSatisfied { epoch: epoch.next(), reports: votes.len() });
@@ -155,7 +160,8 @@ fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, 
     if !is_elected || (is_unproven && shortened_log::awaits_voters(ctx, &votes, end)) {
         ctx.memory.satisfied_since = None;
         if forced && forced_promotion::others_had_time(ctx) {
-            let next = next_term(ctx, standby, &votes, end);
+            let mut next = next_term(ctx, standby, &votes, end);
+            site::fork_anew_if_short(ctx, &mut next, end);
             forced_promotion::swap_to_win(ctx, next, &votes, end);
         }
         return;

@@ -41,7 +41,7 @@ pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
 ///
 /// A newly started agent may never have had an answer. If the promise says that this life has led, the agent
 /// waits for the duration `settings.fence` and then assumes that the server is a primary.
-fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
+pub(super) fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     let unknown = matches!(ctx.view.postgres, Postgres::Unknown { .. });
     if !unknown && ctx.view.postgres != Postgres::Starting {
         return false;

@@ -121,23 +121,31 @@ pub(super) fn swap_to_win(
     votes: &BTreeMap<MemberId, Vote>,
     end: Position,
 ) {
-    let me = ctx.me().clone();
-    let electorate = new_electorate(ctx, &next, votes, end, false);
-    next.electorates.clear();
-    if ctx.holds(Rule::ForceCounts) {
-        next.widen(Electorate::new(me.clone(), BTreeSet::new(), 0));
-    }
-    next.widen(electorate);
+    rely_on_own_copy(ctx, &mut next, votes, end);
     let known_bytes = known_lost_bytes(ctx, votes, end.lsn);
     next.data_loss = Some(DataLoss {
         epoch: next.epoch,
-        member: me,
+        member: ctx.me().clone(),
         kept: end,
         former: ctx.record().leader.as_ref().map(|leader| leader.name.clone()),
         known_bytes,
     });
     ctx.because(Reason::Forcing { epoch: next.epoch, position: end, known_bytes });
     ctx.swap(next, Purpose::Force);
+}
+
+pub(super) fn rely_on_own_copy(
+    ctx: &DecisionContext<'_>,
+    next: &mut Record,
+    votes: &BTreeMap<MemberId, Vote>,
+    end: Position,
+) {
+    let electorate = new_electorate(ctx, next, votes, end, false);
+    next.electorates.clear();
+    if ctx.holds(Rule::ForceCounts) {
+        next.widen(Electorate::new(ctx.me().clone(), BTreeSet::new(), 0));
+    }
+    next.widen(electorate);
 }
 
 /// The bytes between `kept`, the end of this member's log, and the furthest known position in this epoch.

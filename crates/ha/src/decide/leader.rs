@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use super::site;
 use crate::action::{Purpose, RouteAction, ServerAction};
 use crate::decision::Reason;
 use crate::record::Record;
@@ -41,7 +42,8 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
         ctx.because(Reason::ManyElectorates { count });
     }
     electorate_change::observe_standbys(ctx, primary);
-    if upgrade::stops_primary(ctx) || switchover::switch_over(ctx, primary) {
+    if upgrade::stops_primary(ctx) || site::stops_for_switchover(ctx) || switchover::switch_over(ctx, primary)
+    {
         // In asynchronous mode, the leader still needs its lease. A switchover begins with a checkpoint,
         // during which the leader serves clients. That checkpoint may outlast the lease.
         asynchronous::renew_lease(ctx, primary);
@@ -56,6 +58,7 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     forced_promotion::end_requested_epoch(ctx);
     electorate_change::change_electorate(ctx, primary);
     upgrade::begin(ctx, primary);
+    site::lead(ctx, primary);
 }
 
 /// Orders a replication slot and a database role for every peer that was heard recently, so that a peer with
@@ -153,6 +156,10 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
         }
         if decoding::may_run(ctx.view) {
             ctx.wait_for(Awaited::HaltedDecoding);
+            return;
+        }
+        if site::is_unconfirmed(ctx) {
+            ctx.wait_for(Awaited::SoleOrigin);
             return;
         }
         if !fencing::has_authority(ctx) {

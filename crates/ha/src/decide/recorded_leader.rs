@@ -206,6 +206,9 @@ fn raise_epoch(ctx: &mut DecisionContext<'_>) {
         ctx.wait_for(Awaited::Volume);
         return;
     }
+    if super::site::awaits_listing(ctx) {
+        return;
+    }
     let sealed = ctx.fresh_peers().map(|said| said.sealed_below).max().unwrap_or_default();
     let epoch = ctx.epoch().next().max(ctx.view.promise.sealed_below).max(sealed);
     ctx.because(Reason::RaisingEpoch { to: epoch });

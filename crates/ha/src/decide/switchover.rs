@@ -159,11 +159,11 @@ fn wait_for_successor(ctx: &mut DecisionContext<'_>, primary: &Primary, only: Op
 fn plan_handover(ctx: &DecisionContext<'_>, primary: &Primary, must_leave: bool) -> Option<Handover> {
     let requested = ctx.view.settings.switchover_in(ctx.epoch()).and_then(|request| {
         let to = find_successor(ctx, primary, request.to.as_ref())?;
-        Some(Handover { to: Some(to), request: Some(request.clone()) })
+        Some(Handover { to: Some(to), request: Some(request.clone()), to_site: None })
     });
     requested.or_else(|| {
         let to = find_successor(ctx, primary, None).filter(|_| must_leave)?;
-        Some(Handover { to: Some(to), request: None })
+        Some(Handover { to: Some(to), request: None, to_site: None })
     })
 }
 
@@ -171,11 +171,10 @@ fn plan_handover(ctx: &DecisionContext<'_>, primary: &Primary, must_leave: bool)
 /// waits only while the leader's agent is there to start PostgreSQL again.
 pub(super) fn delay_for_only_successor(ctx: &DecisionContext<'_>) -> Duration {
     let (record, me) = (ctx.record(), ctx.me());
-    let only = record.handover.as_ref().and_then(Handover::only_successor);
     let can_resume = ctx.leader_peer().zip(record.leader.as_ref()).is_some_and(|(peer, leader)| {
         ctx.is_fresh(peer) && peer.announcement.boot == leader.boot && !peer.announcement.terminating
     });
-    if can_resume && only.is_some_and(|only| *only != me.name) {
+    if can_resume && record.handover.as_ref().is_some_and(|handover| handover.holds_back(&me.name)) {
         ONLY_SUCCESSOR_DELAY
     } else {
         Duration::ZERO

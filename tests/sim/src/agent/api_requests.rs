@@ -90,7 +90,7 @@ impl World {
                         Purpose::CommitEpoch => self.on_epoch_committed(m),
                         Purpose::Widen => self.on_electorate_changed(m, true),
                         Purpose::Narrow => self.on_electorate_changed(m, false),
-                        Purpose::Renew => late = late.or(self.on_lease_renewed(m)),
+                        Purpose::Renew | Purpose::Site => late = late.or(self.on_lease_renewed(m)),
                         Purpose::CommitUpgrade => self.on_upgrade_committed(m),
                         Purpose::BeginUpgrade | Purpose::LeadOn => {
                             self.on_upgrade_step(m);

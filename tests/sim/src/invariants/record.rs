@@ -129,7 +129,7 @@ impl World {
     /// Checks that a requested switchover is announced only in its epoch, and only to the user's choice.
     fn judge_requested_switchover(&mut self, old: &ha::Record, new: &ha::Record) {
         let announced = new.handover.as_ref().filter(|_| old.handover.is_none());
-        if let Some(ha::Handover { to, request: Some(request) }) = announced
+        if let Some(ha::Handover { to, request: Some(request), .. }) = announced
             && (request.epoch != old.epoch || !to.as_ref().is_some_and(|to| request.allows(to)))
         {
             self.report_violation(format!("{request:?} begins in epoch {} and goes to {to:?}", old.epoch));

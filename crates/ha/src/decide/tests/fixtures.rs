@@ -81,6 +81,7 @@ pub(super) fn view(n: u64, record: Record, postgres: Postgres) -> View {
         spool: None,
         held: false,
         logical: None,
+        site: None,
     }
 }
 
@@ -125,6 +126,7 @@ pub(super) fn sent_by(n: u64) -> Announcement {
         system_identifier: None,
         upgrade: crate::UpgradeNews::default(),
         echoes: BTreeMap::new(),
+        site: crate::site::SiteNews::default(),
     }
 }
 

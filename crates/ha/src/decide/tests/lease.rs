@@ -228,7 +228,7 @@ fn wal_beyond_the_fork_does_not_reduce_the_lag() {
 
 /// Makes `view` show that `pg-0` has stopped for a switchover, with its log ending at LSN 1000.
 fn switched_over(view: &mut View) {
-    record_of(view).handover = Some(crate::record::Handover { to: None, request: None });
+    record_of(view).handover = Some(crate::record::Handover { to: None, request: None, to_site: None });
     let (sealed_below, position) = (Epoch(2), at(1, 1000));
     let report = Some(SealReport { sealed_below, position });
     hear(view, Announcement { released: true, sealed_below, report, ..sent_by(0) });

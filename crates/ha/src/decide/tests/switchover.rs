@@ -6,7 +6,10 @@ use crate::record::{Handover, SwitchedOver};
 use crate::settings::RequestedSwitchover;
 
 fn record_in_switchover(to: Option<u64>) -> Record {
-    Record { handover: Some(Handover { to: to.map(|n| id(n).name), request: None }), ..record() }
+    Record {
+        handover: Some(Handover { to: to.map(|n| id(n).name), request: None, to_site: None }),
+        ..record()
+    }
 }
 
 #[test]
@@ -106,7 +109,7 @@ fn request(epoch: u64, to: Option<u64>) -> RequestedSwitchover {
 }
 
 fn record_in_requested_switchover(to: u64) -> Record {
-    let handover = Handover { to: Some(id(to).name), request: Some(request(1, Some(to))) };
+    let handover = Handover { to: Some(id(to).name), request: Some(request(1, Some(to))), to_site: None };
     Record { handover: Some(handover), ..record() }
 }
 
@@ -129,7 +132,10 @@ fn announced(view: &View) -> Option<Handover> {
 #[test]
 fn a_requested_switchover_begins_only_in_its_epoch_and_not_while_paused() {
     let mut view = asked_leader(record(), request(1, None), false);
-    assert_eq!(announced(&view), Some(Handover { to: Some(id(1).name), request: Some(request(1, None)) }));
+    assert_eq!(
+        announced(&view),
+        Some(Handover { to: Some(id(1).name), request: Some(request(1, None)), to_site: None })
+    );
     view.settings.paused = true;
     assert_eq!(announced(&view), None);
     for epoch in [0, 2] {
@@ -144,7 +150,7 @@ fn a_leader_waits_for_the_requested_successor_unless_it_has_to_leave_anyway() {
     let mut lagging = asked_leader(record(), request(1, Some(2)), true);
     assert_eq!(announced(&lagging), None);
     lagging.settings.leaving.insert(id(0).name);
-    assert_eq!(announced(&lagging), Some(Handover { to: Some(id(1).name), request: None }));
+    assert_eq!(announced(&lagging), Some(Handover { to: Some(id(1).name), request: None, to_site: None }));
 }
 
 #[test]

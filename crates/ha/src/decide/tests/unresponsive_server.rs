@@ -60,7 +60,7 @@ fn a_leader_that_stopped_to_start_with_new_parameters_goes_on_at_once_and_releas
 #[test]
 fn a_switchover_to_the_current_leader_is_cancelled() {
     let wished = Record {
-        handover: Some(crate::record::Handover { to: Some(id(0).name), request: None }),
+        handover: Some(crate::record::Handover { to: Some(id(0).name), request: None, to_site: None }),
         ..record()
     };
     let mut leads = primary(&[1, 2], &[(1, 100), (2, 100)], Gate::Open);

@@ -216,5 +216,8 @@ fn committed(ctx: &DecisionContext<'_>, attempt: &Upgrade, end: Lsn) -> Record {
         ..record.clone()
     };
     next.remember_term(None);
+    if let Some(site) = &mut next.site {
+        site.notices.start.upgrade(attempt.major, attempt.system_identifier);
+    }
     next
 }

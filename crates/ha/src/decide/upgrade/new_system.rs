@@ -109,6 +109,7 @@ fn replace_unconverted(ctx: &mut DecisionContext<'_>) {
     ctx.wait_for(Awaited::CloneAfterUpgrade);
     match ctx.view.upgrade.converted_to() {
         Some(system) if is_abandoned(ctx, system) => discard(ctx),
+        None if ctx.record().is_standby_site() => crate::decide::site::restore_copy(ctx),
         None if ctx.record().fence_xid.is_some() || is_needed(ctx) => repair::replace_former_system(ctx),
         _ => {}
     }

@@ -1,0 +1,104 @@
+//! The rules for standby sites (§13).
+//!
+//! Without a forced promotion, at most one site accepts writes, and a switchover loses no commit (D1). After one,
+//! the replaced site stops when it reads of that, and keeps its copies until their commits are restorable (D2).
+
+mod copy;
+mod first_tenure;
+mod replacement;
+mod resignation;
+mod standby_site;
+mod switchover;
+mod takeover;
+
+use super::context::DecisionContext;
+use crate::site::{CopyState, SiteAnswer, SiteNews, SiteRecord, SiteRefusal, SiteRequest};
+use crate::{Condition, Epoch, Gate, Instant, Primary, Purpose, Record, View};
+
+pub(super) use first_tenure::{begin_unconfirmed, is_unconfirmed, may_create_data};
+pub(super) use replacement::restore_copy;
+pub(super) use resignation::awaits_listing;
+pub(super) use switchover::stops_for_switchover;
+pub(super) use takeover::{fork_anew_if_short, lacks_fork};
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SiteMemory {
+    /// This life has led, or has heard a serving leader.
+    has_seen_leader: bool,
+    /// The last request that this member has worked on, and since when.
+    request: Option<(SiteRequest, Instant)>,
+    stranded_since: Option<Instant>,
+}
+
+/// Decides for a member whose site or copy is not ready for the usual rules. Returns false if both are.
+pub(super) fn takes_over(ctx: &mut DecisionContext<'_>) -> bool {
+    ctx.memory.site.has_seen_leader |=
+        ctx.names_this_life() || ctx.fresh_peers().any(|said| said.condition == Condition::Leading);
+    let Some(site) = ctx.record().site.as_deref() else { return false };
+    if ctx.record().is_standby_site() {
+        standby_site::follow(ctx, site);
+        return true;
+    }
+    resignation::resigns(ctx, site)
+        || copy::enters_tenure(ctx, &site.notices.start)
+        || switchover::ends_tenure(ctx, site)
+}
+
+/// The duties of a running leader.
+pub(super) fn lead(ctx: &mut DecisionContext<'_>, primary: &Primary) {
+    let Some(site) = ctx.record().site.as_deref() else { return first_tenure::begin_with_data(ctx) };
+    if site.is_unconfirmed {
+        first_tenure::confirm(ctx);
+    } else if primary.gate == Gate::Open && ctx.record().fence_xid.is_some() {
+        if site.takeover.is_some_and(|it| !it.has_served) {
+            amend(ctx, ctx.epoch(), |site| site.takeover.iter_mut().for_each(|it| it.has_served = true));
+        }
+        switchover::prepare(ctx);
+    }
+}
+
+pub(crate) fn site_news(view: &View, state: Option<CopyState>) -> SiteNews {
+    let known = view.newest_record().and_then(|record| record.site.as_ref());
+    let replaced_by = view
+        .promise
+        .site
+        .replaced_by
+        .as_ref()
+        .filter(|it| known.is_some_and(|known| it.outranks(&known.notices)));
+    SiteNews { tenure: view.promise.tenure().cloned(), state, replaced_by: replaced_by.cloned() }
+}
+
+/// Swaps to a record of `epoch` whose site is changed. A leader stays the leader.
+fn amend(ctx: &mut DecisionContext<'_>, epoch: Epoch, change: impl FnOnce(&mut SiteRecord)) {
+    let mut next = Record { epoch, ..ctx.record().clone() };
+    if let Some(site) = &mut next.site {
+        change(site);
+    }
+    if epoch > ctx.epoch() && next.leader.is_some() {
+        next.remember_term(None);
+    }
+    ctx.swap(next, Purpose::Site);
+}
+
+/// Raises the epoch, so that the request cannot run later.
+fn refuse(ctx: &mut DecisionContext<'_>, request: SiteRequest, refusal: SiteRefusal) {
+    amend(ctx, ctx.epoch().next(), |site| site.answer = Some(SiteAnswer { request, refusal: Some(refusal) }));
+}
+
+/// The request for this epoch, and since when this member has known it. Voids one that was withdrawn.
+fn open_request(ctx: &mut DecisionContext<'_>) -> Option<(SiteRequest, Instant)> {
+    let epoch = ctx.epoch();
+    let earlier = ctx.memory.site.request.filter(|(request, _)| request.epoch == epoch);
+    let Some(request) = ctx.view.site.as_ref().and_then(|site| site.request).filter(|it| it.epoch == epoch)
+    else {
+        refuse(ctx, earlier?.0, SiteRefusal::Withdrawn);
+        return None;
+    };
+    ctx.memory.site.request = Some((request, earlier.map_or(ctx.now, |(_, since)| since)));
+    ctx.memory.site.request
+}
+
+fn has_passed(ctx: &mut DecisionContext<'_>, due: Instant) -> bool {
+    ctx.wake_at(due);
+    ctx.now >= due
+}

@@ -1,0 +1,83 @@
+//! Replaces the stranded copies of a standby site, after saving the commits that only they have (D2).
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use super::{amend, has_passed};
+use crate::decide::context::DecisionContext;
+use crate::decide::upstream::RETRY_INTERVAL;
+use crate::site::{CopyState, FormerTenure, Rescued, SiteRecord, SiteStep};
+use crate::{Announcement, Awaited, Condition, MemberId, Position, Rule, Standby};
+
+/// An obstacle may last for days, and each attempt lists the archive.
+const RESCUE_INTERVAL: Duration = Duration::from_secs(15);
+/// Gives the members time to hear who else is stranded.
+const TURN_DELAY: Duration = Duration::from_secs(2);
+
+pub(super) fn needs_rescue(ctx: &DecisionContext<'_>, site: &SiteRecord, end: Position) -> bool {
+    site.former.as_ref().is_some_and(|former| Some(&former.tenure) == ctx.view.promise.tenure())
+        && !site.rescued.as_ref().is_some_and(|rescued| covers(ctx, rescued, end))
+        && ctx.holds(Rule::RescueBeforeRestore)
+}
+
+fn covers(ctx: &DecisionContext<'_>, rescued: &Rescued, end: Position) -> bool {
+    Some(&rescued.tenure) == ctx.view.promise.tenure() && end <= rescued.end
+}
+
+pub(super) fn mend(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: &Standby) {
+    match (ctx.out.site.state, &site.former, standby.end) {
+        (Some(CopyState::AwaitsRescue), Some(former), Some(end)) => rescue(ctx, former, end),
+        (Some(CopyState::Stranded), ..) if has_turn(ctx) => restore_copy(ctx),
+        (Some(CopyState::Stranded), ..) => ctx.wait_for(Awaited::RestoreTurn),
+        _ => {}
+    }
+}
+
+/// Only the longest copy is archived, because the archive takes one version of the last segment.
+fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
+    ctx.wait_for(Awaited::Rescue);
+    if let Some(done) =
+        ctx.view.site.as_ref().and_then(|it| it.rescued.as_ref()).filter(|it| covers(ctx, it, end))
+    {
+        return amend(ctx, ctx.epoch(), |site| site.rescued = Some(done.clone()));
+    }
+    let rank = |member: &MemberId, end| (end, *member == former.leader, Reverse(member.name.clone()));
+    let is_leader = *ctx.me() == former.leader;
+    let may_be_longer = |said: &Announcement| {
+        said.site.tenure.as_ref() == Some(&former.tenure)
+            && !said.volume.unusable
+            && match &said.report {
+                Some(report) => rank(&said.member, report.position) > rank(ctx.me(), end),
+                None => !is_leader,
+            }
+    };
+    let name = &former.leader.name;
+    let misses_leader = *name != ctx.me().name
+        && ctx.may_lead(name)
+        && ctx.fresh_peers().all(|said| said.member.name != *name);
+    if !misses_leader && !ctx.active_peers().any(may_be_longer) {
+        ctx.order_paced(RESCUE_INTERVAL, SiteStep::Rescue(end).into());
+    }
+}
+
+/// One copy stays whole, in case that the active site is lost meanwhile.
+fn has_turn(ctx: &mut DecisionContext<'_>) -> bool {
+    let since = *ctx.memory.site.stranded_since.get_or_insert(ctx.now);
+    let goes_first = |said: &Announcement| {
+        said.condition == Condition::Cloning
+            || said.volume.unusable
+            || (said.site.state == Some(CopyState::Stranded) && said.member.name < ctx.me().name)
+    };
+    let is_spare =
+        ctx.is_passive() || ctx.active_peers().any(|said| said.site.state == Some(CopyState::Following));
+    (is_spare || !ctx.active_peers().any(goes_first)) && has_passed(ctx, since.after(TURN_DELAY))
+}
+
+pub(in crate::decide) fn restore_copy(ctx: &mut DecisionContext<'_>) {
+    ctx.out.site.looks_for_backup = true;
+    let has_backup = ctx.view.site.as_ref().is_some_and(|site| site.has_backup);
+    match ctx.record().start_notice().filter(|_| has_backup && ctx.snapshot.version.is_some()) {
+        Some(start) => _ = ctx.order_paced(RETRY_INTERVAL, SiteStep::Restore(Box::new(start.clone())).into()),
+        None => ctx.wait_for(Awaited::SiteBackup),
+    }
+}
