@@ -158,6 +158,7 @@ capabilities! {
     Allowances: 4, Reported, "create untrusted extensions for a team", ["databaseAllowances"];
     ExtensionImages: 4, Replaced, "use extensions from images", ["postgres.extensionImages"];
     BackupProcesses: 4, Reported, "back up with a chosen number of processes", ["backup.processes"];
+    Sites: 4, Replaced, "be part of a database with two sites", ["site"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -185,6 +185,10 @@ pub struct PostgresClusterSpec {
     #[serde(default, skip_serializing_if = "LogicalReplication::is_disabled")]
     pub logical_replication: LogicalReplication,
 
+    /// Makes this cluster one of two sites of a database. No field says which of them is active.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Box<crate::site::Site>>,
+
     /// Resources of the PostgreSQL container. When left out, the container has no limits. It then requests
     /// 100m of CPU and the memory that PostgreSQL's parameters need, but at least 512Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -53,6 +53,10 @@ pub mod types {
     pub const SECRET_KEYS_MISSING: &str = "SecretKeysMissing";
     /// True while this cluster's stuck roll-out keeps the operator's new default image from other clusters.
     pub const UPDATE_BLOCKING: &str = "UpdateBlocking";
+    /// True while the standby site could take over. Its reasons are those of [`crate::site::SiteState`].
+    pub const STANDBY_SITE_CURRENT: &str = "StandbySiteCurrent";
+    /// Exists while the site's group has files of another database or key.
+    pub const SITE_CONFLICT: &str = "SiteConflict";
     /// On a PostgresRole: false while nothing declares the database that the role's Secret names.
     pub const DATABASE_DECLARED: &str = "DatabaseDeclared";
     /// On a PostgresDatabase: true while a role keeps its rights although the spec does not name its namespace.
@@ -241,6 +245,10 @@ pub mod reasons {
     pub const VERSION_TOO_OLD: &str = "VersionTooOld";
     /// `logicalReplication` was switched off, but stays in effect until all logical slots are dropped.
     pub const SLOTS_REMAIN: &str = "SlotsRemain";
+    /// This is the standby site.
+    pub const STANDBY_SITE: &str = "StandbySite";
+    /// The site's group has files of another database or key.
+    pub const FOREIGN_FILES: &str = "ForeignFiles";
     /// The state of the members is not known.
     pub const UNKNOWN: &str = "Unknown";
     /// The spec is accepted.

@@ -30,6 +30,7 @@ pub mod requests;
 mod scalar;
 mod schema;
 pub mod settings;
+pub mod site;
 mod size;
 pub mod text;
 

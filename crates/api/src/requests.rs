@@ -74,7 +74,7 @@ pub enum RequestError {
     DataLossNotAllowed,
 }
 
-fn parse_object<T: DeserializeOwned>(text: &str) -> Result<T, RequestError> {
+pub(crate) fn parse_object<T: DeserializeOwned>(text: &str) -> Result<T, RequestError> {
     if text.len() > MAX_LENGTH {
         return Err(RequestError::TooLong);
     }
@@ -85,7 +85,7 @@ fn parse_object<T: DeserializeOwned>(text: &str) -> Result<T, RequestError> {
     Ok(serde_json::from_str(text)?)
 }
 
-fn write_object(request: &impl Serialize) -> String {
+pub(crate) fn write_object(request: &impl Serialize) -> String {
     // Structs of strings and numbers always serialize.
     serde_json::to_string(request).unwrap_or_default()
 }

@@ -116,6 +116,12 @@ pub struct MemberSettings {
     /// `spec.logicalReplication.enabled`, from the moment that `oldest_agent` allows it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub logical_replication: bool,
+    /// `spec.site`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Box<crate::site::Site>>,
+    /// The request that changes which site is active.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_order: Option<crate::site::SiteOrder>,
     /// Whether a member that can lead may lack the current `spec.postgres.extensionImages`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub extension_images_pending: bool,
@@ -343,6 +349,7 @@ impl MemberSettings {
         Self {
             paused: true,
             promote: None,
+            site_order: None,
             upgrade: self.upgrade.map(UpgradeSettings::without_consent),
             ..self
         }

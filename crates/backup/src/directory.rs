@@ -46,6 +46,9 @@ pub struct RestoredFrom {
     /// The major version of that directory, if the data was upgraded instead of restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_major: Option<u16>,
+    /// Whether this cluster has taken over from that one, as its partner site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub took_over: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,8 +59,9 @@ struct NameFile {
 }
 
 #[derive(Deserialize)]
-struct Entry {
-    size: Option<u64>,
+pub(crate) struct Entry {
+    pub(crate) size: Option<u64>,
+    pub(crate) time: Option<i64>,
 }
 
 impl DirectoryName {
@@ -103,7 +107,7 @@ impl PgBackRest {
         Ok(self.list_tree(None).await?.values().filter_map(|entry| entry.size).fold(0, u64::saturating_add))
     }
 
-    async fn list_tree(&self, below: Option<&str>) -> Result<BTreeMap<String, Entry>, Error> {
+    pub(crate) async fn list_tree(&self, below: Option<&str>) -> Result<BTreeMap<String, Entry>, Error> {
         let command = "repo-ls";
         let arguments: Vec<_> =
             ["--output=json", "--recurse"].into_iter().chain(below).map(Into::into).collect();

@@ -162,6 +162,14 @@ impl InfoOutput {
 }
 
 impl Info {
+    /// Enough to list the archive of a directory that has had one major version, without asking the store.
+    pub fn of_major(major: u16) -> Self {
+        Self {
+            archive: vec![ArchiveInfo { id: format!("{major}-1"), min: None, max: None }],
+            backup: Vec::new(),
+        }
+    }
+
     pub fn last_backup(&self) -> Option<&BackupInfo> {
         self.backup.last()
     }

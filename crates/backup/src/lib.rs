@@ -19,6 +19,7 @@ mod remote;
 mod repository;
 mod restore;
 mod retention;
+mod site_files;
 mod stanza;
 
 pub use configuration::{
@@ -34,6 +35,7 @@ pub use private_files::Secret;
 pub use remote::{Remote, RemoteIdentity};
 pub use repository::{BackupKind, PgBackRest};
 pub use retention::RetentionPolicy;
+pub use site_files::SiteFile;
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

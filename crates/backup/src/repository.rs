@@ -60,6 +60,7 @@ pub struct PgBackRest {
     /// The repository's path, and whether it is encrypted. Both take precedence over the configuration file.
     path: String,
     is_encrypted: bool,
+    pub(crate) signing_key: ring::hmac::Key,
 }
 
 impl PgBackRest {
@@ -91,6 +92,7 @@ impl PgBackRest {
             is_on_host: matches!(repository.store, Store::Host(_)),
             path: repository.path.clone(),
             is_encrypted: true,
+            signing_key: ring::hmac::Key::new(ring::hmac::HMAC_SHA256, repository.passphrase.0.as_bytes()),
         })
     }
 

@@ -24,6 +24,8 @@ impl FieldManager {
     pub const IMPORT_STATUS: Self = Self("matriarch.dev/import-status");
     /// Used by agents for `status.lastRefusedImage`.
     pub const IMAGE_STATUS: Self = Self("matriarch.dev/image-status");
+    /// Used by agents for `status.site`.
+    pub const SITE_STATUS: Self = Self("matriarch.dev/site-status");
     /// Used by agents for the record, EndpointSlices and labels, which they write without server-side apply.
     pub const AGENT: Self = Self("matriarch.dev/agent");
     /// Used by the candidates of a Lease-based leader election ([`crate::leader_election`]).

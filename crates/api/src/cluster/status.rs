@@ -114,6 +114,10 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 128))]
     pub logical_slots: Option<Vec<super::LogicalSlotStatus>>,
 
+    /// The state of both sites. Written by an agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Box<crate::site::SiteStatus>>,
+
     /// The present major upgrade, or the last one that was done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<crate::major_upgrade::UpgradeStatus>,
@@ -262,6 +266,8 @@ pub enum Phase {
     NoMaster,
     /// No member runs.
     Stopped,
+    /// This is the standby site, and all its members serve reads.
+    Standby,
 }
 
 /// The role of a member.

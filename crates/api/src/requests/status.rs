@@ -110,6 +110,10 @@ pub enum RequestReason {
     TooLittleSpace,
     /// A volume that would be deleted holds saved diverged WAL.
     DivergedWal,
+    /// The request is for another cluster, or for a site in the other role.
+    OtherSite,
+    /// The state of the partner site forbids it.
+    PartnerState,
     /// A reason of a newer operator.
     #[serde(other)]
     Unknown,
@@ -146,6 +150,8 @@ impl RequestReason {
             | Self::RolledBack
             | Self::TooLittleSpace
             | Self::DivergedWal
+            | Self::OtherSite
+            | Self::PartnerState
             | Self::Unknown => RequestState::Refused,
         }
     }

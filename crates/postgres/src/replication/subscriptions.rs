@@ -44,3 +44,13 @@ pub async fn make_synchronous(session: &Session, name: &str) -> Result<(), SqlEr
     session.batch(WHAT, "SET lock_timeout = '500ms'").await?;
     session.batch(WHAT, &format!("ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)")).await
 }
+
+/// Disables the subscriptions of all databases. Running workers end by themselves.
+pub async fn disable_all(session: &Session) -> Result<(), SqlError> {
+    session
+        .batch(
+            "disable subscriptions",
+            "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled",
+        )
+        .await
+}

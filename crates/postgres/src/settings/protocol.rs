@@ -95,6 +95,7 @@ pub struct Protocol {
     pub archive: ArchiveMode,
     /// Whether the agent puts this server's WAL into `pg_wal`, and wakes replay when there is more.
     pub is_shadow: bool,
+    pub archive_timeout_seconds: u64,
     /// Parameters that this standby must raise to its primary's values to replay WAL (see [`floors`], P19).
     pub floors: BTreeMap<String, u64>,
 }
@@ -124,6 +125,7 @@ impl Protocol {
             has_outgoing_gate: false,
             archive: ArchiveMode::Off,
             is_shadow: false,
+            archive_timeout_seconds: 60,
             floors: BTreeMap::new(),
         }
     }
@@ -206,7 +208,7 @@ impl Protocol {
         ];
         if self.archive != ArchiveMode::Off {
             // WAL is archived after this time at the latest, even if the segment is not full.
-            lines.push(("archive_timeout", fixed("60s")));
+            lines.push(("archive_timeout", format!("{}s", self.archive_timeout_seconds)));
         }
         match &self.tls {
             Some(tls) => {

@@ -106,6 +106,20 @@ impl History {
         Self { timeline, ancestors }
     }
 
+    /// The history of one of its ancestors, or of a timeline that it has skipped.
+    #[must_use]
+    pub fn up_to(&self, timeline: Timeline) -> Self {
+        Self {
+            timeline,
+            ancestors: self.ancestors.iter().filter(|fork| fork.timeline < timeline).copied().collect(),
+        }
+    }
+
+    /// Whether WAL that ends at `end` is a part of this history.
+    pub fn contains(&self, end: ha::Position) -> bool {
+        end.timeline == self.timeline || self.fork_of(end.timeline).is_some_and(|fork| end.lsn <= fork)
+    }
+
     /// The position at which this history forked off `timeline`. `None` if `timeline` is not an ancestor. A
     /// timeline is not its own ancestor.
     pub fn fork_of(&self, timeline: Timeline) -> Option<Lsn> {

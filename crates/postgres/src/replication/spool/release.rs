@@ -5,15 +5,15 @@
 
 use std::fs;
 
-use ha::{Position, Timeline};
+use ha::Position;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{PARTIAL, Spool, SpoolError, exists, last_byte, load_history, open_segment};
+use super::{PARTIAL, Spool, SpoolError, last_byte, load_history, open_segment};
 use crate::files::durable::{self, DurableError};
 use crate::files::durable_file::DurableFile;
 use crate::files::layout::Layout;
-use crate::wal::timeline_history::{self, History};
+use crate::wal::fed_files;
 
 const FORMAT: u32 = 1;
 
@@ -99,27 +99,12 @@ impl Spool {
         }
         let name = self.segment.file_name(end.timeline, last_byte(end.lsn));
         self.write_segment(self.last_segment(end)?.0, end.lsn, &self.layout.wal().join(name))?;
-        self.release_history(&history)
+        Ok(fed_files::write_histories(&self.layout.wal(), &history)?)
     }
 
     fn last_segment(&self, end: Position) -> Result<(fs::File, std::path::PathBuf), SpoolError> {
         let name = self.segment.file_name(end.timeline, last_byte(end.lsn));
         open_segment(&self.directory(), &name)?.ok_or(SpoolError::NoSegment(name))
-    }
-
-    /// PostgreSQL looks for a new timeline by counting upwards, and stops at the first missing history file
-    /// (P11). `pg_receivewal` fetches none for timelines that an election has skipped, so they are made up
-    /// here. The highest is written first, so that PostgreSQL never chooses one of those.
-    fn release_history(&self, history: &History) -> Result<(), SpoolError> {
-        for timeline in (2..=history.timeline.0).rev().map(Timeline) {
-            let path = self.layout.wal().join(timeline_history::file_name(timeline));
-            if !exists(&path)? {
-                let ancestors = history.ancestors.iter().filter(|fork| fork.timeline < timeline);
-                let text = History { timeline, ancestors: ancestors.copied().collect() }.render();
-                durable::write(&path, text.as_bytes(), 0o600)?;
-            }
-        }
-        Ok(())
     }
 }
 
@@ -138,7 +123,7 @@ mod tests {
             "newestCommit": "2026-12-24T15:28:59.5Z", "shows": "2026-12-24T15:29:00Z"}"#;
         fs::write(layout.release_point(), first).unwrap();
         let point = ReleasePoint::load(&layout).unwrap().unwrap();
-        assert_eq!(point.position, Position { timeline: Timeline(2), lsn: Lsn(0x0300_0060) });
+        assert_eq!(point.position, Position { timeline: ha::Timeline(2), lsn: Lsn(0x0300_0060) });
         assert_eq!(point.shows.duration_since(point.newest_commit).as_millis(), 500);
         fs::write(layout.release_point(), r#"{"format": 2}"#).unwrap();
         assert!(matches!(ReleasePoint::load(&layout), Err(SpoolError::NewerFormat { format: 2, .. })));

@@ -1,0 +1,58 @@
+//! The requests that change which site is active. They name the cluster, because both sites count epochs.
+
+use serde::{Deserialize, Serialize};
+
+use crate::names::labels;
+use crate::requests::{Request, RequestError, parse_object, write_object};
+
+/// Asks the active site to let its partner take over. No commit is lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SiteSwitchover {
+    /// The cluster's `status.site.clusterUid`.
+    pub cluster_uid: String,
+    /// The cluster's `status.epoch` at the time of the request.
+    pub epoch: u64,
+}
+
+impl Request for SiteSwitchover {
+    const NAME: &'static str = "site-switchover";
+    const ANNOTATION: &'static str = labels::SITE_SWITCHOVER;
+
+    fn parse(text: &str) -> Result<Self, RequestError> {
+        parse_object(text)
+    }
+
+    fn write(&self) -> String {
+        write_object(self)
+    }
+}
+
+/// Makes the standby site active without its partner. The commits that are not archived yet are lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct SitePromote {
+    /// The cluster's `status.site.clusterUid`.
+    pub cluster_uid: String,
+    /// The cluster's `status.epoch` at the time of the request.
+    pub epoch: u64,
+    /// Must be true.
+    pub allow_data_loss: bool,
+    /// Whether the request runs although the partner accepted writes within the last minute.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stop_partner: bool,
+}
+
+impl Request for SitePromote {
+    const NAME: &'static str = "site-promote";
+    const ANNOTATION: &'static str = labels::SITE_PROMOTE;
+
+    fn parse(text: &str) -> Result<Self, RequestError> {
+        let request: Self = parse_object(text)?;
+        request.allow_data_loss.then_some(request).ok_or(RequestError::DataLossNotAllowed)
+    }
+
+    fn write(&self) -> String {
+        write_object(self)
+    }
+}
