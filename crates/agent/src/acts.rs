@@ -9,7 +9,6 @@
 
 pub(crate) mod act_progress;
 pub(crate) mod act_slot;
-mod backup_files;
 pub(crate) mod bootstrap;
 pub(crate) mod collations;
 pub(crate) mod context;
@@ -19,6 +18,7 @@ mod record_checks;
 pub(crate) mod repair;
 pub(crate) mod replication;
 pub(crate) mod shadow;
+pub(crate) mod site;
 mod start;
 pub(crate) mod stop;
 pub(crate) mod upkeep;
@@ -64,7 +64,10 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::StartPrimary { fence, names } => start::start_primary(context, &fence, &names).await,
         ServerAction::Follow { upstream } => follow::follow(context, &upstream).await,
         ServerAction::Stop { mode } => stop::stop_postgres(context, mode).await,
-        ServerAction::Seal { below } => seal::seal(context, below).await,
+        ServerAction::Seal { below } => {
+            site::without_feed(context, Box::pin(seal::seal(context, below))).await
+        }
+        ServerAction::Site { step } => Box::pin(site::run_step(context, step)).await,
         ServerAction::Promote { fence, timeline, names } => {
             Box::pin(promote::promote(context, &fence, timeline, &names)).await
         }

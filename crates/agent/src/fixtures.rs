@@ -89,6 +89,7 @@ pub(crate) fn view(record: Record, postgres: Postgres) -> View {
         spool: None,
         held: false,
         logical: None,
+        site: None,
     }
 }
 

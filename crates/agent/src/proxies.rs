@@ -100,7 +100,7 @@ impl Proxies {
             (role.term, role.routed) = (Term::of(view), routed);
             if let Some(record) = role::newest_record(view) {
                 role.lineage.is_asynchronous = record.lease_millis.is_some();
-                role.lineage.forced_in = record.data_loss.as_ref().map(|loss| loss.epoch);
+                role.lineage.forced_in = record.last_break();
                 role.upgrade = UpgradeBoundary::of(record);
             }
             role.succession =

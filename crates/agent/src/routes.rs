@@ -81,6 +81,7 @@ struct WrittenInEpoch {
     since: Instant,
     labels: BTreeMap<String, (String, Option<RoleLabel>, Instant)>,
     status: Option<api::PostgresClusterStatus>,
+    has_emptied: bool,
 }
 
 /// The value that `status.lastFailover` had before this member became the leader.
@@ -96,6 +97,7 @@ enum StoredFailover {
 enum CompletedCall {
     WriteSlice(Epoch),
     Retraction,
+    Emptied(Epoch),
     /// With the index in [`DesiredRoutes::proxies`]. `None` if the write failed.
     ProxySlice(usize, Epoch, Option<Vec<EndpointTarget>>),
     ReadSlice(Epoch, Vec<EndpointTarget>),
@@ -148,6 +150,7 @@ impl RoutePublisher {
         self.failovers.observe(view, decision, now, Time(jiff::Timestamp::now()));
         if let ha::RecordView::Known { record, .. } = &view.record
             && !record.names(&view.member)
+            && !record.is_standby_site()
         {
             self.stored_failover = StoredFailover::Unread;
         }
@@ -286,9 +289,12 @@ impl RoutePublisher {
                 return;
             }
         }
-        if let Some(leading) = ServingLeader::of(view) {
+        if let Some(leading) = ServingLeader::of(view).or_else(|| ServingLeader::at_standby_site(view, now)) {
             self.leaderless_status.reset();
             self.start_leader_call(&leading, (view, announced), wanted, pods, routes, now);
+        } else if view.newest_record().is_some_and(ha::Record::is_standby_site) {
+            // Another member reports, and may overwrite what this one has written in the same epoch.
+            self.written = WrittenInEpoch::default();
         } else if let Some(problems) = self.leaderless_status.due((view, announced), &self.notes, now) {
             let (calls, own_pod, uid) =
                 (self.calls.clone(), self.own_pod.clone(), wanted.cluster.uid.clone());
@@ -316,7 +322,11 @@ impl RoutePublisher {
         if now.since(self.written.since) < SECONDARY_WRITES_DELAY {
             return;
         }
-        if (0..self.proxies.len()).any(|index| self.start_proxy_call(index, epoch, &routes, now)) {
+        let leads = leading.primary.is_some();
+        if !leads && !self.written.has_emptied {
+            return self.empty_write_routes(routes, epoch);
+        }
+        if leads && (0..self.proxies.len()).any(|index| self.start_proxy_call(index, epoch, &routes, now)) {
             return;
         }
         let readers = desired::readers(leading, view, wanted, pods, &self.own_pod.target(), now);
@@ -331,7 +341,7 @@ impl RoutePublisher {
             return;
         }
         let label = pods.values().find_map(|pod| {
-            let role = if pod.uid == self.own_pod.pod_uid {
+            let role = if leads && pod.uid == self.own_pod.pod_uid {
                 Some(RoleLabel::Master)
             } else {
                 desired::peer_label(pod, wanted)
@@ -342,7 +352,7 @@ impl RoutePublisher {
         // The leader's own label comes first, because users look for it.
         let own = pods
             .get(&self.own_pod.pod)
-            .filter(|pod| pod.uid == self.own_pod.pod_uid && pod.role != Some(RoleLabel::Master))
+            .filter(|pod| leads && pod.uid == self.own_pod.pod_uid && pod.role != Some(RoleLabel::Master))
             .filter(|pod| !self.was_just_labelled(pod, Some(RoleLabel::Master), now))
             .map(|pod| (pod.name.clone(), pod.uid.clone(), Some(RoleLabel::Master)));
         if let Some((pod, uid, role)) = own.or(label) {
@@ -354,7 +364,7 @@ impl RoutePublisher {
             return;
         }
         // A status without the slots would say that there are none.
-        if view.logical.as_ref().is_some_and(|logical| logical.valid_slots.is_none()) {
+        if leads && view.logical.as_ref().is_some_and(|logical| logical.valid_slots.is_none()) {
             return;
         }
         // If this agent has observed no failover, write the existing `status.lastFailover` again, because
@@ -381,6 +391,19 @@ impl RoutePublisher {
                 Ok(CompletedCall::Status(epoch, Box::new(status)))
             });
         }
+    }
+
+    /// At a standby site, clients must fail at once and try the partner.
+    fn empty_write_routes(&mut self, routes: DesiredRoutes, epoch: Epoch) {
+        let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
+        self.spawn_call("retraction", async move {
+            for route in [&routes.write].into_iter().chain(routes.proxies.iter().flatten()) {
+                for family in &routes.families {
+                    slices.retract(route, *family, epoch, boot).await?;
+                }
+            }
+            Ok(CompletedCall::Emptied(epoch))
+        });
     }
 
     /// Returns whether a write of the proxy's slices was due.
@@ -440,6 +463,7 @@ impl RoutePublisher {
             CompletedCall::Label { epoch, pod, uid, role } if self.written.epoch == epoch => {
                 self.written.labels.insert(pod, (uid, role, now));
             }
+            CompletedCall::Emptied(epoch) => self.written.has_emptied = self.written.epoch == epoch,
             CompletedCall::StoredFailover(stored) => self.stored_failover = StoredFailover::Read(stored),
             CompletedCall::Problems(problems) => self.leaderless_status.set_written(problems),
             CompletedCall::Status(epoch, status) if self.written.epoch == epoch => {

@@ -236,6 +236,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
         | ServerActionKind::Reclone
         | ServerActionKind::Convert
         | ServerActionKind::Revert
+        | ServerActionKind::RestoreCopy
         | ServerActionKind::Adopt => true,
         ServerActionKind::StartStandby
         | ServerActionKind::StartPrimary
@@ -253,6 +254,8 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
         | ServerActionKind::StopForUpgrade
         | ServerActionKind::Prove
         | ServerActionKind::Link
+        | ServerActionKind::NoteTenure
+        | ServerActionKind::ArchiveRest
         | ServerActionKind::DiscardConversion => false,
     }
 }
@@ -286,6 +289,7 @@ fn urgency(actions: &[ServerAction]) -> u8 {
         | ServerAction::Revert
         | ServerAction::Adopt { .. } => 1,
         ServerAction::DiscardConversion => 0,
+        ServerAction::Site { step } => u8::from(step.kind() != ServerActionKind::ArchiveRest),
     };
     actions.iter().map(urgency).max().unwrap_or(0)
 }

@@ -58,6 +58,7 @@ pub(crate) struct Context {
     pub(crate) memory: ActMemory,
     pub(crate) shadow: Arc<Shadow>,
     pub(crate) upgrade: SharedUpgrade,
+    pub(crate) site: super::site::SharedSite,
 }
 
 /// What one act leaves for a later one.
@@ -251,6 +252,9 @@ impl Context {
         }
         protocol.has_outgoing_gate = self.server.facts.get().has_outgoing_gate;
         protocol.is_shadow = is_shadow(self);
+        if let Some(site) = &wanted.site {
+            protocol.archive_timeout_seconds = site.archive_timeout.as_std().as_secs().max(1);
+        }
         protocol.floors = self.server.facts.get().floors;
         protocol.upstream = upstream.map(|upstream| self.upstream(upstream)).transpose()?;
         let mut hba = Hba::closed().with_gate(access);

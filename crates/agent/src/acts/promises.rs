@@ -19,6 +19,7 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
             promise.wrote = Some(record.timeline);
             promise.led.clone_from(&record.leader);
             promise.last_record = Some(record);
+            promise.note_first_tenure();
         })
         .await?;
     Ok(())

@@ -33,7 +33,7 @@ pub(crate) fn next_upkeep(
     let first = urgent_upkeep(context, view, is_rewind_source, times, now);
     let is_serving = match &view.postgres {
         Postgres::Primary(primary) => primary.gate == Gate::Open,
-        Postgres::Standby(standby) if view.role == Role::Shadow => standby.answers,
+        Postgres::Standby(standby) if is_fed(view) => standby.answers,
         Postgres::Standby(standby) => standby.answers && standby.streaming && standby.upstream.is_some(),
         _ => false,
     };
@@ -52,6 +52,11 @@ pub(crate) fn next_upkeep(
     first.or(due.then_some(Upkeep::Inspect)).or_else(|| databases().then_some(Upkeep::Databases))
 }
 
+/// Whether the agent puts WAL into `pg_wal`, so that the log keeps growing without an upstream.
+fn is_fed(view: &View) -> bool {
+    view.role == Role::Shadow || view.promise.last_record.as_ref().is_some_and(ha::Record::is_standby_site)
+}
+
 fn urgent_upkeep(
     context: &Context,
     view: &View,
@@ -65,9 +70,8 @@ fn urgent_upkeep(
     let state = context.parameters.get();
     let role_known = match &view.postgres {
         Postgres::Standby(standby) => {
-            // A shadow never has an upstream, and its log keeps growing without one.
-            let is_shadow = view.role == Role::Shadow;
-            if !is_shadow && standby.upstream.is_none() && !standby.streaming && standby.end.is_none() {
+            let is_fed = is_fed(view);
+            if !is_fed && standby.upstream.is_none() && !standby.streaming && standby.end.is_none() {
                 return Some(Upkeep::EndOfLog);
             }
             if !standby.answers {
@@ -83,7 +87,7 @@ fn urgent_upkeep(
             // `Configure` also writes `primary_conninfo`, so it waits until the agent knows the standby's
             // upstream, or that there is none. A restarted agent learns the upstream only when the protocol
             // next orders the action `Follow`.
-            is_shadow || standby.upstream.is_some() || standby.end.is_some()
+            is_fed || standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,
         _ => return None,
@@ -115,6 +119,7 @@ fn urgent_upkeep(
         && !state.pending_restart.is_empty()
         && (others_serve || view.role.is_passive());
     let may_start = |task| times.may_start(task, facts.run, now);
+    let replays_alone = view.role.is_passive() || is_fed(view);
     let slots = may_start(Upkeep::Slots).then_some(Upkeep::Slots);
     match &view.postgres {
         Postgres::Primary(primary)
@@ -134,14 +139,15 @@ fn urgent_upkeep(
                 known.secrets().is_some_and(|secrets| !context.is_compared_with(facts.run, &secrets));
             slots.or((changed && may_start(Upkeep::Passwords)).then_some(Upkeep::Passwords))
         }
-        Postgres::Standby(_) if view.role.is_passive() && (restart_due || facts.is_below_floors) => {
+        Postgres::Standby(_)
+            if replays_alone
+                && (restart_due || facts.is_below_floors || context.site.needs_restart(facts.run)) =>
+        {
             Some(Upkeep::Restart)
         }
-        Postgres::Standby(standby) if view.role.is_passive() => {
-            passive_replay::needed_task(context, view, standby)
-                .filter(|_| may_start(Upkeep::BlockedReplay) && may_start(Upkeep::PausedReplay))
-                .or(slots)
-        }
+        Postgres::Standby(standby) if replays_alone => passive_replay::needed_task(context, view, standby)
+            .filter(|_| may_start(Upkeep::BlockedReplay) && may_start(Upkeep::PausedReplay))
+            .or(slots),
         Postgres::Standby(standby) if standby.streaming => restart_due.then_some(Upkeep::Restart).or(slots),
         _ => None,
     }
@@ -150,7 +156,9 @@ fn urgent_upkeep(
 pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result<()> {
     let _acting = context.begin_act();
     match due {
-        Upkeep::EndOfLog => seal::find_end_of_log(context).await.map(drop),
+        Upkeep::EndOfLog => {
+            super::site::without_feed(context, Box::pin(seal::find_end_of_log(context))).await
+        }
         Upkeep::Configure => configure::update_configuration(context).await,
         Upkeep::Checkpoint => {
             context.memory.first_checkpoint.start(&context.server.layout);

@@ -36,6 +36,8 @@ pub(crate) struct Archiving {
     /// pod's in-memory volume, so that no copy of the data volume contains the repositories' credentials.
     pub(crate) directory: PathBuf,
     pub(super) duty: watch::Sender<Duty>,
+    /// How far the standbys have flushed the leader's WAL. `None` if the archive need not wait for them.
+    pub(super) replicated: watch::Sender<Option<ha::Lsn>>,
     /// The repositories to push WAL to. Empty unless this member leads. Receivers also wake up after each
     /// pushed file, although the list stays the same.
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
@@ -57,6 +59,7 @@ impl Archiving {
             installation: Installation::at(&config.pgbackrest),
             directory: config.places.tls.join("pgbackrest"),
             duty: watch::Sender::default(),
+            replicated: watch::Sender::default(),
             destinations: watch::Sender::default(),
             backup_lock: tokio::sync::Mutex::default(),
             has_tried_backup_clone: AtomicBool::default(),
@@ -86,6 +89,13 @@ impl Archiving {
             quote(&agent),
             quote(&self.socket())
         )))
+    }
+
+    /// Whether this member leads, and every repository accepts its WAL and has no gap.
+    pub(crate) fn is_complete(&self) -> bool {
+        let destinations = self.destinations.borrow();
+        !destinations.is_empty()
+            && destinations.iter().all(|it| it.is_connected() && !self.gaps().contains_key(it.name()))
     }
 
     pub(crate) fn is_installed(&self) -> bool {
@@ -148,8 +158,19 @@ impl Archiving {
         said: &Announcement,
         notes: &BTreeMap<MemberName, MemberNotes>,
     ) {
+        if let ha::Postgres::Primary(primary) = &view.postgres {
+            self.replicated.send_replace(wanted.site.as_ref().and_then(|_| primary.replicated()));
+        }
         let duty = match (said.leads, said.timeline) {
             _ if !wanted.backup.as_ref().is_some_and(api::Backup::is_written) => Duty::Nothing,
+            // A copy of the partner's tenure has only WAL that came from the archive.
+            _ if view.newest_record().is_some_and(|it| {
+                it.is_standby_site()
+                    && said.site.tenure.as_ref().is_some_and(|copy| copy.cluster_uid != it.cluster_uid)
+            }) =>
+            {
+                Duty::Nothing
+            }
             (Some(epoch), Some(timeline)) if said.condition == Condition::Leading => {
                 Duty::Push { epoch, timeline }
             }

@@ -67,6 +67,25 @@ pub(super) async fn write_if_missing(context: &BackupContext, repository: &PgBac
     Ok(())
 }
 
+fn link_to_partner(context: &BackupContext) -> Option<RestoredFrom> {
+    let cluster_uid = context
+        .protocol
+        .last_known_record()?
+        .start_notice()?
+        .ancestors
+        .last()?
+        .tenure
+        .directory()
+        .to_string();
+    Some(RestoredFrom {
+        cluster_uid,
+        last_segment: None,
+        to_target: true,
+        former_major: None,
+        took_over: true,
+    })
+}
+
 /// Writes the name again for the backup that begins. A lifecycle rule that removes files by age then keeps it
 /// as long as the backup, and a cluster whose volumes have moved to another namespace gets its new name.
 pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> anyhow::Result<()> {
@@ -79,7 +98,10 @@ pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> a
         Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
     };
     let directory = own_directory(context)?.to_string();
-    let restored_from = note.filter(|it| it.cluster_uid == directory).map(|it| it.restored_from);
+    let restored_from = note
+        .filter(|it| it.cluster_uid == directory)
+        .map(|it| it.restored_from)
+        .or_else(|| link_to_partner(context));
     let mut former_owners = BTreeSet::new();
     if let Some(earlier) = repository.read_name().await? {
         former_owners = earlier.former_owners;

@@ -133,6 +133,7 @@ pub(crate) async fn link_directories(
         // This makes `restore.optional` ask until the new directory has a backup.
         to_target: true,
         former_major: Some(server.binaries()?.major().0),
+        took_over: false,
     };
     let directory = ha::BackupDirectory { upgraded_to: Some(major), ..old }.to_string();
     note_source(&server.layout.upgrade_data(), &directory, from).await

@@ -1,5 +1,6 @@
 //! Reads backups and archived WAL, for all that builds a data directory from them.
 
+pub(crate) mod backup_files;
 pub(crate) mod chain;
 pub(crate) mod directories;
 pub(crate) mod read_ahead;

@@ -8,6 +8,7 @@ use ha::{Instant, Postgres, RecordView, ServerActionKind, View, VolumeView};
 use super::Driver;
 use super::view::{self, LoopState};
 use crate::acts::act_slot::SlotAct;
+use crate::acts::site;
 use crate::acts::upkeep::Upkeep;
 
 impl Driver {
@@ -28,6 +29,7 @@ impl Driver {
             checkpoints_pending: self.switchover_checkpoints.are_pending(),
         };
         let mut view = view::gather(&self.context, wanted, loop_state);
+        site::add_to_view(&self.context, wanted, &mut view);
         // The act sets this itself, but its task may not have run yet.
         view.upgrade.needs_revert |= self.act_slot.busy_with() == Some(ServerActionKind::Convert);
         self.image_change.defer_termination(&mut view, &self.context.record, now);

@@ -10,6 +10,7 @@ use ha::{Announcement, Decision, Instant, ServerActionKind, View};
 use super::{Driver, image_change};
 use crate::acts::bootstrap::import;
 use crate::acts::shadow;
+use crate::acts::site;
 use crate::peers::MemberNotes;
 use crate::reporting::http::Findings;
 use crate::reporting::member_problem::{Failing, explain_rejected_connections};
@@ -130,6 +131,7 @@ impl Driver {
         notes.logical_slots =
             self.reporter.report_logical_slots(&wanted.cluster.uid, slots.as_deref(), view, now);
         notes.wal_switch.clone_from(&self.wal_switch.borrow());
+        notes.site_hurries = site::is_partner_switching(context);
         if wanted.proxy.as_ref().is_some_and(|proxy| proxy.report_revisions) {
             notes.proxies = context.proxies.revisions(now);
         }

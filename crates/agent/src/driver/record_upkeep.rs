@@ -84,6 +84,9 @@ impl RecordUpkeep {
 /// Chooses the slow or the fast read interval. Requests a read at once if a peer has seen a newer record.
 fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: Instant) {
     let settled = match (&view.record, &view.postgres) {
+        (RecordView::Known { record, .. }, _) if record.is_standby_site() => {
+            view.promise.sealed_below <= record.epoch
+        }
         (RecordView::Known { record, .. }, Postgres::Standby(standby)) => {
             standby.streaming
                 && standby.upstream.as_ref().is_some_and(|upstream| record.names(&upstream.member))

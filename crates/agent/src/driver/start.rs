@@ -32,6 +32,7 @@ use crate::acts::major_upgrade::{self, SharedUpgrade};
 use crate::acts::repair::harmless_wal::monitor_diverged_wal;
 use crate::acts::replication::logical_slots;
 use crate::acts::shadow;
+use crate::acts::site;
 use crate::acts::upkeep::UpkeepTimes;
 use crate::backups::archive_state::Archiving;
 use crate::backups::wal::wal_switch;
@@ -108,6 +109,7 @@ impl Driver {
         backups::start(&context.backups);
         major_upgrade::start(&context)?;
         shadow::start(&context).await?;
+        site::start(&context);
         logical_slots::monitor::start(&context).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
         receiver_watchdog::start(Arc::clone(server), event_sender.clone());
@@ -182,5 +184,6 @@ async fn open_context(
         act_progress: ActProgress::default(),
         memory: ActMemory::default(),
         shadow: Arc::default(),
+        site: site::SharedSite::default(),
     })
 }

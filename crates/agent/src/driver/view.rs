@@ -58,6 +58,7 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
         spool,
         held,
         upgrade: observe_upgrade(context, wanted),
+        site: None,
     }
 }
 

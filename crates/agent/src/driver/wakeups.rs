@@ -29,6 +29,7 @@ pub(super) struct Wakeups {
     processes: watch::Receiver<PostmasterState>,
     terminating: watch::Receiver<bool>,
     upgrade: watch::Receiver<UpgradeState>,
+    site: watch::Receiver<crate::acts::site::SiteFacts>,
     lease: watch::Receiver<WatchState<Lease>>,
     record_client: RecordClient,
 }
@@ -49,6 +50,7 @@ impl Wakeups {
             processes: context.server.postmaster.watch_state(),
             terminating: context.server.postmaster.terminating(),
             upgrade: context.upgrade.subscribe(),
+            site: context.site.subscribe(),
             lease,
             record_client: context.record.clone(),
         }
@@ -66,6 +68,7 @@ impl Wakeups {
             Ok(()) = self.processes.changed() => {}
             Ok(()) = self.terminating.changed() => {}
             Ok(()) = self.upgrade.changed() => {}
+            Ok(()) = self.site.changed() => {}
             Ok(()) = self.lease.changed() => {
                 if !is_read_already(&self.lease.borrow(), self.record.borrow().view()) {
                     self.record_client.request_read();

@@ -47,6 +47,9 @@ pub struct MemberNotes {
     /// A shadow only: whether it receives the leader's WAL.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fills_spool: bool,
+    /// The sender has read that the partner site is about to switch over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub site_hurries: bool,
     /// The leader only: a message that names each Secret whose password does not work, the cause and the fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords_differ: Option<String>,

@@ -23,8 +23,8 @@ const MAX_REFUSAL_CHARS: usize = 1000;
 /// The status reports an agent that is silent this long. A mere restart takes less time and is not reported.
 const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 
-/// Builds the status that a leader writes. It contains no WAL position, lag or age, so that it is not
-/// rewritten while the cluster is healthy.
+/// Builds the status that a leader writes, or one member of a standby site. It contains no WAL position, lag or age,
+/// so that it is not rewritten while the cluster is healthy.
 pub(crate) fn leader_status(
     leading: &ServingLeader<'_>,
     (view, announced): (&View, &Announcement),
@@ -48,13 +48,17 @@ pub(crate) fn leader_status(
             let peer = if own { Some(announced) } else { heard };
             let findings = notes.get(&member);
             let is_heard = own || heard_lately(view, &member, now);
-            let streaming = view.peers.get(&member).map(|peer| {
+            let streaming = leading.primary.and(view.peers.get(&member)).map(|peer| {
                 is_streaming(leading, view, peer, findings.is_some_and(|notes| notes.fills_spool), now)
             });
             MemberStatus {
                 name: name.clone(),
                 pool: Some(plan.pool.clone()),
-                role: Some(if own { MemberRole::Master } else { MemberRole::Replica }),
+                role: Some(if own && leading.primary.is_some() {
+                    MemberRole::Master
+                } else {
+                    MemberRole::Replica
+                }),
                 timeline: peer
                     .filter(|peer| peer.is_of(leading.record))
                     .and_then(|peer| peer.timeline)
@@ -74,7 +78,10 @@ pub(crate) fn leader_status(
                 problem: if is_heard {
                     findings.and_then(|findings| findings.problem.clone())
                 } else {
-                    Some("the leader does not hear its agent".to_owned())
+                    Some(format!(
+                        "{} does not hear its agent",
+                        leading.primary.map_or(view.member.name.0.as_str(), |_| "the leader")
+                    ))
                 },
                 volume_fault: peer.and_then(super::member_problem::volume_fault::for_status),
                 progress: None,
@@ -84,7 +91,9 @@ pub(crate) fn leader_status(
                     .map(|replay| api::ReplayStatus { until: replay.until.filter(|_| is_heard), ..replay }),
                 recovering: is_heard && findings.is_some_and(|it| it.recovering),
                 lags_for_switchover: is_switchover_requested
-                    && peer.is_some_and(|peer| ha::lags_for_switchover(leading.primary, &peer.member)),
+                    && peer
+                        .zip(leading.primary)
+                        .is_some_and(|(peer, primary)| ha::lags_for_switchover(primary, &peer.member)),
                 // Only the leader compares passwords with their Secrets. A peer can only have an outdated
                 // result from its own time as leader, so ignore that result.
                 passwords_differ: findings
@@ -106,9 +115,13 @@ pub(crate) fn leader_status(
         .collect();
     let own = notes.get(&view.member.name);
     PostgresClusterStatus {
-        master: Some(view.member.name.0.clone()),
+        master: leading.primary.map(|_| view.member.name.0.clone()),
         epoch: number(leading.record.epoch.0),
-        timeline: Some(i64::from(leading.record.timeline.0)),
+        timeline: leading
+            .primary
+            .map(|_| leading.record.timeline)
+            .or(announced.timeline)
+            .map(|it| i64::from(it.0)),
         members,
         databases: own.map(|notes| notes.databases.to_vec()).unwrap_or_default(),
         backup: own.and_then(|notes| notes.backup.as_deref().cloned()),
@@ -134,7 +147,10 @@ fn is_streaming(
         return (fills_spool || announced.streams_from.as_ref() == Some(&view.member))
             && is_present(peer, now);
     }
-    leading.primary.walsenders.get(&announced.member.incarnation).is_some_and(|sender| sender.streaming)
+    leading
+        .primary
+        .and_then(|it| it.walsenders.get(&announced.member.incarnation))
+        .is_some_and(|sender| sender.streaming)
 }
 
 /// Why PostgreSQL refuses this member's parameters, truncated to the schema's limit.

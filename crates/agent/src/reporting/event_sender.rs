@@ -45,6 +45,7 @@ impl EventSender {
                 ServerActionKind::Reclone => {
                     ("Rebuilt", "copied the leader's data again; diverged WAL is kept aside")
                 }
+                ServerActionKind::RestoreCopy => ("Cloned", "restored a backup of the active site"),
                 ServerActionKind::Adopt => ("Converted", "took its files over to the new major version"),
                 ServerActionKind::WipeUnrecorded
                 | ServerActionKind::StartStandby
@@ -60,6 +61,8 @@ impl EventSender {
                 | ServerActionKind::TrimSpool
                 | ServerActionKind::StopForUpgrade
                 | ServerActionKind::Convert
+                | ServerActionKind::NoteTenure
+                | ServerActionKind::ArchiveRest
                 | ServerActionKind::Prove
                 | ServerActionKind::Link
                 | ServerActionKind::Revert

@@ -11,6 +11,7 @@ use kubernetes::labels::RoleLabel;
 use kubernetes::pods::PodFacts;
 
 use crate::peers::peer_presence::is_present;
+use crate::reporting::http::readiness;
 
 #[derive(Debug, Clone)]
 pub(crate) struct DesiredRoutes {
@@ -59,7 +60,8 @@ pub(crate) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
 /// This member as a leader that serves clients: its gate is open, and `pgwrite` points to it.
 pub(crate) struct ServingLeader<'a> {
     pub(crate) record: &'a Record,
-    pub(crate) primary: &'a Primary,
+    /// `None` at a standby site, where the member that reports for the site writes what a leader would.
+    pub(crate) primary: Option<&'a Primary>,
 }
 
 impl<'a> ServingLeader<'a> {
@@ -68,7 +70,13 @@ impl<'a> ServingLeader<'a> {
         let Postgres::Primary(primary) = &view.postgres else { return None };
         let routed = view.route == ha::Route::Here { epoch: record.epoch };
         (names_this_boot(record, view) && routed && primary.gate == Gate::Open)
-            .then_some(Self { record, primary })
+            .then_some(Self { record, primary: Some(primary) })
+    }
+
+    pub(crate) fn at_standby_site(view: &'a View, now: Instant) -> Option<Self> {
+        let RecordView::Known { record, .. } = &view.record else { return None };
+        (record.is_standby_site() && crate::acts::site::is_reporter(view, now))
+            .then_some(Self { record, primary: None })
     }
 }
 
@@ -107,21 +115,31 @@ pub(crate) fn readers(
     let mut readers = Vec::new();
     for (name, _) in wanted.members.iter().filter(|(_, plan)| plan.serves_reads) {
         if *name == own.pod {
-            if wanted.services.read_includes_master {
+            let serves = if leading.primary.is_some() {
+                wanted.services.read_includes_master
+            } else {
+                !view.terminating && readiness(view, false).is_ready()
+            };
+            if serves {
                 readers.push(own.clone());
             }
             continue;
         }
         let Some(peer) = view.peers.get(&MemberName(name.clone())) else { continue };
         let Some(pod) = pods.get(name).filter(|pod| pod.uid == peer.announcement.pod_uid) else { continue };
-        let Some(sender) = leading.primary.walsenders.get(&peer.announcement.member.incarnation) else {
-            continue;
+        let keeps_up = match leading.primary {
+            Some(primary) => {
+                primary.walsenders.get(&peer.announcement.member.incarnation).is_some_and(|sender| {
+                    sender.streaming
+                        && sender.flushed.is_some_and(|at| {
+                            primary.flushed.0.saturating_sub(at.0) <= wanted.services.read_max_lag_bytes
+                        })
+                })
+            }
+            None => peer.announcement.site.state == Some(ha::site::CopyState::Following),
         };
-        let Some(flushed) = sender.flushed else { continue };
-        let lag = leading.primary.flushed.0.saturating_sub(flushed.0);
         let serves = peer.announcement.condition == Condition::Standby
-            && sender.streaming
-            && lag <= wanted.services.read_max_lag_bytes
+            && keeps_up
             && is_present(peer, now)
             && !pod.terminating
             && !peer.announcement.terminating;
@@ -231,7 +249,7 @@ mod tests {
             node: "node-0".into(),
             zone: None,
         };
-        let leading = ServingLeader { record: &record, primary: &seen.primary };
+        let leading = ServingLeader { record: &record, primary: Some(&seen.primary) };
         let readers = readers(&leading, &seen.view, &seen.wanted, &seen.pods, &own, NOW);
         readers.into_iter().map(|target| target.pod).collect()
     }

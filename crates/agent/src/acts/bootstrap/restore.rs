@@ -29,10 +29,10 @@ use postgres::verification::dropped_database::list_invalid;
 
 use super::init_sql::wait_until_unwanted;
 use super::other_members::wait_for_lower_ordinals;
-use crate::acts::backup_files::BackupCopy;
 use crate::acts::context::Context;
 use crate::acts::stop;
 use crate::backups::directory_name;
+use crate::backups::reading::backup_files::BackupCopy;
 use crate::backups::reading::source::{self, Retries, Source};
 use crate::routes::apply_status;
 pub(super) use fit::ensure_fits;
@@ -137,6 +137,7 @@ async fn restore_and_verify(
         last_segment: source.await_info().await.0.last_segment().map(str::to_owned),
         to_target: restore.target.is_some(),
         former_major: None,
+        took_over: false,
     };
     directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = %end.lsn, end = ?restored.end, "restored");

@@ -224,6 +224,8 @@ fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &
     promise.keep(record, me, boot);
     promise.planted = Vec::new();
     promise.forget_copy();
+    promise.site.copy = record.start_notice().cloned().map(Box::new);
+    promise.note_first_tenure();
 }
 
 #[cfg(test)]

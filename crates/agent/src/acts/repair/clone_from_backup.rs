@@ -15,9 +15,9 @@ use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::{self, History};
 
 use super::clone::COPY_CONTROL_FILE_TIMEOUT;
-use crate::acts::backup_files::BackupCopy;
 use crate::acts::context::Context;
 use crate::backups::directory_name::directory_of;
+use crate::backups::reading::backup_files::BackupCopy;
 use crate::backups::reading::read_ahead::ReadAhead;
 use crate::backups::{is_abandoned, open};
 

@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn only_the_committed_epoch_after_a_switchover_is_paced() {
         let committed = |epoch| Record { fence_xid: Some(1), ..fixtures::record(0, epoch) };
-        let announced = || Record { handover: Some(Handover { to: None, request: None }), ..committed(1) };
+        let announced =
+            || Record { handover: Some(Handover { to: None, request: None, to_site: None }), ..committed(1) };
         let is_paced_after = |records: &[Record]| {
             let first = FirstCheckpoint::default();
             for record in records {

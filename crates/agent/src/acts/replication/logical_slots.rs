@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ha::{Epoch, Gate, Logical, Names, Postgres, Record};
+use ha::{Gate, Logical, Names, Postgres, Record};
 use postgres::Session;
 use postgres::replication::logical_slots::files::{needs_level_logical, remove_logical_slots};
 use postgres::replication::logical_slots::lost::{block_lost_slots, store_names};
@@ -90,7 +90,7 @@ pub(crate) fn add_settings(context: &Context, mut settings: ServerSettings) -> S
 /// Call this before the configuration for a start is written.
 pub(crate) async fn prepare_start(context: &Context) -> anyhow::Result<()> {
     check_whether_rules_apply(context).await?;
-    if context.config.is_passive() && rules_apply(context) {
+    if (context.config.is_passive() || crate::acts::site::is_standby_site(context)) && rules_apply(context) {
         // The volume may have slots from an earlier role.
         remove_logical_slots(&context.server.layout).await?;
         check_whether_rules_apply(context).await?;
@@ -144,7 +144,7 @@ pub(crate) async fn prepare_opening(context: &Context, record: &Record) -> anyho
     let _surveying = context.memory.logical_slots.surveying.lock().await;
     let (session, binaries) = (context.server.session().await?, context.server.binaries()?);
     let mut found = survey(&session, &binaries).await?;
-    if block_lost_slots(&session, &found, forced_epoch(record)).await? {
+    if block_lost_slots(&session, &found, record.last_break()).await? {
         found = survey(&session, &binaries).await?;
     }
     if !found.stored.lost.is_empty() {
@@ -189,11 +189,7 @@ async fn survey_and_store(context: &Context, session: &Session) -> anyhow::Resul
         }
     });
     if serves && let Some(record) = context.protocol.last_known_record() {
-        store_names(session, &found, forced_epoch(&record)).await?;
+        store_names(session, &found, record.last_break()).await?;
     }
     Ok(found)
-}
-
-fn forced_epoch(record: &Record) -> Option<Epoch> {
-    record.data_loss.as_ref().map(|loss| loss.epoch)
 }

@@ -63,15 +63,34 @@ pub(crate) async fn describe_password_differences(
     Ok((!messages.is_empty()).then(|| messages.join("; ")))
 }
 
+/// At a standby site, names the Secrets whose passwords would replace the active site's at a takeover.
+pub(super) async fn describe_coming_changes(
+    context: &Context,
+    session: &Session,
+) -> anyhow::Result<Option<String>> {
+    let Some(secrets) = context.cluster_config.get().secrets() else { return Ok(None) };
+    let (settings, mut differing) = (context.settings()?, Vec::new());
+    for (account, password) in accounts(&settings.init.owner, &secrets) {
+        if StoredPassword::read(session, account).await?.difference(password).await.is_some() {
+            differing.push(secret_of(&context.config.cluster, account));
+        }
+    }
+    Ok((!differing.is_empty()).then(|| format!("the active site has other passwords than {}, and a takeover would change them: copy its passwords into these Secrets", differing.join(" and "))))
+}
+
+fn secret_of(cluster: &str, account: Account<'_>) -> String {
+    match account {
+        Account::Superuser => names::superuser_secret(cluster),
+        Account::Application(_) => names::app_secret(cluster),
+    }
+}
+
 fn accounts<'a>(owner: &'a str, secrets: &'a PasswordSecrets) -> [(Account<'a>, &'a str); 2] {
     [(Account::Superuser, &secrets.superuser.password), (Account::Application(owner), &secrets.app.password)]
 }
 
 fn describe_difference(cluster: &str, account: Account<'_>, difference: Difference) -> String {
-    let secret = match account {
-        Account::Superuser => names::superuser_secret(cluster),
-        Account::Application(_) => names::app_secret(cluster),
-    };
+    let secret = secret_of(cluster, account);
     let role = account.role();
     let remedy = match difference {
         Difference::NoRole => "create the role if anybody still uses the Secret".to_owned(),

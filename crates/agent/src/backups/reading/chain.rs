@@ -23,6 +23,8 @@ pub(crate) enum Doubt {
     Unnamed,
     #[error("a directory of this cluster was continued by a cluster of another name or namespace")]
     Renamed,
+    #[error("another site has taken over since the last directory of this cluster with a backup")]
+    TakenOver,
     #[error("several directories of this cluster have backups, and none has all writes of the others")]
     SeveralChains,
     #[error(
@@ -41,7 +43,7 @@ pub(crate) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
     let is_continued = |earlier: &Directory| {
         let mut links = backed_up.iter().filter_map(|later| link_to(all, later, &earlier.uid));
         // An original that has archived more since the restore is a branch of its own.
-        links.any(|link| earlier.last_segment <= link.last_segment)
+        links.any(|link| link.took_over || earlier.last_segment <= link.last_segment)
     };
     let ends: Vec<&Directory> = backed_up.iter().copied().filter(|it| !is_continued(it)).collect();
     let last = match ends[..] {
@@ -65,6 +67,13 @@ pub(crate) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
         return Choice::Ask(Doubt::Renamed, last.into_iter().chain(renamed).collect());
     }
 
+    let took_over = |it: &&Directory| {
+        last.and_then(|last| link_to(all, it, &last.uid)).is_some_and(|link| link.took_over)
+    };
+    let successors: Vec<&Directory> = all.iter().filter(took_over).collect();
+    if !successors.is_empty() {
+        return Choice::Ask(Doubt::TakenOver, last.into_iter().chain(successors).collect());
+    }
     // A restored cluster that was lost before its first backup gets the same data again from `last`, unless its
     // restore had a target or another source.
     let is_unrepeatable = |restored: &&Directory| {
@@ -124,6 +133,7 @@ mod tests {
                 last_segment: Some("5".to_owned()),
                 to_target: line.contains("target"),
                 former_major: line.contains("upgraded").then_some(17),
+                took_over: false,
             });
             let former_owners = line.contains("was-ours").then(|| "shop/pg".to_owned()).into_iter().collect();
             let name = DirectoryName {

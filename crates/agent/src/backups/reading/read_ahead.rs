@@ -24,7 +24,17 @@ pub(crate) struct ReadAhead {
 impl ReadAhead {
     /// The archive must belong to the database in `data`.
     pub(crate) fn new(repository: &PgBackRest, data: &Path, size: SegmentSize) -> anyhow::Result<Self> {
-        let directory = data.join("pg_wal/fetching");
+        Self::named("fetching", repository, data, size)
+    }
+
+    /// For one of several readers, each of which needs another `name`.
+    pub(crate) fn named(
+        name: &str,
+        repository: &PgBackRest,
+        data: &Path,
+        size: SegmentSize,
+    ) -> anyhow::Result<Self> {
+        let directory = data.join("pg_wal").join(name);
         std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
         let volume = rustix::fs::statvfs(&directory)?;
         let room = volume.f_bavail.saturating_mul(volume.f_frsize) / SPACE_PARTS / size.bytes();

@@ -42,11 +42,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the status is updated with the last archived segment. Each update is a write to the API server.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
+const STANDBY_PATIENCE: Duration = Duration::from_secs(10);
 
 struct Pusher<'a> {
     context: &'a BackupContext,
     destination: &'a Destination,
     timeline: Timeline,
+    /// False for the last pushes after a stop.
+    is_serving: bool,
     pause: Duration,
     reported: Option<Instant>,
     pushes: Transfers<Push, Result<(), Error>>,
@@ -68,7 +71,7 @@ pub(crate) async fn keep_pushing(
     destination: Arc<Destination>,
     timeline: Timeline,
 ) {
-    let mut pusher = Pusher::new(&context, &destination, timeline);
+    let mut pusher = Pusher { is_serving: true, ..Pusher::new(&context, &destination, timeline) };
     loop {
         let ended = pusher.connect_and_push().await;
         pusher.pushes.reset();
@@ -98,7 +101,15 @@ pub(crate) async fn push_once(
 
 impl<'a> Pusher<'a> {
     fn new(context: &'a BackupContext, destination: &'a Destination, timeline: Timeline) -> Self {
-        Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None, pushes: Transfers::new(1) }
+        Self {
+            context,
+            destination,
+            timeline,
+            is_serving: false,
+            pause: MIN_BACKOFF,
+            reported: None,
+            pushes: Transfers::new(1),
+        }
     }
 
     async fn open(&mut self) -> anyhow::Result<PgBackRest> {
@@ -146,11 +157,26 @@ impl<'a> Pusher<'a> {
                 continue;
             }
             if let Some(number) = wal.number(&file) {
+                self.await_standbys(&file, Lsn((number + 1) * wal.size.bytes())).await?;
                 self.start_unmarked(repository, wal, number).await?;
             }
             self.start(repository, wal, file).await?;
         }
         self.start_unmarked(repository, wal, wal.first_own_segment()).await
+    }
+
+    /// A failover could otherwise lose WAL that the partner site has replayed, and that site would have to be restored.
+    async fn await_standbys(&self, file: &str, end: Lsn) -> anyhow::Result<()> {
+        let mut replicated = self.context.archiving.replicated.subscribe();
+        let is_replicated = |flushed: &Option<Lsn>| flushed.is_none_or(|flushed| flushed >= end);
+        if self.is_serving && !is_replicated(&replicated.borrow()) {
+            let waited = waiting_since(&self.context.server.layout, file)
+                .await?
+                .and_then(|since| since.elapsed().ok());
+            let patience = STANDBY_PATIENCE.saturating_sub(waited.unwrap_or_default());
+            let _ = tokio::time::timeout(patience, replicated.wait_for(is_replicated)).await;
+        }
+        Ok(())
     }
 
     /// Prepares the repository, checks that it is this cluster's, and finds out where its archive ends.
@@ -170,6 +196,13 @@ impl<'a> Pusher<'a> {
         if let Some(last) = last {
             self.fill_holes(&repository, &info, wal, last).await?;
         }
+        // The partner site needs the new directory from the fork's segment on, even if that has no mark.
+        let fork = record
+            .start_notice()
+            .and_then(ha::site::StartNotice::fork)
+            .map(|fork| wal.size.segment(fork.lsn));
+        let last =
+            last.or_else(|| fork.filter(|first| self.path_of(&wal.name(*first)).exists())?.checked_sub(1));
         destination.state().last_segment = last.map(|number| wal.name(number));
         window_end::adopt(&context.archiving, destination, wal, last);
         Ok(repository)

@@ -50,6 +50,12 @@ pub fn readiness(view: &View, stream_is_missing: bool) -> Readiness {
         }
         // A shadow is most needed when it can no longer follow the leader.
         Postgres::Standby(_) if view.role == ha::Role::Shadow => return Readiness::Ready,
+        Postgres::Standby(_)
+            if record.is_some_and(|it| !it.has_tenure(view.promise.tenure()))
+                || view.site.as_ref().is_some_and(|site| site.feed == ha::site::Feed::Lost) =>
+        {
+            "its data does not follow the active site".to_owned()
+        }
         Postgres::Standby(standby) => {
             let Some(record) = record else { return Readiness::Ready };
             let Some(leader) = &record.leader else { return Readiness::Ready };

@@ -60,7 +60,7 @@ fn a_switchover_after_a_withdrawn_suspicion_is_reported_as_planned() {
     failovers.observe_at(1, &following, &because(Reason::LeaderReleased));
     failovers.observe_at(2, &following, &Decision::default());
     let RecordView::Known { record, .. } = &mut following.record else { panic!() };
-    record.handover = Some(Handover { to: None, request: None });
+    record.handover = Some(Handover { to: None, request: None, to_site: None });
     failovers.observe_at(50, &following, &Decision::default());
     failovers.observe_at(51, &following, &because(Reason::LeaderReleased));
     let open = view(won(false), primary(Gate::Open));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use api::{ImportPhase, ImportStatus, PostgresCluster, PostgresClusterStatus};
-use ha::Phase;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kubernetes::{ErrorClass, FieldManager};

@@ -191,8 +191,7 @@ async fn wait_for_end_of_recovery(context: &Context) -> anyhow::Result<Option<Ti
             ensure!(!in_recovery(&session).await?, "PostgreSQL accepts connections although it recovers");
             // A restored subscription uses the same replication slot as the original cluster's subscription,
             // and would consume changes that are meant for the original.
-            let disable = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled";
-            session.batch("disable subscriptions", disable).await?;
+            postgres::replication::subscriptions::disable_all(&session).await?;
             let sql = "SELECT to_char(pg_last_xact_replay_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
             let time: Option<String> = session.value("read the time of the last commit", sql, &[]).await?;
             return Ok(time.map(|time| time.parse()).transpose()?);

@@ -97,6 +97,7 @@ async fn select_from_chain(
                 Doubt::SeveralChains => "move the abandoned ones out of the repository",
                 Doubt::Unnamed
                 | Doubt::Renamed
+                | Doubt::TakenOver
                 | Doubt::RestoreWithoutBackup
                 | Doubt::UpgradeWithoutBackup => begin_anew,
             };

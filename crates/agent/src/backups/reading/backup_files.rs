@@ -21,7 +21,7 @@ const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two measurements is at least this many times as long as one of them takes.
 const MEASURE_PAUSE_FACTOR: u32 = 20;
 
-pub(super) struct BackupCopy<'a> {
+pub(crate) struct BackupCopy<'a> {
     directory: PathBuf,
     backup: &'a BackupInfo,
     /// The name of the work in progress reports.
@@ -32,7 +32,7 @@ pub(super) struct BackupCopy<'a> {
 
 impl<'a> BackupCopy<'a> {
     /// Empties the directory.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         directory: PathBuf,
         backup: &'a BackupInfo,
         what: &'static str,
@@ -44,11 +44,21 @@ impl<'a> BackupCopy<'a> {
             std::fs::DirBuilder::new().mode(0o700).create(&directory)?;
             anyhow::Ok(directory)
         });
-        Ok(Self { directory: emptied.await??, backup, what, progress, copied: AtomicU64::new(0) })
+        Ok(Self::over(emptied.await??, backup, what, progress))
+    }
+
+    /// Keeps those files of a data directory that equal the backup's.
+    pub(crate) fn over(
+        directory: PathBuf,
+        backup: &'a BackupInfo,
+        what: &'static str,
+        progress: &'a ActProgress,
+    ) -> Self {
+        Self { copied: AtomicU64::new(allocated_bytes(&directory)), directory, backup, what, progress }
     }
 
     /// Copies the files that are still missing, and fails if that stalls. May be called again after an error.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         repository: &PgBackRest,
         timeline: u32,

@@ -1,0 +1,171 @@
+//! Lets this member be a part of one of two sites (§13).
+//!
+//! The main loop gives [`duties`] to the tasks, and takes their [`SiteFacts`] into its view. Without `spec.site`,
+//! no task runs.
+
+mod archive;
+mod duties;
+mod feed;
+mod group;
+mod last_wal;
+mod listing;
+mod report;
+mod restore;
+mod status;
+mod switchover;
+mod tenure;
+
+use std::sync::Arc;
+
+use api::site::{Site, SiteOrder};
+use api::{Capability, MemberSettings, Repository};
+use ha::site::{Feed, Preparation, Rescued, SiteRequest, SiteRequestKind, SiteStep, SiteView, Tenure};
+use ha::{Epoch, Position, Postgres, Timeline, View};
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+
+use super::context::Context;
+use crate::configuration::cluster_config::ClusterConfig;
+use duties::Duties;
+pub(crate) use duties::{direct, is_partner_switching, is_reporter};
+pub(super) use feed::without_feed;
+use group::Group;
+use report::Measurements;
+pub(super) use tenure::prepare_opening;
+
+#[derive(Default)]
+pub(crate) struct SharedSite {
+    facts: watch::Sender<SiteFacts>,
+    duties: watch::Sender<Duties>,
+    measurements: watch::Sender<Measurements>,
+    /// Held while WAL is added to `pg_wal`, and while its end is measured or relied on.
+    wal: Arc<Mutex<()>>,
+}
+
+/// What the tasks and acts have found. [`SiteView`] explains most fields.
+#[derive(Default)]
+pub(crate) struct SiteFacts {
+    group: Group,
+    served_lately: bool,
+    feed: Feed,
+    feed_error: Option<String>,
+    /// The run of PostgreSQL that cannot replay what it is fed.
+    run_to_end: Option<u64>,
+    forks: Option<(Timeline, Vec<Position>)>,
+    backup_for: Option<Tenure>,
+    preparation: Option<(Epoch, Preparation)>,
+    last_wal: Option<(Position, String)>,
+    rescued: Option<Rescued>,
+}
+
+impl SharedSite {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SiteFacts> {
+        self.facts.subscribe()
+    }
+
+    pub(super) fn needs_restart(&self, run: u64) -> bool {
+        self.facts.borrow().run_to_end == Some(run)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut SiteFacts)) {
+        self.facts.send_modify(change);
+    }
+}
+
+/// The tasks restart when this changes.
+#[derive(PartialEq)]
+struct SiteConfig {
+    spec: Site,
+    group: String,
+    stores: Vec<Repository>,
+    version: i32,
+}
+
+impl SiteConfig {
+    fn of(config: &ClusterConfig) -> Option<Self> {
+        let settings = config.settings.as_ref()?;
+        let spec = settings.site.as_deref()?.clone();
+        Some(Self {
+            group: spec.group_of(&settings.cluster.namespace, &settings.cluster.name),
+            stores: settings.backup.iter().flat_map(api::Backup::site_stores).cloned().collect(),
+            version: settings.version,
+            spec,
+        })
+    }
+}
+
+pub(super) fn is_standby_site(context: &Context) -> bool {
+    context.protocol.last_known_record().is_some_and(|record| record.is_standby_site())
+}
+
+pub(crate) fn start(context: &Arc<Context>) {
+    let served_lately = report::has_served_lately(&context.server.layout);
+    context.site.update(|facts| facts.served_lately = served_lately);
+    tokio::spawn(supervise_tasks(Arc::clone(context)));
+}
+
+async fn supervise_tasks(context: Arc<Context>) {
+    let mut changes = context.cluster_config.subscribe();
+    loop {
+        let wanted = SiteConfig::of(&changes.borrow_and_update()).map(Arc::new);
+        let mut tasks = JoinSet::new();
+        context.site.update(|facts| {
+            (facts.group, facts.feed) = (wanted.as_deref().map(Group::new).unwrap_or_default(), Feed::Idle)
+        });
+        if let Some(config) = &wanted {
+            let (context, shared) = (|| Arc::clone(&context), || Arc::clone(config));
+            for store in &config.stores {
+                tasks.spawn(listing::keep_exchanging(context(), shared(), store.clone()));
+            }
+            tasks.spawn(feed::keep_feeding(context(), shared()));
+            tasks.spawn(restore::look_for_backups(context(), shared()));
+            tasks.spawn(switchover::prepare_when_asked(context(), shared()));
+            tasks.spawn(report::keep_reporting(context(), shared()));
+        }
+        if changes.wait_for(|config| SiteConfig::of(config).as_ref() != wanted.as_deref()).await.is_err() {
+            return;
+        }
+        tasks.shutdown().await;
+    }
+}
+
+pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut View) {
+    let Some(spec) = &wanted.site else { return };
+    if let Postgres::Standby(standby) = &mut view.postgres {
+        // The feed may have added WAL since the probe.
+        standby.end = standby.end.filter(|end| context.server.facts.get().end == Some(*end));
+    }
+    let request = wanted.site_order.map(|order| match order {
+        SiteOrder::Switchover { epoch } => (epoch, SiteRequestKind::Switchover),
+        SiteOrder::Promote { epoch, stop_partner: false } => (epoch, SiteRequestKind::Promote),
+        SiteOrder::Promote { epoch, stop_partner: true } => (epoch, SiteRequestKind::PromoteAndStopPartner),
+    });
+    let (facts, record) = (context.site.facts.borrow(), view.newest_record());
+    let is_same_group = facts.group.name == spec.group_of(&wanted.cluster.namespace, &wanted.cluster.name);
+    view.site = Some(Box::new(SiteView {
+        name: spec.name.clone(),
+        major: u16::try_from(wanted.version).unwrap_or_default(),
+        creates_data: spec.creates_data,
+        is_supported: wanted.oldest_agent.supports(Capability::Sites),
+        request: request.map(|(epoch, kind)| SiteRequest { epoch: Epoch(epoch), kind }),
+        group: record.filter(|_| is_same_group).map(|record| facts.group.view(record)).unwrap_or_default(),
+        served_lately: facts.served_lately,
+        feed: facts.feed,
+        forks: facts.forks.clone(),
+        has_backup: facts.backup_for.is_some()
+            && record.is_some_and(|it| it.has_tenure(facts.backup_for.as_ref())),
+        preparation: facts.preparation.clone(),
+        last_wal: facts.last_wal.clone(),
+        rescued: facts.rescued.clone(),
+    }));
+}
+
+pub(super) async fn run_step(context: &Context, step: SiteStep) -> anyhow::Result<()> {
+    match step {
+        SiteStep::Resign(notices) => tenure::resign(context, notices).await,
+        SiteStep::Join(start) => tenure::join(context, *start).await,
+        SiteStep::Restore(start) => Box::pin(restore::restore_copy(context, *start)).await,
+        SiteStep::ArchiveLastWal(end) => last_wal::archive_for_switchover(context, end).await,
+        SiteStep::Rescue(end) => last_wal::rescue(context, end).await,
+    }
+}

@@ -1,0 +1,79 @@
+//! Tells the tasks what the last decision expects of them.
+
+use ha::site::{CopyState, SiteOrders};
+use ha::{Announcement, Condition, Instant, MemberName, Postgres, View};
+
+use crate::acts::context::Context;
+use crate::peers::peer_presence::is_present;
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct Duties {
+    pub(super) orders: SiteOrders,
+    pub(super) is_reporter: bool,
+    /// Whether this member lists the group regularly.
+    pub(super) polls: bool,
+    /// A switchover or a promotion is under way.
+    pub(super) hurries: bool,
+}
+
+/// Listing costs money, so one member does it for the site. The former leader goes on after a switchover, because it
+/// is the first to know of the end notice.
+pub(crate) fn is_reporter(view: &View, now: Instant) -> bool {
+    let leader = view.newest_record().and_then(|record| match &record.leader {
+        Some(leader) => Some(&leader.name),
+        None => Some(&record.site.as_ref()?.former.as_ref()?.leader.name),
+    });
+    let rank = |lacks_data, is_passive, name: &MemberName| {
+        (lacks_data, is_passive, leader != Some(name), name.clone())
+    };
+    let own = rank(!view.promise.has_whole_copy(), view.role.is_passive(), &view.member.name);
+    let mut peers = view.peers.values().filter(|peer| is_present(peer, now)).map(|peer| &peer.announcement);
+    peers.all(|said| own < rank(said.volume.unusable, said.passive, &said.member.name))
+}
+
+pub(crate) fn is_partner_switching(context: &Context) -> bool {
+    context.site.duties.borrow().is_reporter
+        && context.protocol.last_known_record().is_some_and(|record| {
+            context
+                .site
+                .facts
+                .borrow()
+                .group
+                .partner(&record)
+                .is_some_and(|it| it.standing.is_switching && it.is_recent())
+        })
+}
+
+pub(crate) fn direct(context: &Context, view: &View, orders: SiteOrders, own: &Announcement, now: Instant) {
+    if view.site.is_none() {
+        return;
+    }
+    let peers = || view.peers.values().filter(|peer| is_present(peer, now)).map(|peer| &peer.announcement);
+    let (all, notes, record) = (|| peers().chain([own]), context.channel.notes(), view.newest_record());
+    let is_switching = orders.prepares_switchover.is_some()
+        || record.and_then(|it| it.handover.as_ref()).is_some_and(|it| it.to_site.is_some());
+    let hears_of_it = peers().any(|said| notes.get(&said.member.name).is_some_and(|it| it.site_hurries));
+    let is_reporter = is_reporter(view, now);
+    let duties = Duties {
+        orders,
+        is_reporter,
+        polls: is_reporter || record.is_some_and(|it| !it.phase.has_data()),
+        hurries: is_switching || hears_of_it || is_partner_switching(context),
+    };
+    let counts = |said: &&Announcement| {
+        said.leads.is_some() || (said.site.state == Some(CopyState::Following) && !said.passive)
+    };
+    context.site.measurements.send_modify(|it| {
+        it.serves = all().any(|said| said.condition == Condition::Leading);
+        it.is_switching = is_switching;
+        it.awaits_rescue = all().any(|said| said.site.state == Some(CopyState::AwaitsRescue));
+        it.position = all().filter(counts).filter_map(|said| said.flushed).max();
+        if let Postgres::Standby(standby) = &view.postgres {
+            it.replayed = standby
+                .replayed
+                .or(standby.received)
+                .map(|lsn| ha::Position { timeline: standby.timeline, lsn });
+        }
+    });
+    context.site.duties.send_if_modified(|before| std::mem::replace(before, duties) != duties);
+}

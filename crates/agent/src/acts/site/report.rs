@@ -1,0 +1,203 @@
+//! What a site reports to its partner, and the task that keeps `status.site` up to date.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::PostgresClusterStatus;
+use api::settings::ClusterIdentity;
+use api::site::SiteStatus;
+use ha::site::Tenure;
+use ha::{Instant, Lsn, Position};
+use jiff::{SignedDuration, Timestamp};
+use kubernetes::FieldManager;
+use postgres::Layout;
+use postgres::replication::spool::replay;
+use serde::{Deserialize, Serialize};
+
+use super::{SiteConfig, status};
+use crate::acts::context::Context;
+use crate::clock;
+use crate::routes::apply_status;
+
+const TICK: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
+/// Each write of the status makes the operator reconcile the cluster.
+const FIGURES_INTERVAL: Duration = Duration::from_secs(30);
+const RECENT: Duration = Duration::from_secs(60);
+pub(super) const TOLERATED_LAG: Duration = Duration::from_secs(300);
+
+/// Stores keep this as JSON, so a new field needs a serde default.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SiteReport {
+    pub(super) time: Timestamp,
+    pub(super) standing: Standing,
+    /// How far the leader has written, or the best electable member of a standby site has replayed.
+    pub(super) position: Option<Lsn>,
+    /// The start of the segment that the leader was writing five minutes ago, or when it began to lead.
+    pub(super) due: Option<Lsn>,
+    pub(super) last_commit: Option<Timestamp>,
+}
+
+/// The part of a report whose changes are written at once.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+pub(super) struct Standing {
+    pub(super) site: String,
+    pub(super) cluster_uid: String,
+    pub(super) origin: String,
+    pub(super) tenure: Tenure,
+    pub(super) is_active: bool,
+    pub(super) serves: bool,
+    pub(super) has_position: bool,
+    pub(super) is_switching: bool,
+    pub(super) awaits_rescue: bool,
+    /// What must be equal at both sites, each after its name for users.
+    pub(super) profile: Vec<(String, String)>,
+}
+
+impl SiteReport {
+    pub(super) fn is_younger_than(&self, age: Duration) -> bool {
+        SignedDuration::try_from(age).is_ok_and(|age| Timestamp::now().duration_since(self.time) < age)
+    }
+
+    pub(super) fn is_recent(&self) -> bool {
+        self.is_younger_than(RECENT)
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Measurements {
+    pub(super) serves: bool,
+    pub(super) is_switching: bool,
+    pub(super) awaits_rescue: bool,
+    pub(super) position: Option<Lsn>,
+    /// This member's own replay.
+    pub(super) replayed: Option<Position>,
+    due: Option<Lsn>,
+    last_commit: Option<Timestamp>,
+}
+
+/// `None` until the stored record has a tenure.
+pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteReport> {
+    let (record, settings) = (context.promise.get().last_record?, context.settings().ok()?);
+    let (start, measured) = (record.start_notice()?, *context.site.measurements.borrow());
+    let mut libraries = settings.postgres.shared_preload_libraries.clone();
+    libraries.sort();
+    let collations = if context.findings.get().collations.is_some() { "changed" } else { "unchanged" };
+    let profile = [
+        ("version", settings.version.to_string()),
+        ("logicalReplication.enabled", settings.logical_replication.to_string()),
+        ("postgres.sharedPreloadLibraries", libraries.join(",")),
+        ("bootstrap.init.owner", settings.init.owner.clone()),
+        ("bootstrap.init.database", settings.init.database.clone()),
+        ("the image's version of a collation", collations.to_owned()),
+    ];
+    let standing = Standing {
+        site: config.spec.name.clone(),
+        cluster_uid: record.cluster_uid.clone(),
+        origin: start.origin.clone(),
+        tenure: start.tenure.clone(),
+        is_active: !record.is_standby_site(),
+        serves: measured.serves,
+        has_position: measured.position.is_some(),
+        is_switching: measured.is_switching,
+        awaits_rescue: measured.awaits_rescue,
+        profile: profile.map(|(name, value)| (name.to_owned(), value)).into(),
+    };
+    let segment =
+        measured.position.zip(context.server.known_segment_size.get()).map(|(at, size)| size.start(at));
+    Some(SiteReport {
+        time: Timestamp::now(),
+        standing,
+        position: measured.position,
+        due: measured.due.or(segment),
+        last_commit: measured.last_commit,
+    })
+}
+
+pub(super) fn describe(context: &Context, config: &SiteConfig) -> Option<SiteStatus> {
+    let (record, own) = (context.protocol.last_known_record()?, compose(context, config));
+    Some(status::describe(config, &context.site.facts.borrow(), &record, own.as_ref()))
+}
+
+fn served_file(layout: &Layout) -> PathBuf {
+    layout.state_directory().join("site-served")
+}
+
+pub(super) fn has_served_lately(layout: &Layout) -> bool {
+    served_file(layout)
+        .metadata()
+        .and_then(|it| it.modified())
+        .is_ok_and(|at| at.elapsed().is_ok_and(|age| age < RECENT))
+}
+
+pub(super) async fn keep_reporting(context: Arc<Context>, config: Arc<SiteConfig>) {
+    let (mut samples, mut written) = (VecDeque::new(), None::<(Instant, SiteStatus)>);
+    let without_figures = |it: &SiteStatus| SiteStatus {
+        partner_reported_at: None,
+        last_replayed_commit: None,
+        lag_bytes: None,
+        ..it.clone()
+    };
+    loop {
+        tokio::time::sleep(TICK).await;
+        if let Err(error) = measure(&context, &mut samples).await {
+            tracing::debug!(error = format!("{error:#}"), "the site's position could not be measured");
+        }
+        let is_reporter = context.site.duties.borrow().is_reporter;
+        let Some(new) = describe(&context, &config).filter(|_| is_reporter) else {
+            written = None;
+            continue;
+        };
+        let is_due = written.as_ref().is_none_or(|(at, old)| {
+            without_figures(old) != without_figures(&new)
+                || (*old != new && clock::now().since(*at) >= FIGURES_INTERVAL)
+        });
+        if is_due {
+            match write_status(&context, new.clone()).await {
+                Ok(()) => written = Some((clock::now(), new)),
+                Err(error) => {
+                    tracing::warn!(error = format!("{error:#}"), "status.site could not be written")
+                }
+            }
+        }
+    }
+}
+
+/// Every member samples the leader's position, so that a failover does not forget how far the partner should be.
+async fn measure(context: &Context, samples: &mut VecDeque<(Instant, Lsn)>) -> anyhow::Result<()> {
+    let (measured, now, is_reporter) =
+        (*context.site.measurements.borrow(), clock::now(), context.site.duties.borrow().is_reporter);
+    if super::is_standby_site(context) {
+        samples.clear();
+        context.site.measurements.send_modify(|it| it.due = None);
+        if is_reporter && context.server.facts.get().standby_started.is_some() {
+            let commit = replay::progress(&*context.server.session().await?).await?.last_transaction;
+            context.site.measurements.send_modify(|it| it.last_commit = commit.or(it.last_commit));
+        }
+    } else if let Some(position) = measured.position.filter(|_| measured.serves)
+        && samples.back().is_none_or(|(at, _)| now.since(*at) >= SAMPLE_INTERVAL)
+    {
+        samples.push_back((now, context.server.segment_size().await?.start(position)));
+        samples.retain(|(at, _)| now.since(*at) <= TOLERATED_LAG);
+        context
+            .site
+            .measurements
+            .send_modify(|it| (it.due, it.last_commit) = (samples.front().map(|(_, at)| *at), None));
+        tokio::fs::write(served_file(&context.server.layout), "").await?;
+    }
+    Ok(())
+}
+
+async fn write_status(context: &Context, site: SiteStatus) -> anyhow::Result<()> {
+    let (settings, status) = (
+        context.settings()?,
+        PostgresClusterStatus { site: Some(Box::new(site)), ..PostgresClusterStatus::default() },
+    );
+    let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
+    apply_status(&context.calls, FieldManager::SITE_STATUS, (namespace, name, uid), &status).await
+}
