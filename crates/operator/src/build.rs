@@ -140,6 +140,7 @@ fn build_members(
         settings: MemberSettings {
             report_usage: volumes.needs_usage,
             original: original::describe(observed),
+            site_order: crate::site::requests::order(observed, cluster),
             ..config_map::member_settings(cluster, &plan.instructions, &[])
         },
         plan,

@@ -26,6 +26,7 @@ pub mod program;
 pub mod reconcile;
 pub mod runner;
 mod settings_entry;
+mod site;
 pub mod status;
 pub mod validate;
 pub mod watches;

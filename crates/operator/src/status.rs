@@ -61,6 +61,12 @@ pub async fn report_status(
     if inputs.is_stopped() && cluster.status.as_ref().is_some_and(|status| status.master.is_some()) {
         calls.remove_status_field(FieldManager::OPERATOR_STATUS, cluster, "master").await?;
     }
+    if cluster.spec.site.is_none()
+        && cluster.site_status().is_some()
+        && inputs.observed.facts.leadership.accepts_writes()
+    {
+        calls.remove_status_field(FieldManager::OPERATOR_STATUS, cluster, "site").await?;
+    }
     if differs(cluster.status.as_ref(), &status) {
         calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await?;
     }
@@ -109,6 +115,7 @@ pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str
         types::LOGICAL_SLOTS_PROTECTED,
         types::PROXY_READY,
         types::PROXY_OUTDATED,
+        types::STANDBY_SITE_CURRENT,
     ];
     status.conditions.retain(|condition| !outdated.contains(&condition.type_.as_str()));
     status.conditions.extend(new);
@@ -182,6 +189,7 @@ fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
         wal_switch: None,
         proxies: None,
         logical_slots: None,
+        site: None,
         upgrade_report: None,
         restore_drill: None,
         last_failover: None,

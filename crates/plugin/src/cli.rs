@@ -76,6 +76,9 @@ pub(crate) enum Command {
     /// Force a member to lead when no election can succeed. Commits may be lost.
     #[command(override_usage = PROMOTE_USAGE)]
     Promote(Promote),
+    /// Change which of two sites is active.
+    #[command(subcommand)]
+    Site(Site),
     /// Show the WAL that a member has kept because the leader lacks it, or discard it.
     DivergedWal(DivergedWal),
     /// Make a backup now.
@@ -273,6 +276,26 @@ pub(crate) struct Promote {
     allow_data_loss: bool,
     #[command(flatten)]
     pub(crate) member: MemberOperation,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Site {
+    /// At the active site: let the standby site take over. No commit is lost.
+    Switchover(Operation),
+    /// At the standby site: take over from a partner that is gone. Its last commits are lost.
+    Promote(SitePromote),
+}
+
+#[derive(Args)]
+pub(crate) struct SitePromote {
+    /// Accept that acknowledged commits may be lost.
+    #[arg(long, required = true)]
+    pub(crate) allow_data_loss: bool,
+    /// Go ahead although the partner accepted writes within the last minute.
+    #[arg(long)]
+    pub(crate) stop_partner: bool,
+    #[command(flatten)]
+    pub(crate) confirmed: ConfirmedOperation,
 }
 
 #[derive(Args)]

@@ -27,6 +27,7 @@ pub(crate) async fn run_command(cli: Cli) -> Result<Outcome> {
         Command::Start(arguments) => stop::start(connection, &arguments).await,
         Command::Reclone(arguments) => requests::reclone(connection, &arguments).await,
         Command::Promote(arguments) => requests::promote(connection, &arguments.member).await,
+        Command::Site(command) => Box::pin(crate::operate::site::run(connection, &command)).await,
         Command::DivergedWal(arguments) => diverged_wal::show_or_discard(connection, &arguments).await,
         Command::Backup(arguments) => backup::make(connection, &arguments).await,
         Command::Backups(arguments) => show::backups::print(connection, &arguments).await,

@@ -8,6 +8,7 @@ mod refusals;
 pub(crate) mod requests;
 pub(crate) mod restore;
 pub(crate) mod shadow;
+pub(crate) mod site;
 pub(crate) mod stop;
 pub(crate) mod upgrade;
 

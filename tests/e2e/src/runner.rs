@@ -101,7 +101,7 @@ async fn run_scenario(target: &Target, scenario: &Scenario) -> Result<()> {
     // Rules that nobody updates would hit later pods with the same addresses, so `--keep` does not keep them.
     let outcome = outcome.and(policies::remove_rules(&world).await);
     if outcome.is_err() {
-        diagnose::dump(&world).await;
+        Box::pin(diagnose::dump(&world)).await;
     } else {
         for when in world.slow_periods.take() {
             diagnose::explain(&world, &when).await;

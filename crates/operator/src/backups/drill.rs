@@ -48,6 +48,7 @@ pub(super) async fn continue_drill(
     match plan::next(cluster, temporary.is_some(), Timestamp::now()) {
         DrillStep::Wait(next) => Ok(next),
         DrillStep::Forget => write_drill_status(context, cluster, None).await.map(|()| None),
+        DrillStep::Begin(_) if cluster.is_standby_site() => Ok(None),
         DrillStep::Begin(status) => {
             write_drill_status(context, cluster, Some(&status)).await?;
             Ok(Some(Duration::ZERO))

@@ -96,9 +96,11 @@ fn status_from_before_upgrade(
 ) -> Option<PostgresBackupStatus> {
     let before = object.status.as_ref().filter(|it| it.phase == Some(BackupPhase::Completed))?;
     let directory = before.cluster_uid.as_ref()?;
-    BackupDirectory::parse(&now?.cluster_uid).succeeds(&BackupDirectory::parse(directory)).then(|| {
-        let message = format!(
-            "it was made before a major upgrade, and stays until you delete its directory; to restore it, set the old spec.version, and bootstrap.restore.clusterUid to {directory}"
+    let (now, then) = (BackupDirectory::parse(&now?.cluster_uid), BackupDirectory::parse(directory));
+    now.succeeds(&then).then(|| {
+        let (event, version) = if now.tenure == then.tenure { ("a major upgrade", "the old spec.version, and ") } else { ("the active site changed", "") };
+let message = format!(
+            "it was made before {event}, and stays until you delete its directory; to restore it, set {version}bootstrap.restore.clusterUid to {directory}"
         );
         PostgresBackupStatus { message: Some(message), ..before.clone() }
     })

@@ -62,6 +62,8 @@ pub fn member_settings(
         storage_bytes: Some(cluster.volume_size.as_bytes()),
         report_usage: false,
         extension_images_pending: false,
+        site: spec.site.clone(),
+        site_order: None,
         durability: DurabilitySettings {
             mode: spec.durability.mode,
             acks: u32::try_from(spec.durability.acks).unwrap_or(1),

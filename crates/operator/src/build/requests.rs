@@ -35,15 +35,15 @@ impl<Step> Verdict<Step> {
         Self { reason, message: message.into(), step: None }
     }
 
-    fn with(self, step: Step) -> Self {
+    pub(crate) fn with(self, step: Step) -> Self {
         Self { step: Some(step), ..self }
     }
 
-    fn repeat(earlier: &RequestStatus) -> Self {
+    pub(crate) fn repeat(earlier: &RequestStatus) -> Self {
         Self::new(earlier.reason, &earlier.message)
     }
 
-    fn unreadable(error: &RequestError, remedy: &str) -> Self {
+    pub(crate) fn unreadable(error: &RequestError, remedy: &str) -> Self {
         Self::new(RequestReason::Unreadable, format!("the annotation cannot be read: {error}; {remedy}"))
     }
 
@@ -56,7 +56,7 @@ impl<Step> Verdict<Step> {
         Self::new(RequestReason::Paused, "spec.paused is set; the request runs when you unset it")
     }
 
-    fn unknown_leader() -> Self {
+    pub(crate) fn unknown_leader() -> Self {
         Self::new(RequestReason::NoLeader, "the Lease that names the leader cannot be read")
     }
 
@@ -80,7 +80,7 @@ pub const CREATED_WITH_CLUSTER: &str = "the annotation was already there when th
 const ASK_AGAIN: &str = "remove the annotation, wait until this entry is gone, and write it again";
 
 /// The entry of the current status for the request, if it says that the request has run or was refused.
-fn final_status<R: Request>(cluster: &PostgresCluster) -> Option<&RequestStatus> {
+pub(crate) fn final_status<R: Request>(cluster: &PostgresCluster) -> Option<&RequestStatus> {
     R::status(cluster).filter(|status| matches!(status.state, RequestState::Done | RequestState::Refused))
 }
 

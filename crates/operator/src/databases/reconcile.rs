@@ -113,7 +113,8 @@ impl Round<'_> {
             self.refuse_all(&kept, reasons::DELETING, format!("the cluster {name} is being deleted")).await;
             return Ok(Some(Action::await_change()));
         }
-        let is_retained = |resource: &Resource| resource.is_deleted() && !resource.drops;
+        let is_retained =
+            |resource: &Resource| resource.is_deleted() && (!resource.drops || cluster.is_standby_site());
         let retained: Vec<_> = resources(&roles, &databases).into_iter().filter(is_retained).collect();
         self.remove_finalizers(&retained).await;
         roles.retain(|role| !is_retained(&Resource::of_role(role)));

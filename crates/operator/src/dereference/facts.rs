@@ -310,7 +310,12 @@ impl ClusterFacts {
 
     /// Like [`Self::missing_members`], but includes passive members.
     pub fn missing_in_any_pool(&self) -> Vec<String> {
-        self.missing_among([self.wanted_electable(), self.wanted_passive()].concat())
+        // Shadows get no data at a standby site.
+        let rests = |pool: &&PoolFacts| {
+            self.leadership.is_standby_site() && pool.role == Some(api::PoolRole::Delayed)
+        };
+        let passive = self.passive_pools().filter(|pool| !rests(pool)).flat_map(PoolFacts::wanted_pods);
+        self.missing_among(self.wanted_electable().into_iter().chain(passive).collect())
     }
 
     fn missing_among(&self, mut pods: Vec<String>) -> Vec<String> {

@@ -9,6 +9,8 @@ pub enum Leadership {
     Uninitialised,
     /// The cluster has data, but its record names no leader.
     Leaderless,
+    /// The partner site has the leader.
+    StandbySite,
     Led {
         pod: String,
         writable: bool,
@@ -20,15 +22,18 @@ impl Leadership {
         let Some(record) = record else { return Self::Unknown };
         match (record.phase, &record.leader) {
             (ha::Phase::Uninitialised, _) => Self::Uninitialised,
-            (ha::Phase::Running, None) => Self::Leaderless,
-            (ha::Phase::Running, Some(leader)) => Self::Led { pod: leader.name.0.clone(), writable },
+            (ha::Phase::Standby, _) => Self::StandbySite,
+            (ha::Phase::Running | ha::Phase::Active, None) => Self::Leaderless,
+            (ha::Phase::Running | ha::Phase::Active, Some(leader)) => {
+                Self::Led { pod: leader.name.0.clone(), writable }
+            }
         }
     }
 
     pub fn leader(&self) -> Option<&String> {
         match self {
             Self::Led { pod, .. } => Some(pod),
-            Self::Unknown | Self::Uninitialised | Self::Leaderless => None,
+            Self::Unknown | Self::Uninitialised | Self::Leaderless | Self::StandbySite => None,
         }
     }
 
@@ -42,6 +47,10 @@ impl Leadership {
 
     pub fn is_uninitialised(&self) -> bool {
         *self == Self::Uninitialised
+    }
+
+    pub fn is_standby_site(&self) -> bool {
+        *self == Self::StandbySite
     }
 
     #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::dereference::ObservedCluster;
 /// The directory that the last major upgrade has begun.
 pub(super) fn upgraded_directory(observed: &ObservedCluster) -> Option<String> {
     let record = observed.objects.known_record()?;
-    record.upgraded.is_some().then(|| record.backup_directory().to_string())
+    Some(record.backup_directory()).filter(|it| it.upgraded_to.is_some()).map(|it| it.to_string())
 }
 
 /// Whether that directory is known to lack a backup, even if no leader has read it yet.

@@ -71,6 +71,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
             WantedCondition::new(types::SUPERUSER_OVER_NETWORK, true, reason, message)
         }),
     );
+    crate::site::conditions::amend(inputs.observed, &mut all);
     if inputs.is_stopped() {
         // No member runs, so the conditions that depend on the members' last reports are out of date.
         let message = "spec.instances is 0, so no member runs; the data is kept, and a higher number starts the cluster";
@@ -248,6 +249,10 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
                 class_warning(inputs.observed),
                 origin_warning(inputs.observed),
                 major_upgrade::hold_timeout_warning(inputs),
+                spec.site.as_ref().and(spec.update.major.as_ref()).map(|_| {
+                    "the standby site cannot follow a major upgrade, and must be created anew afterwards"
+                        .to_owned()
+                }),
                 pools::class_warning(inputs.observed),
             ]
             .into_iter()

@@ -30,6 +30,10 @@ pub(super) fn phase(inputs: &StatusInputs<'_>) -> Phase {
     }
     match facts.leadership {
         Leadership::Unknown => without_record(),
+        Leadership::StandbySite => match phase_while_serving(inputs) {
+            Phase::Healthy => Phase::Standby,
+            other => other,
+        },
         Leadership::Uninitialised | Leadership::Leaderless => Phase::Initialising,
         Leadership::Led { .. } if objects.known_record().is_some_and(|it| it.handover.is_some()) => {
             Phase::SwitchingOver
@@ -99,6 +103,7 @@ pub(super) fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
 fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCondition {
     let leader = match (&inputs.observed.facts.leadership, &record.leader) {
         (Leadership::Led { .. }, Some(leader)) => leader,
+        (Leadership::StandbySite, _) => return crate::site::conditions::ready(inputs.observed),
         (Leadership::Led { .. }, None)
         | (Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless, _) => {
             return first_primary(inputs);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::site::{SitePromote, SiteSwitchover};
 use api::{
     PostgresCluster,
     names::labels,
@@ -12,6 +13,7 @@ use api::{
 };
 use kube::ResourceExt as _;
 
+use crate::site;
 use crate::{
     apply::ApplyOutcome,
     build::{
@@ -40,6 +42,8 @@ pub(super) fn all(
             reclone::decide(observed, valid).map(|it| unless_unconfirmed(it, applied)),
         ),
         entry::<Promote, _>(cluster, promote::decide(observed, valid)),
+        entry::<SiteSwitchover, _>(cluster, site::requests::switchover(observed, valid)),
+        entry::<SitePromote, _>(cluster, site::requests::promote(observed, valid)),
         entry::<ReplaceVolumes, _>(cluster, volume_replacement(observed, desired, applied)),
         entry::<Restart, _>(cluster, Restart::of(cluster).map(|it| restart(observed, desired, applied, &it))),
         entry::<RotateCa, _>(
@@ -50,7 +54,8 @@ pub(super) fn all(
     let mut entries: Entries = entries.into_iter().flatten().collect();
     let Verdict::<()> { reason, message, .. } = Verdict::blocked();
     for (name, status) in &mut entries {
-        let is_in_settings = [Switchover::NAME, Promote::NAME].contains(&name.as_str());
+        let is_in_settings = [Switchover::NAME, Promote::NAME, SiteSwitchover::NAME, SitePromote::NAME]
+            .contains(&name.as_str());
         let is_blocked = if is_in_settings { applied.are_settings_blocked() } else { applied.is_blocked() };
         if is_blocked && status.state == RequestState::Running {
             *status = RequestStatus::new(&status.value, reason, &message);
@@ -66,6 +71,8 @@ pub(super) fn of_new_cluster(cluster: &PostgresCluster) -> Entries {
     let entries = [
         entry::<Switchover, _>(cluster, refusal()),
         entry::<Reclone, _>(cluster, refusal()),
+        entry::<SiteSwitchover, _>(cluster, refusal()),
+        entry::<SitePromote, _>(cluster, refusal()),
         entry::<ReplaceVolumes, _>(cluster, refusal()),
     ];
     entries.into_iter().flatten().collect()

@@ -37,6 +37,9 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
         (types::READY, false, reasons::CANNOT_INITIALISE) if super::import::is_given_up(inputs.observed) => {
             Some(types::STALLED)
         }
+        (types::SITE_CONFLICT, true, _) if inputs.observed.facts.leadership.is_uninitialised() => {
+            Some(types::STALLED)
+        }
         // A check that lists obstacles has done what the spec asks.
         (types::UPGRADE_BLOCKED, true, _) if is_check => None,
         (types::UPGRADE_BLOCKED, true, reason) if reason == ObstacleCode::AttemptFailed.as_str() => {

@@ -70,6 +70,8 @@ pub enum SpecRefusal {
     Parameter(parameters::ParameterError),
     #[error("{0}")]
     Memory(String),
+    #[error("{0}")]
+    Site(String),
     #[error("postgres.hba[{index}]: {why}")]
     Hba { index: usize, why: hba::Refused },
     #[error(

@@ -111,14 +111,14 @@ pub(crate) async fn promote(connection: &Connection, arguments: &cli::MemberOper
     run_request(&cluster, "the promotion", &request, arguments.waiting, |it| new_leader(it, epoch)).await
 }
 
-fn current_epoch(cluster: &PostgresCluster) -> Result<u64> {
+pub(super) fn current_epoch(cluster: &PostgresCluster) -> Result<u64> {
     let name = cluster.name_any();
     ensure_operated(cluster)?;
     let epoch = cluster.status.as_ref().and_then(|status| u64::try_from(status.epoch?).ok());
     epoch.with_context(|| format!("{name} has had no leader yet; `kubectl matriarch status {name}` says why"))
 }
 
-fn new_leader(cluster: &PostgresCluster, old_epoch: u64) -> Progress {
+pub(super) fn new_leader(cluster: &PostgresCluster, old_epoch: u64) -> Progress {
     match cluster.status.as_ref().and_then(|status| status.master.as_ref()) {
         Some(leader) if current_epoch(cluster).is_ok_and(|epoch| epoch > old_epoch) => {
             when_ready(cluster, format!("{leader} is the leader and accepts writes"))
@@ -138,7 +138,7 @@ fn when_ready(cluster: &PostgresCluster, text: String) -> Progress {
 }
 
 /// `afterwards` says how far the cluster is once the operator reports the request as done.
-async fn run_request<R: Request>(
+pub(super) async fn run_request<R: Request>(
     cluster: &Cluster,
     what: &str,
     request: &R,

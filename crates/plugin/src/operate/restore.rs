@@ -16,12 +16,13 @@ use crate::rights::Right;
 use crate::{cli, members, terminal};
 
 /// With these fields, the copy could take the original's clients, addresses or repository, or would not start.
-const LEFT_OUT: [&str; 10] = [
+const LEFT_OUT: [&str; 11] = [
     "/backup",
     "/services",
     "/tls",
     "/paused",
     "/pools",
+    "/site",
     "/update/major",
     "/failover/priorities",
     "/bootstrap/init/sql",

@@ -206,7 +206,7 @@ async fn start_over<S: System>(world: &E2eWorld, system: &mut Option<S>) {
         eprintln!("warning: ending the faults: {error:#}");
     }
     if let Some(system) = system.take() {
-        diagnose::dump(world).await;
+        Box::pin(diagnose::dump(world)).await;
         if let Err(error) = system.remove(world).await {
             eprintln!("warning: removing: {error:#}");
         }

@@ -216,7 +216,7 @@ pub(crate) async fn form_whole<S: System>(
             Ok(system)
         }
         Err(error) => {
-            crate::diagnose::dump(world).await;
+            Box::pin(crate::diagnose::dump(world)).await;
             system.remove(world).await?;
             Err(error)
         }

@@ -114,7 +114,7 @@ fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option
 
 fn restart(facts: &ClusterFacts, pool: &PoolFacts) -> Option<Disruption> {
     match facts.leadership {
-        Leadership::Led { .. } => {}
+        Leadership::Led { .. } | Leadership::StandbySite => {}
         Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => return None,
     }
     let all = members(facts, pool);

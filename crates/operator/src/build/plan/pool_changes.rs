@@ -14,7 +14,7 @@ use crate::dereference::{
 /// members, so that a stopped cluster can start that member with its own template.
 pub(super) fn find_finished(facts: &ClusterFacts) -> BTreeSet<PoolId> {
     match facts.leadership {
-        Leadership::Led { .. } => {}
+        Leadership::Led { .. } | Leadership::StandbySite => {}
         Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => return BTreeSet::new(),
     }
     let is_finished = |pool: &&PoolFacts| {

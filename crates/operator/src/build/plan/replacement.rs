@@ -171,6 +171,13 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
     }
     let leader = match &facts.leadership {
         Leadership::Led { pod, .. } => pod,
+        Leadership::StandbySite => {
+            return Some((
+                "the operator deletes no data at a standby site; delete its claim and its pod yourself"
+                    .to_owned(),
+                false,
+            ));
+        }
         Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => {
             return Some(("there is no leader".to_owned(), false));
         }

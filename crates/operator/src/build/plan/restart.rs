@@ -19,7 +19,8 @@ pub enum RestartStep {
 
 pub fn decide_restart(facts: &ClusterFacts) -> RestartStep {
     let leader = match &facts.leadership {
-        Leadership::Led { pod, .. } => pod,
+        Leadership::Led { pod, .. } => Some(pod),
+        Leadership::StandbySite => None,
         Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => return RestartStep::Done,
     };
     let members = || facts.members.iter();
@@ -30,7 +31,7 @@ pub fn decide_restart(facts: &ClusterFacts) -> RestartStep {
     }
     let waiting =
         members().rev().filter(|(_, member)| member.pending_restart == Some(true)).map(|(pod, _)| pod);
-    let Some(pod) = waiting.min_by_key(|pod| *pod == leader) else { return RestartStep::Done };
+    let Some(pod) = waiting.min_by_key(|pod| Some(*pod) == leader) else { return RestartStep::Done };
     if let Some(fault) = facts.members.keys().filter(|it| *it != pod).find_map(|it| facts.faults.describe(it))
     {
         return RestartStep::Wait(format!("{pod} does not restart for changed parameters while {fault}"));

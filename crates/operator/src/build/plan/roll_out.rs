@@ -89,6 +89,9 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
     }
     let leader = match &facts.leadership {
         Leadership::Led { pod, .. } => pod,
+        Leadership::StandbySite => {
+            return old.last().map_or(RollOutStep::Done, |pod| replace(facts, pod, true));
+        }
         Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => {
             return RollOutStep::Wait("there is no leader".to_owned());
         }
@@ -105,7 +108,11 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
     if let Some(other) = outside {
         return RollOutStep::Wait(format!("{other} is not a synchronous standby yet"));
     }
-    let delete = may_stop(facts, pod, leader).then(|| PodDeletion {
+    replace(facts, pod, may_stop(facts, pod, leader))
+}
+
+fn replace(facts: &ClusterFacts, pod: &String, may_stop: bool) -> RollOutStep {
+    let delete = may_stop.then(|| PodDeletion {
         pod: pod.clone(),
         uid: facts.members.get(pod).map(|member| member.uid.clone()).unwrap_or_default(),
         why: "its template changed".to_owned(),

@@ -89,6 +89,9 @@ pub(super) fn scale_pool(facts: &ClusterFacts, pool: &PoolFacts) -> Scaling {
         Leadership::Unknown | Leadership::Leaderless => {
             Some("no member is removed while there is no leader".to_owned())
         }
+        Leadership::StandbySite => {
+            facts.missing_members().first().map(|pod| format!("no member is removed until {pod} is ready"))
+        }
         Leadership::Led { .. } if pool.is_passive() => None,
         Leadership::Led { pod, .. } if leaving.contains(pod) => {
             Some(format!("{pod} leads; it is removed after a switchover"))

@@ -43,7 +43,10 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
     let leader = match &facts.leadership {
         Leadership::Led { pod, .. } => Some(pod),
-        Leadership::Unknown | Leadership::Uninitialised | Leadership::Leaderless => None,
+        Leadership::Unknown
+        | Leadership::Uninitialised
+        | Leadership::Leaderless
+        | Leadership::StandbySite => None,
     };
     // If the leader or the first member is broken, stop all members at once. The first member may then lack
     // the newest data, so on the next start `decide_scaling` starts every member that may have that data.

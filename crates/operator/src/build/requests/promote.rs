@@ -6,6 +6,7 @@ use api::{
 };
 
 use super::{Verdict, final_status, how_to_ask, passive_member, unknown_member};
+use crate::site::requests::refuse_at_standby;
 use crate::{dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 const EXAMPLE: &str = r#"write for example {"member":"pg-1","epoch":7,"allowDataLoss":true}, with the epoch from status.epoch, or remove it"#;
@@ -15,6 +16,9 @@ pub fn decide(
     observed: &ObservedCluster,
     valid: Option<&ValidatedCluster>,
 ) -> Option<Verdict<ForcedPromotion>> {
+    if let Some(refusal) = refuse_at_standby::<Promote, _>(observed) {
+        return Some(refusal);
+    }
     Some(match Promote::parse(Promote::text(&observed.cluster)?) {
         Ok(request) => judge(observed, valid, &request),
         Err(error) => Verdict::unreadable(&error, EXAMPLE),

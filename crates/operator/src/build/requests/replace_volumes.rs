@@ -137,6 +137,7 @@ fn judge<'a>(
     }
     match facts.leadership {
         Leadership::Led { writable: true, .. } => {}
+        Leadership::StandbySite => return stop(Reason::OtherSite, crate::site::requests::NEEDS_PRIMARY),
         Leadership::Led { writable: false, .. }
         | Leadership::Unknown
         | Leadership::Uninitialised

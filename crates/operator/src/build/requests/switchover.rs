@@ -12,12 +12,16 @@ use super::{
     CREATED_WITH_CLUSTER, Verdict, final_status, how_to_ask, is_member, passive_member, unknown_member,
 };
 use crate::dereference::leadership::Leadership;
+use crate::site::requests::refuse_at_standby;
 use crate::{build::logical_slots, dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 type SwitchoverVerdict = Verdict<RequestedSwitchover>;
 
 /// Returns `None` if there is no request. `valid` is `None` if the spec is refused.
 pub fn decide(observed: &ObservedCluster, valid: Option<&ValidatedCluster>) -> Option<SwitchoverVerdict> {
+    if let Some(refusal) = refuse_at_standby::<Switchover, _>(observed) {
+        return Some(refusal);
+    }
     Some(match Switchover::parse(Switchover::text(&observed.cluster)?) {
         Ok(request) => judge(observed, valid, &request),
         Err(error) => Verdict::unreadable(&error, &remedy(observed, None)),
@@ -64,7 +68,7 @@ fn find_begun(
     let matches = |epoch: ha::Epoch, to: &ha::MemberName| {
         epoch.0 == request.epoch && request.to.as_ref().is_none_or(|wanted| *wanted == to.0)
     };
-    if let Some(ha::Handover { to: Some(to), request: Some(begun) }) = &record.handover
+    if let Some(ha::Handover { to: Some(to), request: Some(begun), .. }) = &record.handover
         && matches(begun.epoch, to)
     {
         let message = format!("the leader is stopping, and {to} is about to take over");
@@ -151,7 +155,8 @@ fn await_successor(observed: &ObservedCluster, request: &Switchover) -> Switchov
         Leadership::Led { writable: false, .. }
         | Leadership::Unknown
         | Leadership::Uninitialised
-        | Leadership::Leaderless => {
+        | Leadership::Leaderless
+        | Leadership::StandbySite => {
             return Verdict::new(Reason::NoLeader, "no member accepts writes; the condition Ready says why");
         }
     };

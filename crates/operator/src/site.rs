@@ -1,0 +1,5 @@
+//! The operator's part of standby sites. The members decide which site is active; the spec never does.
+
+pub(crate) mod conditions;
+pub(crate) mod requests;
+pub(crate) mod validation;
