@@ -9,6 +9,7 @@ mod lifecycle;
 mod parallel;
 mod released;
 mod roll_back;
+pub(crate) mod sites;
 mod store;
 mod without_kubernetes;
 
@@ -64,5 +65,5 @@ pub(crate) fn trials() -> Vec<Trial> {
             _ => "backup-tools".to_owned(),
         })
     });
-    trials.into()
+    trials.into_iter().chain(sites::trials()).collect()
 }

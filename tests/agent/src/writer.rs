@@ -48,13 +48,21 @@ impl Drop for RowWriter {
 
 impl RowWriter {
     pub(crate) fn start(api: FakeApiServer) -> Self {
+        Self::start_at_any(vec![api])
+    }
+
+    /// Tries the clusters in turn, as a client with several hosts does.
+    pub(crate) fn start_at_any(mut clusters: Vec<FakeApiServer>) -> Self {
         let log = Arc::new(Mutex::new(WriteLog::default()));
         let task_log = Arc::clone(&log);
         let task = tokio::spawn(async move {
             let mut session: Option<(Ipv4Addr, Client)> = None;
             loop {
                 tokio::time::sleep(WRITE_INTERVAL).await;
-                let Some(to) = primary_address(&api) else { continue };
+                if session.is_none() || primary_address(&clusters[0]).is_none() {
+                    clusters.rotate_left(1);
+                }
+                let Some(to) = primary_address(&clusters[0]) else { continue };
                 if session.as_ref().is_none_or(|(at, client)| *at != to || client.is_closed()) {
                     session = tokio::time::timeout(TIMEOUT, open(to)).await.ok().flatten().map(|it| (to, it));
                 }

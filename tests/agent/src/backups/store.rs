@@ -15,7 +15,7 @@ use crate::api_server::FakeApiServer;
 use crate::objects::{CLUSTER_UID, put_secret};
 use crate::test_cluster::until;
 
-const SECRET: &str = "store";
+pub(super) const SECRET: &str = "store";
 pub(super) const ACCESS_KEY: &str = "matriarch";
 /// The secret key of the store, and the passphrase of every repository.
 pub(super) const KEY: &str = "only-for-tests";
