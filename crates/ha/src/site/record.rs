@@ -10,6 +10,9 @@ use crate::{Bootstrap, Epoch, MemberId, Phase, Position, Promise, Record};
 pub struct SiteRecord {
     /// Those of the highest tenure that this site knows. At the active site, that is its own.
     pub notices: Notices,
+    /// Set once this site has been the standby. In another group it would not hear of its partner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// The partner may have created a database at the same time, so no client is admitted yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
@@ -27,7 +30,15 @@ pub struct SiteRecord {
 
 impl From<Notices> for SiteRecord {
     fn from(notices: Notices) -> Self {
-        Self { notices, is_unconfirmed: false, takeover: None, former: None, rescued: None, answer: None }
+        Self {
+            notices,
+            group: None,
+            is_unconfirmed: false,
+            takeover: None,
+            former: None,
+            rescued: None,
+            answer: None,
+        }
     }
 }
 

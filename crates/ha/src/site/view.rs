@@ -50,6 +50,7 @@ pub struct SiteView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupView {
+    pub name: String,
     /// The highest notices of the record's origin. Without a tenure, those of the only origin.
     pub newest: Option<Notices>,
     pub all_listed_at: Option<Instant>,

@@ -1,5 +1,7 @@
 //! Refuses the specs with which two sites could not follow each other.
 
+use kube::ResourceExt as _;
+
 use crate::dereference::ObservedCluster;
 use crate::validate::refusal::SpecRefusal;
 
@@ -13,6 +15,12 @@ fn find_mistake(observed: &ObservedCluster) -> Option<String> {
     if spec.site.is_none() {
         let is_unconfirmed = record.and_then(|it| it.site.as_ref()).is_some_and(|site| site.is_unconfirmed);
         return (is_standby || is_unconfirmed).then(|| "site: can only be removed while this site accepts writes; write it again, and switch over to this site first".to_owned());
+    }
+    let wanted = spec.site.as_ref()?.group_of(&observed.cluster.namespace()?, &observed.cluster.name_any());
+    if let Some(group) = record.and_then(|it| it.site.as_ref()?.group.as_ref()).filter(|it| **it != wanted) {
+        return Some(format!(
+            "site.group: this site has met its partner in the group {group}, and would not hear of it in another; write that group again"
+        ));
     }
     if is_standby && spec.update.major.is_some() {
         return Some("update.major: a standby site cannot be upgraded; remove the field, upgrade the active site, and then create this site anew with that version".to_owned());

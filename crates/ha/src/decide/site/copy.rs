@@ -44,7 +44,9 @@ pub(super) fn order_measurement(ctx: &mut DecisionContext<'_>) {
 /// Returns false if the copy is stranded.
 pub(super) fn joins(ctx: &mut DecisionContext<'_>, start: &StartNotice, end: Position) -> bool {
     let promise = &ctx.view.promise;
-    let end = promise.damaged_wal_end.map_or(end, |damaged| damaged.max(end));
+    // The fork of a promoted member is where its readable WAL ends.
+    let damaged = promise.damaged_wal_end.filter(|_| !ctx.record().names(ctx.me()));
+    let end = damaged.map_or(end, |damaged| damaged.max(end));
     let fits = promise
         .tenure()
         .is_some_and(|tenure| start.continues(tenure, end) || !ctx.holds(Rule::StrandedGetsNoWal));

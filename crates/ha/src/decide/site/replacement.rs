@@ -70,7 +70,10 @@ fn has_turn(ctx: &mut DecisionContext<'_>) -> bool {
     };
     let is_spare =
         ctx.is_passive() || ctx.active_peers().any(|said| said.site.state == Some(CopyState::Following));
-    (is_spare || !ctx.active_peers().any(goes_first)) && has_passed(ctx, since.after(TURN_DELAY))
+    let is_alone = ctx.view.settings.electable.iter().all(|name| *name == ctx.me().name);
+    let leaves_copy = is_alone || ctx.active_peers().any(|said| said.site.state.is_some());
+    (is_spare || (leaves_copy && !ctx.active_peers().any(goes_first)))
+        && has_passed(ctx, since.after(TURN_DELAY))
 }
 
 pub(in crate::decide) fn restore_copy(ctx: &mut DecisionContext<'_>) {

@@ -11,6 +11,10 @@ pub(super) fn follow(ctx: &mut DecisionContext<'_>, site: &SiteRecord) {
     let newer = resignation::newer_notices(ctx, site);
     if let Some(newer) = newer {
         amend(ctx, ctx.epoch().next(), |site| site.notices = newer.clone());
+    } else if let Some(facts) =
+        view.site.as_ref().filter(|it| site.group.is_none() && it.group.newest.is_some())
+    {
+        amend(ctx, ctx.epoch(), |site| site.group = Some(facts.group.name.clone()));
     }
     if copy::stops_primary(ctx) || (view.terminating && stop_for_termination(ctx)) {
         return;

@@ -77,7 +77,10 @@ fn may_promote(
     }
     match facts.feed {
         Feed::Running { moved_at, drained_at, .. } => {
-            drained_at >= Some(since) || has_passed(ctx, moved_at.max(since).after(STORE_PATIENCE))
+            // A store that answers may be slow with a full segment.
+            let patience =
+                if facts.group.all_listed_at >= Some(since) { WAIT_FOR_BETTER } else { STORE_PATIENCE };
+            drained_at >= Some(since) || has_passed(ctx, moved_at.max(since).after(patience))
         }
         Feed::Idle => {
             ctx.view.promise.fed_tenure().is_none() || has_passed(ctx, since.after(WAIT_FOR_BETTER))
@@ -103,6 +106,9 @@ fn awaits_peers(ctx: &mut DecisionContext<'_>, end: Position, sealed_at: Instant
             Some(theirs) if theirs > mine => Some(WAIT_FOR_BETTER),
             Some(theirs) => (theirs == mine && preference(&said.member.name) > preference(&ctx.me().name))
                 .then_some(WAIT_FOR_SEALS),
+            None if said.site.tenure.as_ref() == mine.0 && said.flushed > Some(end.lsn) => {
+                Some(WAIT_FOR_BETTER)
+            }
             None if ctx.out.site.state == Some(CopyState::Following) => Some(WAIT_FOR_SEALS),
             None => Some(WAIT_FOR_BETTER),
         }
