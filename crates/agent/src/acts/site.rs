@@ -110,7 +110,7 @@ async fn supervise_tasks(context: Arc<Context>) {
         let wanted = SiteConfig::of(&changes.borrow_and_update()).map(Arc::new);
         let mut tasks = JoinSet::new();
         context.site.update(|facts| {
-            (facts.group, facts.feed) = (wanted.as_deref().map(Group::new).unwrap_or_default(), Feed::Idle)
+            (facts.group, facts.feed) = (wanted.as_deref().map(Group::new).unwrap_or_default(), Feed::Idle);
         });
         if let Some(config) = &wanted {
             let (context, shared) = (|| Arc::clone(&context), || Arc::clone(config));
@@ -163,7 +163,7 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
 pub(super) async fn run_step(context: &Context, step: SiteStep) -> anyhow::Result<()> {
     match step {
         SiteStep::Resign(notices) => tenure::resign(context, notices).await,
-        SiteStep::Join(start) => tenure::join(context, *start).await,
+        SiteStep::Join(start) => Box::pin(tenure::join(context, *start)).await,
         SiteStep::Restore(start) => Box::pin(restore::restore_copy(context, *start)).await,
         SiteStep::ArchiveLastWal(end) => last_wal::archive_for_switchover(context, end).await,
         SiteStep::Rescue(end) => last_wal::rescue(context, end).await,

@@ -183,7 +183,7 @@ pub(super) async fn write_configuration(
 ) -> anyhow::Result<()> {
     let wanted = context.settings()?.postgres.clone();
     let binaries = context.server.binaries()?;
-    if let Err(error) = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await {
+    if let Err(error) = Box::pin(context.check_parameters(&wanted, &binaries, ValidationExtent::File)).await {
         tracing::warn!(error = format!("{error:#}"), "the parameters could not be checked");
     }
     super::replication::logical_slots::prepare_start(context).await?;
@@ -233,7 +233,7 @@ pub(super) async fn launch_with_parameters(
 /// kills it and restores the last parameters that worked.
 pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     let sample = context.sample_server_work("recovering", STALL_TIMEOUT);
-    match run_unless_stalled(wait_for_session(context), sample).await {
+    match Box::pin(run_unless_stalled(wait_for_session(context), sample)).await {
         Ok(answered) => answered,
         Err(stalled) => {
             context.server.postmaster.kill_all().await?;

@@ -84,7 +84,7 @@ struct AwaitedProcesses {
 pub(crate) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::Result<()> {
     match mode {
         StopMode::Immediate => context.server.postmaster.kill_all().await?,
-        StopMode::Fast => stop_fast(context).await?,
+        StopMode::Fast => Box::pin(stop_fast(context)).await?,
     }
     context.server.facts.reset();
     Ok(())

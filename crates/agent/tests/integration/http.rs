@@ -37,6 +37,7 @@ fn view() -> View {
         spool: None,
         held: false,
         logical: None,
+        site: None,
     }
 }
 

@@ -73,6 +73,7 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         allowed_clones: None,
         system_identifier: None,
         upgrade: ha::UpgradeNews::default(),
+        site: ha::site::SiteNews::default(),
     }
 }
 

@@ -61,7 +61,8 @@ pub(crate) fn direct(context: &Context, view: &View, orders: SiteOrders, own: &A
         hurries: is_switching || hears_of_it || is_partner_switching(context),
     };
     let counts = |said: &&Announcement| {
-        said.leads.is_some() || (said.site.state == Some(CopyState::Following) && !said.passive)
+        let can_take_over = view.settings.electable.contains(&said.member.name) && !said.volume.is_disabled();
+        said.leads.is_some() || (said.site.state == Some(CopyState::Following) && can_take_over)
     };
     context.site.measurements.send_modify(|it| {
         it.serves = all().any(|said| said.condition == Condition::Leading);

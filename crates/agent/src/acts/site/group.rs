@@ -26,6 +26,8 @@ pub(super) struct StoreFacts {
 pub(super) struct Listing {
     pub(super) began: Instant,
     pub(super) is_empty: bool,
+    /// A file could not be read. The notices of the others still count.
+    pub(super) is_partial: bool,
     /// The highest of each folder.
     pub(super) notices: BTreeMap<String, Notices>,
     pub(super) reports: Vec<SiteReport>,
@@ -57,7 +59,10 @@ impl Group {
 
     fn all(&self, holds: impl Fn(&Listing) -> bool) -> bool {
         !self.stores.is_empty()
-            && self.stores.values().all(|store| store.listing.as_ref().is_some_and(&holds))
+            && self
+                .stores
+                .values()
+                .all(|store| store.listing.as_ref().is_some_and(|it| !it.is_partial && holds(it)))
     }
 
     fn notices(&self) -> impl Iterator<Item = &Notices> {
@@ -83,10 +88,13 @@ impl Group {
     pub(super) fn view(&self, record: &Record) -> GroupView {
         let origin = self.origin(record);
         let is_ours = |notices: &Notices| Some(&notices.start.origin) == origin;
-        let times = || self.stores.values().map(|store| Some(store.listing.as_ref()?.began));
+        let times = || {
+            self.stores.values().map(|store| Some(store.listing.as_ref().filter(|it| !it.is_partial)?.began))
+        };
         // A misspelt `partner` must not hide a site that writes.
         let newest_report = self.listings().flat_map(|(_, it)| it.others(record)).max_by_key(|it| it.time);
         GroupView {
+            name: self.name.clone(),
             newest: self.notices().filter(|it| is_ours(it)).max_by_key(|it| it.rank()).cloned(),
             all_listed_at: times().min().flatten(),
             any_listed_at: times().max().flatten(),

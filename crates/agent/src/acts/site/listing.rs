@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use api::Repository;
 use backup::{PgBackRest, SiteFile};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use ha::Instant;
 use ha::site::Notices;
 
@@ -150,30 +150,44 @@ impl Exchange<'_> {
         // Later names replace earlier ones.
         let newest: BTreeMap<_, _> =
             wanted.map(|file| ((file.folder.clone(), file.name == STATUS), file)).collect();
-        let contents = try_join_all(newest.values().map(|file| self.read_file(&root, file))).await?;
+        let contents = join_all(newest.values().map(|file| self.read_file(&root, file))).await;
         self.read.clear();
+        let mut outcome = Ok(());
         for (file, content) in newest.into_values().zip(contents) {
-            let Some(content) = content else {
-                listing.unsigned.insert(file.folder);
-                continue;
-            };
-            let unreadable = || {
-                format!("the file {} in {} is of a newer agent; upgrade this site", file.name, file.folder)
-            };
-            if file.name == STATUS {
-                listing.reports.push(serde_json::from_str::<SiteReport>(&content).with_context(unreadable)?);
-            } else {
-                listing
-                    .notices
-                    .insert(file.folder.clone(), serde_json::from_str(&content).with_context(unreadable)?);
-            }
-            self.read.insert(file, content);
+            let added =
+                content.map_err(Into::into).and_then(|content| self.add_file(&mut listing, file, content));
+            outcome = outcome.and(added);
         }
+        listing.is_partial = outcome.is_err();
         // A corrected key is read with the next listing.
-        (self.store.is_failing, self.listed_at) = (!listing.unsigned.is_empty(), Some(began));
+        self.store.is_failing = !listing.unsigned.is_empty();
+        self.listed_at = outcome.is_ok().then_some(began).or(self.listed_at);
         self.context.site.update(|facts| {
-            facts.group.stores.entry(self.store.name().to_owned()).or_default().listing = Some(listing)
+            facts.group.stores.entry(self.store.name().to_owned()).or_default().listing = Some(listing);
         });
+        outcome
+    }
+
+    fn add_file(
+        &mut self,
+        listing: &mut Listing,
+        file: SiteFile,
+        content: Option<String>,
+    ) -> anyhow::Result<()> {
+        let Some(content) = content else {
+            listing.unsigned.insert(file.folder);
+            return Ok(());
+        };
+        let unreadable =
+            || format!("the file {} in {} is of a newer agent; upgrade this site", file.name, file.folder);
+        if file.name == STATUS {
+            listing.reports.push(serde_json::from_str::<SiteReport>(&content).with_context(unreadable)?);
+        } else {
+            listing
+                .notices
+                .insert(file.folder.clone(), serde_json::from_str(&content).with_context(unreadable)?);
+        }
+        self.read.insert(file, content);
         Ok(())
     }
 

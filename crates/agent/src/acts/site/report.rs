@@ -161,7 +161,7 @@ pub(super) async fn keep_reporting(context: Arc<Context>, config: Arc<SiteConfig
             match write_status(&context, new.clone()).await {
                 Ok(()) => written = Some((clock::now(), new)),
                 Err(error) => {
-                    tracing::warn!(error = format!("{error:#}"), "status.site could not be written")
+                    tracing::warn!(error = format!("{error:#}"), "status.site could not be written");
                 }
             }
         }

@@ -52,7 +52,9 @@ pub fn readiness(view: &View, stream_is_missing: bool) -> Readiness {
         Postgres::Standby(_) if view.role == ha::Role::Shadow => return Readiness::Ready,
         Postgres::Standby(_)
             if record.is_some_and(|it| !it.has_tenure(view.promise.tenure()))
-                || view.site.as_ref().is_some_and(|site| site.feed == ha::site::Feed::Lost) =>
+                || view.site.as_ref().is_some_and(|site| site.feed == ha::site::Feed::Lost)
+                || (record.is_some_and(ha::Record::is_standby_site)
+                    && (view.promise.damaged_wal_end.is_some() || view.promise.page_damage.is_some())) =>
         {
             "its data does not follow the active site".to_owned()
         }
