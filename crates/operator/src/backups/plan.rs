@@ -42,6 +42,7 @@ pub(super) fn make_plan(
     now: Timestamp,
 ) -> BackupPlan {
     let status = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let at_standby = cluster.is_standby_site().then(|| "this is the standby site, which makes no backups: delete this object, and create it at the active site".to_owned());
     let mut plan = BackupPlan::default();
     let mut shown = BTreeSet::new();
     for object in objects {
@@ -63,8 +64,9 @@ pub(super) fn make_plan(
                     completed(report, backup)
                 }
             },
-            None => status_from_before_upgrade(&object, status)
-                .unwrap_or_else(|| request_status(&object, status, report, repository.as_ref().err())),
+            None => status_from_before_upgrade(&object, status).unwrap_or_else(|| {
+                request_status(&object, status, report, repository.as_ref().err().or(at_standby.as_ref()))
+            }),
         };
         shown.extend(wanted.repository.clone().zip(wanted.backup.as_ref().map(|backup| backup.name.clone())));
         let is_open = object.spec.existing.is_none() && !wanted.phase.is_some_and(BackupPhase::is_final);
@@ -99,15 +101,14 @@ fn status_from_before_upgrade(
     let (now, then) = (BackupDirectory::parse(&now?.cluster_uid), BackupDirectory::parse(directory));
     now.succeeds(&then).then(|| {
         let (event, version) = if now.tenure == then.tenure { ("a major upgrade", "the old spec.version, and ") } else { ("the active site changed", "") };
-let message = format!(
+        let message = format!(
             "it was made before {event}, and stays until you delete its directory; to restore it, set {version}bootstrap.restore.clusterUid to {directory}"
         );
         PostgresBackupStatus { message: Some(message), ..before.clone() }
     })
 }
 
-/// Computes the status of a PostgresBackup that requests a backup. `obstacle` says why the cluster has no
-/// repository to write the backup to.
+/// Computes the status of a PostgresBackup that requests a backup. `obstacle` says why the cluster cannot make it.
 fn request_status(
     object: &PostgresBackup,
     directory: Option<&BackupStatus>,

@@ -83,11 +83,13 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
             && !members::pool_role(cluster, name).is_some_and(PoolRole::is_passive)
             && evidence.absence_of_agent(name) == Absence::Unknown
     });
+    let is_standby_site = record.is_some_and(Record::is_standby_site);
     let mut summary = match &situation {
         _ if cluster.spec.instances == 0 && leader.is_none() => "The cluster is stopped, so nobody is elected.".to_owned(),
         Some(situation) => record
             .and_then(|record| upgrade::describe_pause(cluster, record, evidence))
             .unwrap_or_else(|| summarise(situation, evidence, &unknown)),
+        None if is_standby_site => "This is the standby site, so nobody is elected; see docs/standby-sites.md.".to_owned(),
         None if record.is_some() => "The cluster has had no leader yet; the first primary is being made.".to_owned(),
         None => "The cluster's Lease is missing or unreadable, so nobody can be elected; see docs/failover.md#a-lost-record.".to_owned(),
     };
@@ -106,7 +108,10 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
         );
     }
     let (accepts_writes, outcome) = match state {
-        _ if commits_wait => (Some(false), Outcome::NeedsAttention),
+        _ if is_standby_site && members::has_status(cluster, types::STANDBY_SITE_CURRENT, "True") => {
+            (Some(false), Outcome::Success)
+        }
+        _ if commits_wait || is_standby_site => (Some(false), Outcome::NeedsAttention),
         _ if leader.as_deref().is_some_and(|it| faulty.contains(&it)) => (None, Outcome::NeedsAttention),
         // A leader that lets clients in may still lack its route, or standbys for its commits.
         Some(LeaderState::Serving) if members::has_status(cluster, types::READY, "True") => {

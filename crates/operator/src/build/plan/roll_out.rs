@@ -52,11 +52,14 @@ pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDel
 }
 
 /// A cluster that adopts volumes with a wrong image or version has data, but no template to roll back to.
-/// Nor has a new pool.
+/// Nor has a new pool. A standby site never rolls back, because its members also wait for the partner.
 fn is_stuck_without_rollback(facts: &ClusterFacts, pod: &str, member: &MemberFacts) -> bool {
-    facts.pool_of(pod).map_or(facts.good_hash.is_none() && !facts.leadership.accepts_writes(), |pool| {
-        pool.good_hash.is_none()
-    }) && !member.recovering
+    let lacks_template =
+        facts.pool_of(pod).map_or(facts.good_hash.is_none() && !facts.leadership.accepts_writes(), |pool| {
+            pool.good_hash.is_none()
+        });
+    (lacks_template || facts.leadership.is_standby_site())
+        && !member.recovering
         && member.unready_for > ROLL_OUT_TIMEOUT
 }
 

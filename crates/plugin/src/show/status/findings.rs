@@ -17,11 +17,12 @@ use crate::agent::Agents;
 use crate::members;
 
 /// These conditions are good when they are True. All others are good when they are False.
-const GOOD_WHEN_TRUE: [&str; 10] = [
+const GOOD_WHEN_TRUE: [&str; 11] = [
     types::READY,
     types::QUORUM_AVAILABLE,
     types::SURVIVES_ZONE_LOSS,
     types::LOGICAL_SLOTS_PROTECTED,
+    types::STANDBY_SITE_CURRENT,
     types::SPEC_VALID,
     types::BACKUP_HEALTHY,
     types::RESTORED,

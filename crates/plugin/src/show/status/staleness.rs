@@ -34,12 +34,12 @@ pub(super) fn find_contradiction(
             return Some(format!("it says that {named} accepts writes, but {fact}"));
         }
     }
-    if status.phase != Some(api::Phase::Healthy) {
+    if !matches!(status.phase, Some(api::Phase::Healthy | api::Phase::Standby)) {
         return None;
     }
     let fact = match shown.iter().find(|it| it.ready == Some(false)) {
         Some(member) => format!("{} is not ready", member.name),
-        None if members::leader(cluster, evidence.pods).is_none() => {
+        None if !cluster.is_standby_site() && members::leader(cluster, evidence.pods).is_none() => {
             "the pods' labels do not confirm its leader".to_owned()
         }
         None => return None,

@@ -75,7 +75,10 @@ pub(super) fn of_several(all: &[Overview]) -> String {
 
 fn phase(overview: &Overview) -> String {
     let word = cell(overview.phase.map(|phase| format!("{phase:?}")));
-    match (overview.phase == Some(api::Phase::Healthy), overview.needs_attention()) {
+    match (
+        matches!(overview.phase, Some(api::Phase::Healthy | api::Phase::Standby)),
+        overview.needs_attention(),
+    ) {
         _ if overview.stale => style("Stale".to_owned()).red(),
         (true, false) => style(word).green(),
         (true, true) => style("Needs attention".to_owned()).red(),
