@@ -3739,6 +3739,46 @@ spec:
                 x-kubernetes-validations:
                 - message: 'services: write.name and read.name must differ'
                   rule: '!has(self.write.name) || !has(self.read.name) || self.write.name != self.read.name'
+              site:
+                description: Makes this cluster one of two sites of a database. No field says which of them is active.
+                properties:
+                  archiveTimeout:
+                    default: 10s
+                    description: How long written WAL may wait until it is archived. It bounds what the loss of the active site costs.
+                    maxLength: 32
+                    minLength: 2
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'site.archiveTimeout: write a duration from 1s to 60s, such as 10s'
+                      rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('1s') && duration(self) <= duration('60s')
+                  createsData:
+                    description: Lets this site run `bootstrap` if the group has no database yet. Set it at one site only.
+                    type: boolean
+                  group:
+                    description: Names the database, and must be equal at both sites. When left out, it is `<namespace>.<cluster>`.
+                    maxLength: 127
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                  name:
+                    description: The name of this site, such as `east`. It cannot be changed.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'site.name: cannot be changed; is this the manifest of the other site?'
+                      rule: self == oldSelf
+                  partner:
+                    description: The name of the other site.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - partner
+                type: object
+                x-kubernetes-validations:
+                - message: 'site.partner: write the name of the other site'
+                  rule: self.name != self.partner
               storage:
                 description: Volumes of the members.
                 properties:
@@ -4773,6 +4813,7 @@ spec:
                 - Updating
                 - NoMaster
                 - Stopped
+                - Standby
                 type: string
               pinned:
                 description: |-
@@ -4855,7 +4896,8 @@ spec:
                   type: object
                 description: |-
                   What has become of each request that an annotation makes, by the annotation's name without
-                  `matriarch.dev/`: `switchover`, `reclone`, `promote`, `replace-volumes`, `restarted-at` and `rotate-ca`.
+                  `matriarch.dev/`: `switchover`, `reclone`, `promote`, `replace-volumes`, `restarted-at`, `rotate-ca`,
+                  `site-switchover` and `site-promote`.
                 maxProperties: 16
                 type: object
               restoreDrill:
@@ -4969,6 +5011,65 @@ spec:
                 description: Selector of the members' pods, as text, for the scale subresource.
                 maxLength: 512
                 type: string
+              site:
+                description: The state of both sites. Written by an agent.
+                properties:
+                  abandoned:
+                    description: Where the commits are that this site had when its partner was promoted.
+                    properties:
+                      clusterUid:
+                        description: The directory in that repository.
+                        maxLength: 63
+                        type: string
+                      repository:
+                        description: The name of the repository.
+                        maxLength: 63
+                        type: string
+                    required:
+                    - clusterUid
+                    - repository
+                    type: object
+                  clusterUid:
+                    description: Identifies this site in requests.
+                    maxLength: 63
+                    type: string
+                  conflict:
+                    description: The message of the condition `SiteConflict`.
+                    maxLength: 2048
+                    type: string
+                  lagBytes:
+                    description: The bytes of WAL between the last reports of both sites. Absent if one of them is over a minute old.
+                    format: int64
+                    type: integer
+                  lastReplayedCommit:
+                    description: The time of the last commit that the standby site has replayed.
+                    format: date-time
+                    type: string
+                  message:
+                    description: The message of that condition.
+                    maxLength: 2048
+                    type: string
+                  partnerReportedAt:
+                    description: When the partner last wrote its status into a repository.
+                    format: date-time
+                    type: string
+                  role:
+                    description: Whether this site may accept writes.
+                    enum:
+                    - Joining
+                    - Active
+                    - Standby
+                    type: string
+                  state:
+                    description: The reason of the condition `StandbySiteCurrent`.
+                    maxLength: 64
+                    type: string
+                required:
+                - clusterUid
+                - message
+                - role
+                - state
+                type: object
               systemIdentifier:
                 description: PostgreSQL's system identifier, as a decimal number.
                 maxLength: 20

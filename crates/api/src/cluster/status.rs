@@ -157,7 +157,8 @@ pub struct PostgresClusterStatus {
     pub correctable: Vec<FixedField>,
 
     /// What has become of each request that an annotation makes, by the annotation's name without
-    /// `matriarch.dev/`: `switchover`, `reclone`, `promote`, `replace-volumes`, `restarted-at` and `rotate-ca`.
+    /// `matriarch.dev/`: `switchover`, `reclone`, `promote`, `replace-volumes`, `restarted-at`, `rotate-ca`,
+    /// `site-switchover` and `site-promote`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 16))]
     pub requests: BTreeMap<String, RequestStatus>,
