@@ -38,6 +38,7 @@ pub mod run;
 pub mod scenario;
 pub mod server_steps;
 pub mod servers;
+pub mod sites;
 pub mod wal;
 pub mod world;
 pub mod zombie;
