@@ -5,6 +5,7 @@ mod import;
 mod overhead;
 mod proxy;
 mod scale;
+mod sites;
 
 use std::process::{Command, ExitCode};
 
@@ -53,6 +54,8 @@ enum Benchmark {
     DirtyPages(dirty_pages::Arguments),
     /// Compares an import with `pg_dump` and `pg_restore`: time, memory and disk.
     Import(import::Arguments),
+    /// Times switchovers and promotions of standby sites, and what a promotion loses.
+    Sites,
     /// Compares the commit rate of members and of plain servers, and measures the resources of an idle agent.
     Overhead(overhead::Arguments),
     /// Compares the session proxy's CPU time per transaction with PgBouncer's.
@@ -81,6 +84,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         Benchmark::Upgrade { arguments } => (UPGRADE, arguments),
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
         Benchmark::Import(arguments) => return import::run(arguments),
+        Benchmark::Sites => return sites::run(),
         Benchmark::Overhead(arguments) => return overhead::run(arguments),
         Benchmark::Proxy { arguments } => return proxy::run(arguments),
         Benchmark::Scale { arguments } => return scale::run(arguments),

@@ -33,6 +33,7 @@ fn main() -> std::process::ExitCode {
         Some("dirty-pages-bench") => dirty_pages::benchmark(),
         Some("import-bench") => import::bench::main(),
         Some("proxy-bench") => proxy::bench::main(),
+        Some("sites-bench") => backups::sites::bench::main(),
         Some("with-proxy") => proxy::with_proxy::main(),
         Some(proxy::PROCESS) => ::proxy::main(std::env::args_os().skip(1)),
         _ => agent::supervisor::next_container::run_if_forwarder().unwrap_or_else(suite::main),

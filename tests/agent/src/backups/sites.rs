@@ -1,5 +1,6 @@
 //! Tests of two sites. Each has its own API server and CA, so they can only talk through the store.
 
+pub(crate) mod bench;
 mod disaster;
 mod fixture;
 mod mistakes;

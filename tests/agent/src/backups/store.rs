@@ -16,6 +16,7 @@ use crate::objects::{CLUSTER_UID, put_secret};
 use crate::test_cluster::until;
 
 pub(super) const SECRET: &str = "store";
+const ACCESS_LOG: &str = "requests.log";
 pub(super) const ACCESS_KEY: &str = "matriarch";
 /// The secret key of the store, and the passphrase of every repository.
 pub(super) const KEY: &str = "only-for-tests";
@@ -63,7 +64,7 @@ impl Store {
         let address = format!("127.0.0.1:{}", self.port);
         let server = Command::new(std::env::var("MATRIARCH_S3_SERVER")?)
             .current_dir(&self.directory)
-            .args(["--quiet", "--port", &address])
+            .args(["--quiet", "--access-log", ACCESS_LOG, "--port", &address])
             .args(options)
             .arg("posix")
             .arg(self.directory.join("data"))
@@ -75,6 +76,10 @@ impl Store {
         *self.server.lock().unwrap() = Some(server);
         let listens = || std::net::TcpStream::connect(&address).map(drop).map_err(|error| error.to_string());
         until("the store listens", listens).await
+    }
+
+    pub(super) fn request_count(&self) -> usize {
+        fs::read_to_string(self.directory.join(ACCESS_LOG)).unwrap().lines().count()
     }
 
     pub(super) fn stop(&self) {
