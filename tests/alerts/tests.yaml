@@ -121,6 +121,18 @@ tests:
       - expr: *firing
         eval_time: 10m
         exp_samples: [{labels: '{alertname="MatriarchUpdateBlocked"}', value: 1}]
+  - name: MatriarchStandbySiteNotCurrent
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="StandbySiteCurrent",status="False",reason="Behind"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 570s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="MatriarchStandbySiteNotCurrent"}', value: 1}]
   - name: MatriarchReplicationLag
     interval: 1m
     input_series:

@@ -53,6 +53,14 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} keeps a new image from other clusters"
           runbook_url: docs/alerts.md#matriarchupdateblocked
+      - alert: MatriarchStandbySiteNotCurrent
+        expr: >-
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="StandbySiteCurrent", status!="True"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the standby site of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} does not keep up"
+          runbook_url: docs/alerts.md#matriarchstandbysitenotcurrent
       - alert: MatriarchReplicationLag
         expr: >-
           max by (namespace, postgres_cluster, pod) (matriarch_agent_lag_bytes) > 128 * 2^20
