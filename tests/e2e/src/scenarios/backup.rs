@@ -25,6 +25,7 @@ mod restored_rows;
 mod schedules;
 mod segment_switch;
 mod several_stores;
+pub(crate) mod sites;
 mod slow_store;
 pub(crate) mod speed;
 pub(super) mod store;

@@ -1,0 +1,136 @@
+//! Two namespaces stand for two sites. Each has its own CA, so they can only talk through the store.
+
+use anyhow::{Result, ensure};
+use api::conditions::types;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::{Value, json};
+
+use super::store;
+use crate::cluster::{Cluster, FORM_TIMEOUT, merge};
+use crate::steps::{connect_verified, expect_condition, set_secret, sql, sql_on};
+use crate::wait;
+use crate::walkthrough::ManualWalkthrough;
+use crate::world::E2eWorld;
+
+const PAGE: &str = include_str!("../../../../../docs/standby-sites.md");
+const NOTES: &str = "SELECT string_agg(note, ' ' ORDER BY note) FROM notes";
+
+/// Follows the page up to its first switchover. `more` is merged into the spec of west.
+async fn set_up(
+    world: &E2eWorld,
+    manual: &mut ManualWalkthrough,
+    instances: usize,
+    more: &Value,
+) -> Result<[Cluster; 2]> {
+    let (home, away) = (world.namespace("east").await?, world.namespace("west").await?);
+    let mut credentials: Value = store::CREDENTIALS.into_iter().collect();
+    credentials["ca.crt"] = store::start(world, &home).await?.into();
+    set_secret(world, &away, "s3", &credentials).await?;
+    let mut manifest = json!({"spec": {"instances": instances, "backup": store::backup()}});
+    manifest["spec"]["backup"]["repositories"][0]["s3"]["endpoint"] = json!(format!("s3.{home}.svc:7070"));
+    let east = Cluster::minimal(world, &home, &manifest).await?;
+    east.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
+    sql(world, &east, "CREATE TABLE notes AS SELECT 'before' AS note").await?;
+
+    merge(&mut manifest, &manual.yaml("partner: west")?);
+    east.patch(world, &manifest).await?;
+    manual.run(&home, "umask").await?;
+    manual.run(&away, "create secret").await?;
+    merge(&mut manifest["spec"], &json!({"site": {"name": "west", "partner": "east"}}));
+    ensure!(east.patch(world, &manifest).await.is_err(), "east accepts the manifest of west");
+    merge(&mut manifest["spec"], more);
+    let west = Cluster::minimal(world, &away, &manifest).await?;
+    let status = manual.run(&away, "condition=StandbySiteCurrent").await?;
+    ensure!(status.contains(r#""role":"Standby""#), "{status}");
+    expect_condition(world, &west, types::DEGRADED, "False", "").await?;
+    west.wait_until_cleared(world, types::RECONCILING).await?;
+    Ok([east, west])
+}
+
+async fn expect_notes(world: &E2eWorld, cluster: &Cluster, pod: &str, wanted: &str) -> Result<()> {
+    wait::until(&format!("{pod} in {} has {wanted}", cluster.namespace), FORM_TIMEOUT, async || {
+        let found = sql_on(world, cluster, pod, NOTES).await?;
+        wait::when(found == wanted, || found.clone())
+    })
+    .await
+}
+
+async fn is_standby_at(world: &E2eWorld, cluster: &Cluster, host: &str) -> Result<bool> {
+    let login = async || connect_verified(world, cluster, &format!("host={host}")).await.map(Ok);
+    wait::until(&format!("a login at {host}"), FORM_TIMEOUT, login).await
+}
+
+pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
+    let mut manual = ManualWalkthrough::new(world, &[PAGE]).await?;
+    let [east, west] = &Box::pin(set_up(world, &mut manual, 2, &json!({}))).await?;
+    ensure!(is_standby_at(world, west, &west.read_host()).await?, "west has a primary");
+    let password = async |site: &Cluster| {
+        world.api::<Secret>(&site.namespace).get("pg-app").await.map(|it| it.data?.remove("password"))
+    };
+    ensure!(password(east).await? == password(west).await?, "the copied password was replaced");
+
+    west.patch(world, &json!({"spec": {"site": null}})).await?;
+    expect_condition(world, west, types::SPEC_VALID, "False", "can only be removed").await?;
+    west.patch(world, &json!({"spec": {"site": {"name": "west", "partner": "east"}}})).await?;
+    expect_condition(world, west, types::SPEC_VALID, "False", "in the group shop").await?;
+    west.patch(world, &json!({"spec": {"site": {"name": "west", "partner": "east", "group": "shop"}}}))
+        .await?;
+    expect_condition(world, west, types::SPEC_VALID, "True", "").await?;
+    let restart = format!("\"$MATRIARCH_PLUGIN\" restart -n {} --timeout=4m", west.namespace);
+    manual.run_after(&restart, &east.namespace, "site switchover").await?;
+    west.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
+    let both = format!(
+        "{},{} target_session_attrs=read-write connect_timeout=3",
+        east.write_host(),
+        west.write_host()
+    );
+    ensure!(!is_standby_at(world, west, &both).await?, "clients do not find the primary");
+    expect_condition(world, west, types::BACKUP_HEALTHY, "True", "").await?;
+
+    store::set_reachable(world, &east.namespace, false).await?;
+    expect_condition(world, west, types::STANDBY_SITE_CURRENT, "False", "repository main").await?;
+    sql(world, west, "INSERT INTO notes VALUES ('extra')").await?;
+    west.patch(world, &json!({"spec": {"instances": 0}})).await?;
+    expect_condition(world, west, types::READY, "False", "no member runs").await?;
+    store::set_reachable(world, &east.namespace, true).await?;
+    manual.run(&east.namespace, "site promote").await?;
+    sql(world, east, "INSERT INTO notes VALUES ('later')").await?;
+    west.patch(world, &json!({"spec": {"instances": 2}})).await?;
+    let abandoned = manual.run(&west.namespace, "site.abandoned").await?;
+    ensure!(abandoned.contains("-t02"), "{abandoned}");
+    for pod in ["pg-0", "pg-1"] {
+        expect_notes(world, west, pod, "before later").await?;
+    }
+
+    expect_condition(world, east, types::BACKUP_HEALTHY, "True", "").await?;
+    west.delete_and_wait(world).await?;
+    manual.run(&east.namespace, r#""site":null"#).await?;
+    east.wait_until_cleared(world, types::STANDBY_SITE_CURRENT).await?;
+    ensure!(manual.unread.is_empty(), "not run: {:?}", manual.unread);
+    east.wait_until_whole(world, 2, FORM_TIMEOUT).await.map(drop)
+}
+
+pub(crate) async fn upgrade_one(world: &E2eWorld) -> Result<()> {
+    let mut manual = ManualWalkthrough::new(world, &[PAGE]).await?;
+    let more = json!({"proxy": {"replicas": 1}, "pools": [{"name": "shadow", "role": "delayed", "delay": "1m", "instances": 1}]});
+    let [east, west] = &Box::pin(set_up(world, &mut manual, 1, &more)).await?;
+    manual.run(&east.namespace, "site switchover").await?;
+    ensure!(
+        !is_standby_at(world, west, &format!("pg-pgproxy.{}.svc", west.namespace)).await?,
+        "the proxy finds no primary"
+    );
+    expect_notes(world, west, "pg--shadow-0", "before").await?;
+
+    sql(world, west, "INSERT INTO notes VALUES ('old')").await?;
+    west.patch(world, &json!({"spec": {"version": 18, "update": {"major": {"to": 18}}}})).await?;
+    wait::until("the upgrade", 2 * FORM_TIMEOUT, async || {
+        let version = sql(world, west, "SHOW server_version_num").await?;
+        wait::when(version.starts_with("18"), || version.clone())
+    })
+    .await?;
+    expect_condition(world, west, types::STANDBY_SITE_CURRENT, "False", "version is").await?;
+    sql(world, west, "INSERT INTO notes VALUES ('upgraded')").await?;
+    manual.run(&east.namespace, "site promote").await?;
+    expect_notes(world, east, "pg-0", "before old").await?;
+    expect_condition(world, west, types::READY, "False", "this is the standby site").await
+}
