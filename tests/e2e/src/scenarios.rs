@@ -145,6 +145,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::sites::follow_manual(world)).side_by_side(),
     scenario!(long "standby-sites-upgrade", "a site with a proxy and a delayed standby takes over and upgrades; its partner stays promotable", rig: true,
         |world| backup::sites::upgrade_one(world)).needing("image=majors").side_by_side(),
+    scenario!(long "standby-sites-cut-off", "sites that cannot reach each other complete a switchover without the operator", rig: true,
+        |world| backup::sites::switch_while_cut_off(world)),
     scenario!(long "plugin-backups", "the plugin makes a backup, and restores the moment before a dropped table", rig: true,
         |world| backup::use_plugin(world)).side_by_side(),
     scenario!(long "monitoring-alerts", "Prometheus fires the chart's alerts for real faults only, and has data for each panel", rig: true,

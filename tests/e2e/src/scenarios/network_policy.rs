@@ -66,7 +66,7 @@ pub(crate) async fn enforced(world: &E2eWorld) -> Result<()> {
 }
 
 /// Applies a user's policy, and waits until the operator has removed its own.
-async fn replace_policy(world: &E2eWorld, cluster: &Cluster, ingress: &[Value]) -> Result<()> {
+pub(super) async fn replace_policy(world: &E2eWorld, cluster: &Cluster, ingress: &[Value]) -> Result<()> {
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "mine"},
         "spec": {"podSelector": {"matchLabels": {labels::CLUSTER: cluster.name}}, "ingress": ingress},
@@ -116,7 +116,7 @@ async fn expect_liveness_port(world: &E2eWorld, cluster: &Cluster, denial: Optio
 }
 
 /// Waits until a connection is denied in this way, or with `None` accepted. `run` runs a command in the client's pod.
-async fn expect_answer(
+pub(super) async fn expect_answer(
     address: &str,
     port: u16,
     denial: Option<Denial>,

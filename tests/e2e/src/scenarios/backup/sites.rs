@@ -1,12 +1,18 @@
 //! Two namespaces stand for two sites. Each has its own CA, so they can only talk through the store.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use api::conditions::types;
+use api::names::ports;
+use api::requests::Request as _;
+use api::site::SiteSwitchover;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use super::store;
 use crate::cluster::{Cluster, FORM_TIMEOUT, merge};
+use crate::faults::exec;
+use crate::policies::Denial;
+use crate::scenarios::{control, major_upgrade, network_policy};
 use crate::steps::{connect_verified, expect_condition, set_secret, sql, sql_on};
 use crate::wait;
 use crate::walkthrough::ManualWalkthrough;
@@ -122,7 +128,7 @@ pub(crate) async fn upgrade_one(world: &E2eWorld) -> Result<()> {
     expect_notes(world, west, "pg--shadow-0", "before").await?;
 
     sql(world, west, "INSERT INTO notes VALUES ('old')").await?;
-    west.patch(world, &json!({"spec": {"version": 18, "update": {"major": {"to": 18}}}})).await?;
+    major_upgrade::request(world, west, 18, &json!({})).await?;
     wait::until("the upgrade", 2 * FORM_TIMEOUT, async || {
         let version = sql(world, west, "SHOW server_version_num").await?;
         wait::when(version.starts_with("18"), || version.clone())
@@ -133,4 +139,59 @@ pub(crate) async fn upgrade_one(world: &E2eWorld) -> Result<()> {
     manual.run(&east.namespace, "site promote").await?;
     expect_notes(world, east, "pg-0", "before old").await?;
     expect_condition(world, west, types::READY, "False", "this is the standby site").await
+}
+
+/// Fails if a switchover needs a network between the sites, or an operator once it has begun.
+pub(crate) async fn switch_while_cut_off(world: &E2eWorld) -> Result<()> {
+    world.policy_denial.set(Some(Denial::Drop));
+    let mut manual = ManualWalkthrough::new(world, &[PAGE]).await?;
+    let [east, west] = &Box::pin(set_up(world, &mut manual, 1, &json!({}))).await?;
+    for (site, partner) in [(east, west), (west, east)] {
+        let others =
+            json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": [partner.namespace]});
+        let rules = [
+            json!({"from": [{"namespaceSelector": {"matchExpressions": [others]}}]}),
+            json!({"ports": [{"port": ports::HTTP}]}),
+        ];
+        network_policy::replace_policy(world, site, &rules).await?;
+        let address = site
+            .snapshot(world)
+            .await?
+            .members
+            .pop()
+            .and_then(|it| it.ip)
+            .context("no member has an address")?;
+        for port in [ports::POSTGRES, ports::PEER] {
+            network_policy::expect_answer(&address, port, Some(Denial::Drop), async |command| {
+                exec(world, &partner.namespace, "pg-0", command).await
+            })
+            .await?;
+        }
+    }
+    // The switchover cannot end while the partner replays nothing.
+    sql_on(world, west, "pg-0", "SELECT pg_wal_replay_pause()").await?;
+    sql(world, east, "INSERT INTO notes VALUES ('cut')").await?;
+    let record = east.snapshot(world).await?.record.context("east has no record")?;
+    let request = SiteSwitchover { cluster_uid: record.cluster_uid, epoch: record.epoch.0 };
+    east.patch(world, &json!({"metadata": {"annotations": {SiteSwitchover::ANNOTATION: request.write()}}}))
+        .await?;
+    east.wait_until(world, "the operator passes the request on", FORM_TIMEOUT, |seen| {
+        seen.cluster.as_ref().and_then(SiteSwitchover::status).is_some()
+    })
+    .await?;
+    let operator = control::find_operator(world).await?;
+    control::scale(world, &operator, 0).await?;
+    let outcome = async {
+        ensure!(!is_standby_at(world, east, &east.write_host()).await?, "east has stopped too early");
+        sql_on(world, west, "pg-0", "SELECT pg_wal_replay_resume()").await?;
+        west.wait_until(world, "west takes over", FORM_TIMEOUT, |seen| seen.leader_pod().is_ok()).await?;
+        ensure!(!is_standby_at(world, west, &west.write_host()).await?, "west has no primary");
+        sql_on(world, west, "pg-0", "INSERT INTO notes VALUES ('later')").await?;
+        expect_notes(world, east, "pg-0", "before cut later").await
+    }
+    .await;
+    control::scale(world, &operator, operator.spec.replicas.unwrap_or(2)).await?;
+    outcome?;
+    expect_condition(world, east, types::READY, "True", "this is the standby site").await?;
+    west.wait_until_whole(world, 1, FORM_TIMEOUT).await.map(drop)
 }
