@@ -3760,13 +3760,10 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     type: string
                   name:
-                    description: The name of this site, such as `east`. It cannot be changed.
+                    description: The name of this site, such as `east`. It is fixed once there is data.
                     maxLength: 63
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     type: string
-                    x-kubernetes-validations:
-                    - message: 'site.name: cannot be changed; is this the manifest of the other site?'
-                      rule: self == oldSelf
                   partner:
                     description: The name of the other site.
                     maxLength: 63
@@ -5261,6 +5258,8 @@ spec:
           rule: '!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + ''-pods'''
         - message: 'spec.services: <name>--<pool> is the Service of a reporting pool; choose another name for the Service or the pool'
           rule: '!has(self.spec.pools) || self.spec.pools.all(pool, pool.role != ''reporting'' || ((!has(self.spec.services.write.name) || self.spec.services.write.name != self.metadata.name + ''--'' + pool.name) && (!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + ''--'' + pool.name)))'
+        - message: 'site.name: cannot be changed once there is data; is this the manifest of the other site?'
+          rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.site) || !has(oldSelf.spec.site) || self.spec.site.name == oldSelf.spec.site.name)'
         - message: 'spec.pools.role: cannot be changed; add a pool with another name, or remove this pool first and then add it again'
           rule: '!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.pools) || !has(oldSelf.spec.pools) || self.spec.pools.all(pool, oldSelf.spec.pools.all(old, old.name != pool.name || old.role == pool.role)))'
         - message: 'spec.version: to upgrade, repeat the higher version in spec.update.major.to; the only way to a lower version is a restore or a dump'

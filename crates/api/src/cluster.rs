@@ -108,6 +108,8 @@ pub use volume_fault::{FaultyVolume, Remount, VolumeFault};
     validation = Rule::new("!has(self.spec.pools) || self.spec.pools.all(pool, pool.role != 'reporting' || ((!has(self.spec.services.write.name) || self.spec.services.write.name != self.metadata.name + '--' + pool.name) && (!has(self.spec.services.read.name) || self.spec.services.read.name != self.metadata.name + '--' + pool.name)))").message(
         "spec.services: <name>--<pool> is the Service of a reporting pool; choose another name for the Service or the pool"
     ),
+    validation = Rule::new(once_there_is_data("!has(self.spec.site) || !has(oldSelf.spec.site) || self.spec.site.name == oldSelf.spec.site.name"))
+        .message("site.name: cannot be changed once there is data; is this the manifest of the other site?"),
     validation = Rule::new(once_there_is_data(
         "!has(self.spec.pools) || !has(oldSelf.spec.pools) || self.spec.pools.all(pool, oldSelf.spec.pools.all(old, old.name != pool.name || old.role == pool.role))"
     )).message("spec.pools.role: cannot be changed; add a pool with another name, or remove this pool first and then add it again"),

@@ -19,9 +19,8 @@ const NAME: &str = "^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$";
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.name != self.partner").message("site.partner: write the name of the other site"))]
 pub struct Site {
-    /// The name of this site, such as `east`. It cannot be changed.
+    /// The name of this site, such as `east`. It is fixed once there is data.
     #[schemars(length(max = 63), regex(pattern = NAME))]
-    #[x_kube(validation = Rule::new("self == oldSelf").message("site.name: cannot be changed; is this the manifest of the other site?"))]
     pub name: String,
     /// The name of the other site.
     #[schemars(length(max = 63), regex(pattern = NAME))]
