@@ -3,6 +3,7 @@
 
 mod authority;
 mod backups;
+mod benchmarks;
 mod collations;
 mod corrections;
 mod crash_scenarios;
@@ -30,10 +31,7 @@ use agent_tests::{api_server, member, objects, scratch, steps, under_test};
 fn main() -> std::process::ExitCode {
     match std::env::args().nth(1).as_deref() {
         Some("supervise" | "run" | "archive" | "fetch" | "next" | "next-program") => under_test::main(),
-        Some("dirty-pages-bench") => dirty_pages::benchmark(),
-        Some("import-bench") => import::bench::main(),
-        Some("proxy-bench") => proxy::bench::main(),
-        Some("sites-bench") => backups::sites::bench::main(),
+        Some(name) if name.ends_with("-bench") => benchmarks::run(name),
         Some("with-proxy") => proxy::with_proxy::main(),
         Some(proxy::PROCESS) => ::proxy::main(std::env::args_os().skip(1)),
         _ => agent::supervisor::next_container::run_if_forwarder().unwrap_or_else(suite::main),

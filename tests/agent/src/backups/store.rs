@@ -63,8 +63,8 @@ impl Store {
     async fn start_with(&self, options: &[PathBuf]) -> anyhow::Result<()> {
         let address = format!("127.0.0.1:{}", self.port);
         let server = Command::new(std::env::var("MATRIARCH_S3_SERVER")?)
-            .current_dir(&self.directory)
-            .args(["--quiet", "--access-log", ACCESS_LOG, "--port", &address])
+            .args(["--quiet", "--port", &address, "--access-log"])
+            .arg(self.directory.join(ACCESS_LOG))
             .args(options)
             .arg("posix")
             .arg(self.directory.join("data"))
