@@ -53,7 +53,7 @@ pub mod types {
     pub const SECRET_KEYS_MISSING: &str = "SecretKeysMissing";
     /// True while this cluster's stuck roll-out keeps the operator's new default image from other clusters.
     pub const UPDATE_BLOCKING: &str = "UpdateBlocking";
-    /// True while the standby site could take over. Its reasons are those of [`crate::site::SiteState`].
+    /// True while the standby site could take over. Otherwise its message names the first obstacle.
     pub const STANDBY_SITE_CURRENT: &str = "StandbySiteCurrent";
     /// Exists while the site's group has files of another database or key.
     pub const SITE_CONFLICT: &str = "SiteConflict";

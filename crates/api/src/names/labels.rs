@@ -90,9 +90,9 @@ pub const ROTATE_CA_WITHOUT: &str = "matriarch.dev/rotate-ca-without";
 /// Annotation on a PostgresCluster that forces a promotion. It applies only while its `epoch` equals the
 /// epoch in the cluster's status. Example: `{"member": "pg-1", "epoch": 7, "allowDataLoss": true}`.
 pub const PROMOTE: &str = "matriarch.dev/promote";
-/// The annotation of [`crate::site::SiteSwitchover`].
+/// Asks the active site to switch over: JSON with `clusterUid` of `status.site`, and `epoch` of `status`.
 pub const SITE_SWITCHOVER: &str = "matriarch.dev/site-switchover";
-/// The annotation of [`crate::site::SitePromote`].
+/// Promotes the standby site: like `site-switchover`, with `allowDataLoss` and optionally `stopPartner` true.
 pub const SITE_PROMOTE: &str = "matriarch.dev/site-promote";
 /// Annotation on a PostgresCluster that asks for a switchover. Example: `{"epoch": 7, "to": "pg-1"}`.
 pub const SWITCHOVER: &str = "matriarch.dev/switchover";
