@@ -17,6 +17,7 @@ const SHOWN_TO_BE_WIDER: &[&str] = &[
     // A released rule, relaxed to accept 0 instances. It also counts spares, which no release had.
     "self.durability.mode != 'quorum' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0)",
     // These rules concern only fields that no released version had.
+    "!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.site) || !has(oldSelf.spec.site) || self.spec.site.name == oldSelf.spec.site.name)",
     "!has(self.__import__) || !has(self.restore) || (has(self.restore.optional) && self.restore.optional)",
     "!has(self.__import__) || self.init.database != 'postgres'",
     "!has(self.__import__) || !has(self.__import__.databases) || self.__import__.databases.size() == 0 || self.__import__.databases.exists(it, (has(it.__as__) ? it.__as__ : it.name) == self.init.database)",
