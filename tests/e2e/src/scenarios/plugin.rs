@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use api::names;
-use api::requests::{Request as _, Switchover};
+use api::requests::{Reclone, Request as _, RequestState, Switchover};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt as _;
 use serde_json::json;
@@ -205,6 +205,13 @@ async fn restart_and_reclone(world: &E2eWorld, cluster: &Cluster, user: &PluginU
     reclone.wait_for("is not cancelled").await?;
     wait::until("the claim is replaced", HEAL_TIMEOUT, async || {
         wait::when(claim().await? != before, String::new)
+    })
+    .await?;
+    // The operator reports the end a moment after the member is ready, and until then the plugin refuses another.
+    wait::until("the reclone is done", HEAL_TIMEOUT, async || {
+        let seen = cluster.snapshot(world).await?;
+        let status = seen.cluster.as_ref().and_then(Reclone::status);
+        wait::when(status.is_some_and(|it| it.state == RequestState::Done), || format!("{status:?}"))
     })
     .await?;
     cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
