@@ -286,6 +286,11 @@ pub(crate) async fn stop_replay(world: &E2eWorld, primary: &Victim) -> Result<()
     stop_processes(world, &primary.standby(world).await?, "postgres:*startup*").await
 }
 
+/// Holds up every clone from this member, because a clone begins with a checkpoint.
+pub(crate) async fn stop_checkpoints(world: &E2eWorld, victim: &Victim) -> Result<()> {
+    stop_processes(world, victim, "postgres:*checkpointer*").await
+}
+
 pub(crate) async fn cut(world: &E2eWorld, node: &str) -> Result<()> {
     world.active_faults.borrow_mut().cut_nodes.insert(node.to_owned());
     world.rig(&["node", "cut", node]).await.map(drop)

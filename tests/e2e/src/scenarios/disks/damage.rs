@@ -62,6 +62,8 @@ pub(crate) async fn damage_pages(world: &E2eWorld) -> Result<()> {
     let end = trial.sql(&trial.leader, "SELECT pg_current_wal_insert_lsn()").await?;
     trial.wait_for_answer(standby, &format!("SELECT pg_last_wal_replay_lsn() >= '{end}'"), "t").await?;
 
+    // So little data would otherwise be repaired between two looks at the status.
+    faults::stop_checkpoints(world, &trial.leader).await?;
     damage_page(&trial, standby).await?;
     trial.expect_fault(standby, VolumeFault::PagesDamaged).await?;
     // The request is refused, or carried out after the repair.
@@ -70,6 +72,7 @@ pub(crate) async fn damage_pages(world: &E2eWorld) -> Result<()> {
     let is_answered = |seen: &ClusterSnapshot| seen.cluster.as_ref().and_then(Switchover::status).is_some();
     let seen = cluster.wait_until(world, "the request is answered", HANG_LIMIT, is_answered).await?;
     world.say(format!("{:?}", seen.cluster.as_ref().and_then(Switchover::status)));
+    faults::end_all(world).await?;
     trial.wait_for_answer(standby, COUNT, "5000").await?;
     cluster.patch(world, &Switchover::withdrawal()).await?;
     let repaired = trial.heal().await?;
