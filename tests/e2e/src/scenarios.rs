@@ -413,6 +413,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::go_to_production(world)),
     scenario!(long "backup-standby", "a backup of a standby, and members that are cloned from it", rig: true,
         |world| backup::spare_leader(world)).side_by_side(),
+    scenario!(long "backup-bad-page", "a restore finds the only member's bad page, and a new member avoids it", rig: true,
+        |world| backup::damage_only_copy(world)).side_by_side(),
     scenario!(long "backup-forced", "restored after the cluster was created again and promoted by force", rig: true,
         |world| backup::continue_archive(world)).side_by_side(),
     scenario!("import-manual", "the manual's manifest imports a database once a mistake is corrected, and the application moves", rig: true,

@@ -48,7 +48,7 @@ use crate::wait;
 use crate::world::E2eWorld;
 pub(crate) use alerts::fire_alerts;
 pub(crate) use broken_archive::restore_after_archive_broke;
-pub(crate) use clones::spare_leader;
+pub(crate) use clones::{damage_only_copy, spare_leader};
 pub(crate) use collations::change_sort_order;
 pub(crate) use continuity::continue_archive;
 pub(crate) use distant::restore_up_to_a_hole;

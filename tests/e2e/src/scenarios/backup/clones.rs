@@ -19,7 +19,7 @@ use crate::world::E2eWorld;
 pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-standby", 2).await?;
     change_backup(world, &cluster, &json!({"from": "standby", "cloneFromSize": "0"})).await?;
-    sql(world, &cluster, "CREATE TABLE kept AS SELECT 1 AS a; CREATE TABLE rotten AS SELECT 1").await?;
+    sql(world, &cluster, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     let backup = request_backup(world, &cluster, "of-standby").await?;
     ensure!(backup.standby.is_some(), "the leader's files were read: {backup:?}");
 
@@ -30,25 +30,33 @@ pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     let copy = restore(world, &cluster, "copy", Value::Null).await?;
     expect_rows(world, &copy, "1,2").await?;
     add_member_from_backup(world, &cluster, 2).await?;
+    world.remove_namespace(&cluster.namespace).await
+}
 
-    // The database is smaller than the default `cloneFromSize`, so the next member tries to clone the leader.
-    // Damage a page on the leader, so that pg_basebackup fails and the member must fall back to the backup.
-    change_backup(world, &cluster, &json!({"cloneFromSize": null})).await?;
+/// The leader is alone, because with a standby it would switch over and be repaired.
+pub(crate) async fn damage_only_copy(world: &E2eWorld) -> Result<()> {
+    let cluster = start_cluster(world, "backup-bad-page", 1).await?;
+    let create = "CREATE TABLE kept (a) AS VALUES (1), (2); CREATE TABLE rotten AS SELECT 1";
+    sql(world, &cluster, create).await?;
     sql(world, &cluster, "CHECKPOINT").await?;
     let table = sql(world, &cluster, "SELECT pg_relation_filepath('rotten')").await?;
     let file = format!("of={}/{table}", names::paths::PGDATA);
     let damage = ["dd", "if=/dev/urandom", &file, "bs=100", "count=1", "seek=10", "conv=notrunc"];
     exec(world, &cluster.namespace, &cluster.snapshot(world).await?.leader_pod()?.name, &damage).await?;
-    add_member_from_backup(world, &cluster, 3).await?;
 
     // Restoring a backup that contains the damaged page must fail, unless `skipVerification` is set (B8).
-    change_backup(world, &cluster, &json!({"from": "leader"})).await?;
     let mut options = json!({"backup": request_backup(world, &cluster, "damaged").await?.name});
     let rescued = begin_restore(world, &cluster, "rescued", store::s3(), &options).await?;
     expect_condition(world, &rescued, "Ready", "False", "does not pass its verification").await?;
     options["skipVerification"] = json!(true);
     expect_rows(world, &begin_restore(world, &cluster, "rescued", store::s3(), &options).await?, "1,2")
         .await?;
+
+    // The database is smaller than the default `cloneFromSize`, so a new member tries to clone the leader.
+    // pg_basebackup fails at the damaged page, and the member must fall back to the last intact backup.
+    add_member_from_backup(world, &cluster, 1).await?;
+    let rows = sql_on(world, &cluster, &names::pod(&cluster.name, 1), "TABLE rotten").await?;
+    ensure!(rows == "1", "the new member has the rows {rows:?}");
     world.remove_namespace(&cluster.namespace).await
 }
 
