@@ -5,7 +5,7 @@
 /// The types of the conditions in `status.conditions`.
 pub mod types {
     /// True when the leader is ready and the Service `<cluster>-pgwrite` routes to it in the current epoch, unless
-    /// a restore was skipped.
+    /// a restore was skipped. At a standby site, true when a member serves reads.
     pub const READY: &str = "Ready";
     /// True while objects or members are being changed.
     pub const PROGRESSING: &str = "Progressing";

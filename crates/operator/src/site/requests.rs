@@ -86,7 +86,7 @@ fn find_outcome(record: &Record, order: SiteOrder) -> Option<Verdict<SiteOrder>>
         it.request.epoch.0 == epoch && (it.request.kind == SiteRequestKind::Switchover) == is_switchover
     });
     let (reason, message) = match answer.map(|answer| answer.refusal) {
-        Some(None) if is_switchover && site.notices.end.is_some() => (Reason::InProgress, "this site has stopped, and waits for its partner to take over; if that is gone, run `kubectl matriarch site promote` here".to_owned()),
+        Some(None) if is_switchover && site.notices.end.is_some() => (Reason::InProgress, "this site has stopped, and waits for its partner to take over; if that is gone, run `kubectl matriarch site promote --allow-data-loss` here".to_owned()),
         Some(None) => (Reason::Completed, format!("{} is the active site", site.notices.start.site)),
         Some(Some(why @ SiteRefusal::Withdrawn)) => (Reason::EpochOver, format!("{why}; {ASK_AGAIN}")),
         Some(Some(why)) => (Reason::PartnerState, why.to_string()),

@@ -116,7 +116,7 @@ fn compare(active: &SiteReport, standby: &SiteReport) -> Finding {
         );
     }
     if !one.is_active {
-        return (SiteState::RolesDiffer, "neither site is active; if no switchover ends this within a minute, run `kubectl matriarch site promote` at the site that was active last".to_owned());
+        return (SiteState::RolesDiffer, "neither site is active; if no switchover ends this within a minute, run `kubectl matriarch site promote --allow-data-loss` at the site that was active last".to_owned());
     }
     for (name, ours) in &one.profile {
         if let Some((_, theirs)) = other.profile.iter().find(|(of, theirs)| of == name && theirs != ours) {

@@ -52,7 +52,7 @@ pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDel
 }
 
 /// A cluster that adopts volumes with a wrong image or version has data, but no template to roll back to.
-/// Nor has a new pool. A standby site never rolls back, because its members also wait for the partner.
+/// Nor has a new pool. At a standby site, members that wait for the partner are unready with any template.
 fn is_stuck_without_rollback(facts: &ClusterFacts, pod: &str, member: &MemberFacts) -> bool {
     let lacks_template =
         facts.pool_of(pod).map_or(facts.good_hash.is_none() && !facts.leadership.accepts_writes(), |pool| {
