@@ -104,6 +104,7 @@ async fn three_failures(importing: &ImportingCluster) -> Result<()> {
     first.kill();
     first.start();
     second.start();
+    wait_for_status(cluster, json!({"failedCopies": 2})).await?;
     wait_for_status(cluster, json!({"phase": "GivenUp", "failedCopies": 3, "nextAttempt": null})).await?;
 
     brake.release();
