@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use serde_json::Value;
 
 use crate::api_server::FakeApiServer;
-use crate::under_test::{CONTINUE, KILL_AGENT};
+use crate::under_test::{CONTINUE, KILL_AGENT, STAY_BUSY};
 
 /// One occurrence of a step in a scenario.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,7 @@ pub struct Steps(Arc<Mutex<StepLog>>);
 struct StepLog {
     order: Option<KillOrder>,
     holds: Vec<StepHold>,
+    busy_after: Option<&'static str>,
     /// How often the agent of each member has started.
     starts: BTreeMap<String, usize>,
     promises: BTreeMap<String, Value>,
@@ -100,6 +101,12 @@ impl Steps {
         agent
     }
 
+    /// Blocks the thread that takes this step for longer than the supervisor waits for a heartbeat. Unlike with
+    /// [`Self::hold`], the agent's other threads can take steps meanwhile.
+    pub fn keep_busy_after(&self, step: &'static str) {
+        self.0.lock().unwrap().busy_after = Some(step);
+    }
+
     pub fn taken(&self) -> Vec<AgentStep> {
         self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
     }
@@ -130,7 +137,8 @@ impl Steps {
             let name = step_name(&mut self.0.lock().unwrap().promises, &member, &line, root, api);
             let end = self.record_step(&member, name.clone());
             self.wait_while_held(&member, &name);
-            if agent.write_all(&[if end { KILL_AGENT } else { CONTINUE }]).is_err() {
+            let go_on = if self.0.lock().unwrap().busy_after == Some(&name) { STAY_BUSY } else { CONTINUE };
+            if agent.write_all(&[if end { KILL_AGENT } else { go_on }]).is_err() {
                 return;
             }
         }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 
 use agent::cli::{AgentCli, AgentMode};
+use agent::supervisor::control::HEARTBEAT_TIMEOUT;
 use clap::Parser as _;
 use kubernetes::client::Origin;
 use postgres::steps::{self, StepKind};
@@ -17,6 +18,7 @@ pub const SOCKET: &str = "MATRIARCH_STEPS";
 /// The test's answers to a reported step.
 pub const CONTINUE: u8 = b'g';
 pub const KILL_AGENT: u8 = b'k';
+pub const STAY_BUSY: u8 = b'b';
 
 static TEST_CONNECTION: Mutex<Option<UnixStream>> = Mutex::new(None);
 
@@ -80,5 +82,9 @@ fn report_step(kind: StepKind, what: &str) {
         loop {
             std::thread::park();
         }
+    }
+    drop(test);
+    if answer == [STAY_BUSY] {
+        std::thread::sleep(2 * HEARTBEAT_TIMEOUT);
     }
 }

@@ -15,6 +15,7 @@ pub(super) fn trials() -> Vec<Trial> {
     vec![
         on_import("regression-database", regression_database).with_kind("long major=17 regression-tests"),
         on_import("5000-tables", many_tables).with_kind("long"),
+        on_import("busy-with-catalog", busy_with_catalog).with_kind("long"),
         on_import("several-databases", several_databases).with_kind("long"),
         on_import("from-version-12", async |it| older_source(it, 12).await).with_kind("long source=12"),
         on_import("from-version-15", async |it| older_source(it, 15).await).with_kind("long source=15"),
@@ -77,6 +78,17 @@ async fn many_tables(importing: &ImportingCluster) -> Result<()> {
     let began = Instant::now();
     importing.import().await?;
     println!("imported in {:.0?}", began.elapsed());
+    importing.compare(&Expected::database("shop")).await
+}
+
+/// With a large catalog and little processor time, the agent needs seconds to parse one answer of the source.
+async fn busy_with_catalog(importing: &ImportingCluster) -> Result<()> {
+    const STEP: &str = "sql: export a snapshot";
+    importing.prepare_shop().await?;
+    importing.cluster.steps.keep_busy_after(STEP);
+    importing.import().await?;
+    let attempts = importing.cluster.steps.last(usize::MAX).iter().filter(|it| it.ends_with(STEP)).count();
+    ensure!(attempts == 1, "the import took {attempts} snapshots");
     importing.compare(&Expected::database("shop")).await
 }
 
