@@ -6,6 +6,7 @@
 mod attempt;
 pub(crate) mod credentials;
 mod loading_server;
+mod own_thread;
 pub(crate) mod report;
 mod retries;
 mod turn;

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use api::{Import, Init, MemberSettings};
+use postgres::Layout;
 use postgres::files::binaries::Binaries;
-use postgres::import::{ForeignServer, ImportPlan, ImportedDatabase};
+use postgres::import::{ForeignServer, ImportPlan, ImportProgress, ImportReport, ImportedDatabase};
+use tokio::sync::mpsc;
 
 use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};
-use super::{POLL_INTERVAL, loading_server, report, retries};
+use super::{POLL_INTERVAL, loading_server, own_thread, report, retries};
 use crate::acts::bootstrap::first_start::{self, NewData};
 use crate::acts::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::acts::bootstrap::{init_sql, initialise};
@@ -52,7 +54,7 @@ pub(super) async fn run_attempt(
         let plan = plan(source, import, &settings.init);
         let note = |progress| report::note_progress(context, progress);
         tokio::select! {
-            copied = Box::pin(plan.run(binaries, &context.server.layout, &note)) => copied?,
+            copied = Box::pin(run_plan(plan, binaries.clone(), context.server.layout.clone(), note)) => copied?,
             failed = follow_credentials(context, import, &files, objects.credentials.clone()) => match failed? {},
         }
     };
@@ -63,6 +65,25 @@ pub(super) async fn run_attempt(
     let source = import.source(&attempt.settings.init);
     context.memory.import.send_modify(|status| report::add_summary(status, source, copied));
     Ok(())
+}
+
+/// Parsing and comparing a large catalog can take seconds. On the agent's main thread, that would hold up the
+/// heartbeats, and the supervisor would kill the copy.
+async fn run_plan(
+    plan: ImportPlan,
+    binaries: Binaries,
+    layout: Layout,
+    note: impl Fn(ImportProgress),
+) -> anyhow::Result<ImportReport> {
+    let (sender, mut reports) = mpsc::unbounded_channel();
+    let copying = async move { plan.run(&binaries, &layout, &|progress| drop(sender.send(progress))).await };
+    let noting = async {
+        while let Some(progress) = reports.recv().await {
+            note(progress);
+        }
+    };
+    let (copied, ()) = tokio::join!(own_thread::run(Box::pin(copying)), noting);
+    Ok(copied??)
 }
 
 fn plan(source: ForeignServer, import: &Import, init: &Init) -> ImportPlan {
