@@ -104,15 +104,25 @@ impl PgBackRest {
 
     /// The size of all files below this repository's path.
     pub async fn used_bytes(&self) -> Result<u64, Error> {
-        Ok(self.list_tree(None).await?.values().filter_map(|entry| entry.size).fold(0, u64::saturating_add))
+        self.with_tree(None, |tree| tree.values().filter_map(|it| it.size).fold(0, u64::saturating_add)).await
     }
 
     pub(crate) async fn list_tree(&self, below: Option<&str>) -> Result<BTreeMap<String, Entry>, Error> {
+        self.with_tree(below, |tree| tree).await
+    }
+
+    /// Parses and reduces the listing on another thread, because it may have an entry for each archived segment.
+    async fn with_tree<T: Send + 'static>(
+        &self,
+        below: Option<&str>,
+        reduce: fn(BTreeMap<String, Entry>) -> T,
+    ) -> Result<T, Error> {
         let command = "repo-ls";
         let arguments: Vec<_> =
             ["--output=json", "--recurse"].into_iter().chain(below).map(Into::into).collect();
         let answer = self.run_command(command, &arguments, SHORT_TIMEOUT).await?;
-        serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })
+        let reduced = tokio::task::spawn_blocking(move || serde_json::from_slice(&answer).map(reduce)).await;
+        reduced.map_err(|error| Error::Run(error.into()))?.map_err(|source| Error::Answer { command, source })
     }
 
     fn name_repository(&self) -> Self {

@@ -53,7 +53,7 @@ pub(super) async fn restore_copy(context: &Context, start: StartNotice) -> anyho
     context.promise.update(|promise| promise.rewinding = promise.bootstrap == Bootstrap::Member).await?;
     let (moved, data) = (layout.clone(), layout.unfinished_data());
     let copy = if run_in_order(move || reuse_files(&moved)).await?? {
-        BackupCopy::over(data.clone(), &backup, WHAT, &context.act_progress)
+        BackupCopy::over(data.clone(), &backup, WHAT, &context.act_progress).await?
     } else {
         BackupCopy::begin(data.clone(), &backup, WHAT, &context.act_progress).await?
     };

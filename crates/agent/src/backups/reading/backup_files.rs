@@ -44,17 +44,18 @@ impl<'a> BackupCopy<'a> {
             std::fs::DirBuilder::new().mode(0o700).create(&directory)?;
             anyhow::Ok(directory)
         });
-        Ok(Self::over(emptied.await??, backup, what, progress))
+        Self::over(emptied.await??, backup, what, progress).await
     }
 
     /// Keeps those files of a data directory that equal the backup's.
-    pub(crate) fn over(
+    pub(crate) async fn over(
         directory: PathBuf,
         backup: &'a BackupInfo,
         what: &'static str,
         progress: &'a ActProgress,
-    ) -> Self {
-        Self { copied: AtomicU64::new(allocated_bytes(&directory)), directory, backup, what, progress }
+    ) -> anyhow::Result<Self> {
+        let copied = AtomicU64::new(measure(directory.clone()).await?);
+        Ok(Self { directory, backup, what, progress, copied })
     }
 
     /// Copies the files that are still missing, and fails if that stalls. May be called again after an error.
@@ -81,10 +82,10 @@ impl<'a> BackupCopy<'a> {
     /// Measures the directory itself, because the free space of a shared disk also changes for other reasons.
     async fn keep_measuring(&self) -> anyhow::Error {
         loop {
-            let (directory, began) = (self.directory.clone(), Instant::now());
-            let bytes = match tokio::task::spawn_blocking(move || allocated_bytes(&directory)).await {
+            let began = Instant::now();
+            let bytes = match measure(self.directory.clone()).await {
                 Ok(bytes) => bytes,
-                Err(error) => return error.into(),
+                Err(error) => return error,
             };
             self.copied.store(bytes, Ordering::Relaxed);
             self.progress.note(self.what, bytes, Some(self.backup.info.size));
@@ -98,6 +99,10 @@ fn default_processes(processors: usize, memory_limit: Option<u64>) -> usize {
     const MEMORY_PER_PROCESS: u64 = 128 << 20;
     let fitting = memory_limit.and_then(|limit| usize::try_from(limit / MEMORY_PER_PROCESS).ok());
     processors.min(fitting.unwrap_or(usize::MAX)).clamp(1, 8)
+}
+
+async fn measure(directory: PathBuf) -> anyhow::Result<u64> {
+    Ok(tokio::task::spawn_blocking(move || allocated_bytes(&directory)).await?)
 }
 
 /// Counts blocks, because pgBackRest gives each file its final length before it writes the content.
