@@ -52,8 +52,8 @@ mod tests {
     async fn the_caller_goes_on_while_the_work_blocks() {
         let (sender, receiver) = std::sync::mpsc::channel();
         let work = run(Box::pin(async move { receiver.recv_timeout(Duration::from_secs(60)) }));
-        let (received, _) = tokio::join!(work, async { sender.send(7) });
-        assert_eq!(received.unwrap(), Ok(7));
+        let (answer, _) = tokio::join!(work, async { sender.send(7) });
+        assert_eq!(answer.unwrap(), Ok(7));
     }
 
     #[tokio::test]
