@@ -1,6 +1,6 @@
 //! Applies a manifest of `examples/applications`, changing only the names of its images and namespaces.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -12,7 +12,9 @@ use crate::wait;
 use crate::world::E2eWorld;
 
 pub(super) const POSTGIS: &str = "rig.test/postgis:18";
-const START_TIMEOUT: Duration = Duration::from_secs(420);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(210);
+/// An application that keeps crashing also keeps logging.
+const CRASH_LOOP_TIMEOUT: Duration = Duration::from_secs(1000);
 
 pub(super) struct Installation<'a> {
     world: &'a E2eWorld,
@@ -53,16 +55,21 @@ impl<'a> Installation<'a> {
         self.world.rig(&[&["kubectl", "--namespace", &self.namespace], arguments].concat()).await
     }
 
+    /// Goes on while the application's log grows, because a JVM on a busy machine starts for many minutes.
     pub(super) async fn wait_for(&self, object: &str, condition: &str) -> Result<()> {
         let condition = format!("--for=condition={condition}");
         let check = async || Ok(Ok(self.kubectl(&["wait", object, &condition, "--timeout=15s"]).await?));
-        let outcome = wait::until(object, START_TIMEOUT, check).await;
-        if outcome.is_err() {
-            let log =
-                self.kubectl(&["logs", object, "--all-containers", "--ignore-errors", "--tail=30"]).await;
-            self.world.say(log.unwrap_or_default());
+        let (began, mut last_log) = (Instant::now(), None);
+        while let Err(error) = wait::until(object, SILENCE_TIMEOUT, check).await {
+            let arguments = ["logs", object, "--all-containers", "--ignore-errors", "--tail=30"];
+            let log = self.kubectl(&arguments).await.unwrap_or_default();
+            if last_log.as_ref() == Some(&log) || began.elapsed() > CRASH_LOOP_TIMEOUT {
+                self.world.say(log);
+                return Err(error.context(format!("after {:.0?} in all", began.elapsed())));
+            }
+            last_log = Some(log);
         }
-        outcome.map(drop)
+        Ok(())
     }
 
     /// Kills the primary's postmaster.
