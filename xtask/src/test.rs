@@ -18,11 +18,12 @@ mod simulators;
 mod stacks;
 mod suites;
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::{checkout, command, machine};
 pub(crate) use arguments::Arguments;
@@ -102,10 +103,11 @@ fn list(selection: &Selection, from: &str, changes: Option<&ChangedFiles>) -> Re
     } else {
         tests.into_iter().map(|(layer, case)| (layer, case.name)).collect()
     };
-    for (layer, name) in names {
-        println!("{layer} {name}");
+    match names.iter().try_for_each(|(layer, name)| writeln!(io::stdout(), "{layer} {name}")) {
+        // The reader, such as `head`, closed the pipe.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        other => other.context("printing the list of tests"),
     }
-    Ok(())
 }
 
 fn plan_sweep(tests: Vec<(Layer, TestCase)>, changes: Option<&ChangedFiles>) -> Result<Sweep> {
