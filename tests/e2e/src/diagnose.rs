@@ -86,12 +86,12 @@ pub(crate) async fn dump(world: &E2eWorld) {
                 if let Some(upgrade) = object.data["status"].get("upgrade") {
                     println!("    upgrade: {upgrade}");
                 }
-                for pod in pods.iter().filter(|pod| is_member(pod)).map(ResourceExt::name_any) {
-                    match status_page(world, &namespace, &pod).await {
-                        Ok(page) => println!("    {pod} /status: {}", truncate(&page.to_string(), 3000)),
-                        Err(error) => println!("    {pod} /status: {error:#}"),
-                    }
-                }
+            }
+        }
+        for pod in pods.iter().filter(|pod| is_member(pod)).map(ResourceExt::name_any) {
+            match status_page(world, &namespace, &pod).await {
+                Ok(page) => println!("    {pod} /status: {}", truncate(&page.to_string(), 3000)),
+                Err(error) => println!("    {pod} /status: {error:#}"),
             }
         }
         print_events(world, &namespace).await;
