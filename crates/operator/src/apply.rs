@@ -76,7 +76,14 @@ pub struct ApplyOutcome {
     pub proxy_problem: Option<String>,
     /// Why the dry run of the writes that end the pause of a major upgrade fails.
     pub upgrade_refusal: Option<String>,
-    are_settings_written: bool,
+    pub written: Written,
+}
+
+/// What was written, even if a later write failed.
+#[derive(Debug, Default)]
+pub struct Written {
+    pub certificates: bool,
+    settings: bool,
 }
 
 impl ApplyOutcome {
@@ -93,7 +100,7 @@ impl ApplyOutcome {
 
     /// Whether such an error came before the members' settings, which carry switchovers and promotions.
     pub fn are_settings_blocked(&self) -> bool {
-        self.is_blocked() && !self.are_settings_written
+        self.is_blocked() && !self.written.settings
     }
 }
 
@@ -136,7 +143,7 @@ pub async fn apply(
     {
         results.error.get_or_insert(error);
     }
-    if !results.are_settings_written
+    if !results.written.settings
         && let Err(error) = Box::pin(pools::pass_on_replay(applier, observed)).await
     {
         results.error.get_or_insert(error);
@@ -185,14 +192,7 @@ async fn apply_desired(
         members
     });
     let members = without_consent.as_deref().unwrap_or(members);
-    let changes = write_objects(
-        applier,
-        observed,
-        &desired.cluster,
-        objects,
-        members,
-        &mut results.are_settings_written,
-    );
+    let changes = write_objects(applier, observed, &desired.cluster, objects, members, &mut results.written);
     results.changes = Box::pin(changes).await?;
     results.rotation.completed.clone_from(&objects.certificates.rotation.completed);
     Box::pin(wal_switch::request(calls, observed))
@@ -221,7 +221,7 @@ async fn write_objects(
     cluster: &ValidatedCluster,
     objects: &DesiredObjects,
     members: &DesiredMembers,
-    are_settings_written: &mut bool,
+    written: &mut Written,
 ) -> Result<Changes, ApplyError> {
     let DesiredObjects {
         service_account,
@@ -271,6 +271,7 @@ async fn write_objects(
     for secret in [superuser, app, authority, server, peer, client] {
         applier.apply(cluster, secret).await?;
     }
+    written.certificates = true;
 
     Box::pin(write_backup_key(applier, cluster, &mut changes)).await?;
 
@@ -309,7 +310,7 @@ async fn write_objects(
     settings.services.families = families;
     let settings = config_map::settings(cluster, &settings).map_err(ApplyError::Settings)?;
     applier.apply(cluster, &settings).await?;
-    *are_settings_written = true;
+    written.settings = true;
     applier.apply(cluster, templates).await?;
     applier.apply(cluster, disruption_budget).await?;
     let pods = &observed.objects.pods;

@@ -414,17 +414,21 @@ fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
 
 fn certificates(inputs: &StatusInputs<'_>) -> WantedCondition {
     let ObservedCluster { cluster, objects, now, .. } = inputs.observed;
+    let observed = &objects.certificates;
+    let [server, peer, client] = match &inputs.certificates {
+        Some(written) => [&written.server, &written.peer, &written.client].map(Some),
+        None => [&observed.server, &observed.peer, &observed.client].map(Option::as_ref),
+    };
     if let Some(tls) = &cluster.spec.tls
-        && let Some(why) = foreign_certificate::find_refusal(&cluster.name_any(), tls, objects, *now)
+        && let Some(why) = foreign_certificate::find_refusal(&cluster.name_any(), tls, server, objects, *now)
     {
         return WantedCondition::new(types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED, why);
     }
-    let existing = &objects.certificates;
-    let leaves = [("server", &existing.server), ("peer", &existing.peer), ("client", &existing.client)];
+    let leaves = [("server", server), ("peer", peer), ("client", client)];
     let expired: Vec<&str> = leaves
         .iter()
         .filter(|(_, secret)| {
-            let pem = secret.as_ref().and_then(|secret| text(secret, "tls.crt"));
+            let pem = secret.and_then(|secret| text(secret, "tls.crt"));
             let validity = pem.and_then(|pem| pki::validity(&pem).ok());
             validity.is_none_or(|validity| validity.not_after <= inputs.observed.now)
         })
@@ -434,8 +438,12 @@ fn certificates(inputs: &StatusInputs<'_>) -> WantedCondition {
         return WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::ROTATING, rotation.clone());
     }
     if expired.is_empty() {
-        let but = foreign_certificate::find_uncovered_hosts(objects, &cluster.spec.services.dns_names)
-            .map(|why| format!(", but {why}"));
+        let but = foreign_certificate::find_uncovered_hosts(
+            server,
+            objects.app.as_ref(),
+            &cluster.spec.services.dns_names,
+        )
+        .map(|why| format!(", but {why}"));
         let message = format!("all certificates are valid{}", but.unwrap_or_default());
         WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::VALID, message)
     } else {

@@ -13,6 +13,7 @@ use crate::{
     apply::{ApplyError, ApplyOutcome},
     build::{
         DesiredCluster,
+        certificates::Certificates,
         plan::actions::{HeldMember, Progress},
     },
     dereference::{ObservedCluster, choices::Choices, facts::MemberFacts},
@@ -40,6 +41,8 @@ pub struct StatusInputs<'a> {
     /// Reason and message for the condition `SuperuserOverNetwork`. Set if the superuser can log in over the
     /// network although the spec does not ask for that.
     pub superuser: Option<(&'static str, String)>,
+    /// The certificates that this reconciliation wrote. They are newer than the observed ones.
+    pub certificates: Option<Box<Certificates>>,
     /// Describes the current step of a rotation of the certificate authority.
     pub rotation: Option<String>,
     /// Why an object of the session proxy cannot be written.
@@ -68,6 +71,7 @@ impl<'a> StatusInputs<'a> {
             leader_answers: None,
             image: ImageReport::default(),
             superuser: None,
+            certificates: None,
             rotation: None,
             proxy_problem: None,
             resize_obstacle: None,
@@ -117,6 +121,7 @@ impl<'a> StatusInputs<'a> {
             (Progress::Replacing(_), Some(why)) => Progress::Replacing(why),
             (planned, _) => planned.clone(),
         };
+        let written = desired.objects.as_ref().ok().filter(|_| applied.written.certificates);
         Self {
             choices: Some(desired.cluster.choices.clone()),
             progress: major_upgrade::progress(observed, inputs.upgrade.as_ref(), planned),
@@ -125,6 +130,7 @@ impl<'a> StatusInputs<'a> {
             postponed: members.plan.postponed.clone(),
             refusal: applied.refusal.clone().or(refused_version).or(refused_template).or(refused_mode),
             superuser: desired.cluster.superuser_over_network(),
+            certificates: written.map(|objects| Box::new(objects.certificates.clone())),
             rotation: applied.rotation.state.clone(),
             proxy_problem: applied.proxy_problem.clone(),
             is_login_assumed: validation.is_login_assumed && !desired.cluster.spec.paused,

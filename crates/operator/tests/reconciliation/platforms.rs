@@ -59,7 +59,8 @@ fn reconcile(
     let mut made = certificates::build(&valid, &objects.certificates, &[].into(), now).unwrap();
     foreign_certificate::substitute(&mut made, &valid, objects, now);
     let host = text(objects.certificates.server.insert(made.server), "server-name");
-    let refusal = foreign_certificate::find_refusal("pg", cluster.spec.tls.as_ref().unwrap(), objects, now);
+    let (tls, server) = (cluster.spec.tls.as_ref().unwrap(), objects.certificates.server.as_ref());
+    let refusal = foreign_certificate::find_refusal("pg", tls, server, objects, now);
     (host, refusal.unwrap_or_default())
 }
 

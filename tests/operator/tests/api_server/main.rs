@@ -18,6 +18,7 @@ mod traffic;
 mod adapters;
 mod adoption;
 mod backups;
+mod certificates;
 mod common_metadata;
 mod corrections;
 mod crash;

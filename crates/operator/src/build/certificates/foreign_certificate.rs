@@ -59,9 +59,15 @@ pub fn substitute(
     }
 }
 
-/// Says why the certificate of `spec.tls` cannot be used, and what to do.
-pub fn find_refusal(cluster: &str, tls: &Tls, observed: &ObservedObjects, now: Timestamp) -> Option<String> {
-    let is_in_use = observed.certificates.server.as_ref().is_some_and(|secret| text(secret, ROOTS).is_some());
+/// Says why the certificate of `spec.tls` cannot be used, and what to do. The members read `server`.
+pub fn find_refusal(
+    cluster: &str,
+    tls: &Tls,
+    server: Option<&Secret>,
+    observed: &ObservedObjects,
+    now: Timestamp,
+) -> Option<String> {
+    let is_in_use = server.is_some_and(|secret| text(secret, ROOTS).is_some());
     let waits =
         || (!is_in_use).then(|| "the certificate is used once all members have the present agent".to_owned());
     let why = match read(tls, observed, now) {
@@ -75,9 +81,13 @@ pub fn find_refusal(cluster: &str, tls: &Tls, observed: &ObservedObjects, now: T
 }
 
 /// Names the hosts in the application's Secret and in `dns_names` that the user's certificate is not valid for.
-pub fn find_uncovered_hosts(observed: &ObservedObjects, dns_names: &[String]) -> Option<String> {
-    let server = observed.certificates.server.as_ref().filter(|secret| text(secret, ROOTS).is_some())?;
-    let (certificate, app) = (text(server, "tls.crt")?, observed.app.as_ref()?);
+pub fn find_uncovered_hosts(
+    server: Option<&Secret>,
+    app: Option<&Secret>,
+    dns_names: &[String],
+) -> Option<String> {
+    let server = server.filter(|secret| text(secret, ROOTS).is_some())?;
+    let (certificate, app) = (text(server, "tls.crt")?, app?);
     let uncovered = hosts(app).filter(|(_, host)| !pki::covers_host(&certificate, host));
     let mut uncovered: Vec<String> = uncovered.map(|(key, host)| format!("{host} (key {key})")).collect();
     let of_spec = dns_names.iter().filter(|name| !pki::covers_host(&certificate, &name.replace('*', "any")));
