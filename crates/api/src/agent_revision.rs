@@ -19,7 +19,7 @@ impl AgentRevision {
     /// The revision of the first release. It is assumed for an agent whose revision is not known.
     pub const FIRST: Self = Self(0);
     /// The revision of the agent that is built from this source.
-    pub const CURRENT: Self = Self(4);
+    pub const CURRENT: Self = Self(5);
     /// The session proxy in the image of an earlier revision can report a lost transaction as committed.
     pub const OLDEST_SAFE_PROXY: Self = Self(4);
 
@@ -159,6 +159,7 @@ capabilities! {
     ExtensionImages: 4, Replaced, "use extensions from images", ["postgres.extensionImages"];
     BackupProcesses: 4, Reported, "back up with a chosen number of processes", ["backup.processes"];
     Sites: 4, Replaced, "be part of a database with two sites", ["site"];
+    AnyHistory: 5, Awaited, "archive WAL after a restore to a time before a failover", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].
