@@ -1,12 +1,13 @@
 //! Calls to the API server with a timeout, and the classification of their errors.
 
-use kube::{Api, Client, Resource, ResourceExt, api::ListParams, core::NamespaceResourceScope};
+use kube::{Client, Resource, ResourceExt, api::ListParams, core::NamespaceResourceScope};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Debug, time::Duration};
 use thiserror::Error;
 use tokio::time::Instant;
 
 use crate::adaptive_timeout::AdaptiveTimeout;
+use crate::checked_api::{CheckedApi, check_name};
 use crate::watch::WatchClient;
 
 /// Classifies the error of a call by what it proves about the Kubernetes object that was read or written.
@@ -184,7 +185,7 @@ impl Calls {
         Self { watches: self.watches.clone(), ..Self::new(self.client.clone(), bound) }
     }
 
-    /// The underlying client, for requests that `Calls` has no method for.
+    /// The underlying client, which checks no names.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -195,7 +196,12 @@ impl Calls {
     }
 
     /// Reads the newest version of an object. The request has no resourceVersion, so it is a quorum read.
+    /// No object has an invalid name, so the caller reports a missing one and goes on with its other work.
     pub async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<Option<K>, CallError> {
+        // Without a request, there is no response time to adapt the timeout to.
+        if check_name(namespace).and(check_name(name)).is_err() {
+            return Ok(None);
+        }
         let api = self.api::<K>(namespace);
         Ok(self.send("get", api.get_opt(name)).await?.inspect(|object| self.note_version(object)))
     }
@@ -207,8 +213,9 @@ impl Calls {
         self.send("list", api.list(&params)).await.map(|list| list.items)
     }
 
-    pub(crate) fn api<K: Object>(&self, namespace: &str) -> Api<K> {
-        Api::namespaced(self.client.clone(), namespace)
+    /// For requests that `Calls` has no method for. Await them with [`bounded`].
+    pub fn api<K: Object>(&self, namespace: &str) -> CheckedApi<K> {
+        CheckedApi::namespaced(self.client.clone(), namespace)
     }
 
     pub(crate) async fn send<T>(

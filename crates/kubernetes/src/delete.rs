@@ -50,7 +50,7 @@ impl Calls {
         };
         let api = self.api::<K>(&namespace);
         match self.send(CALL, api.delete(&name, &params)).await {
-            Ok(_) => Ok(Deleted::Accepted),
+            Ok(()) => Ok(Deleted::Accepted),
             Err(error) => match error.class() {
                 ErrorClass::NotFound => Ok(Deleted::Missing),
                 ErrorClass::Conflict => Ok(Deleted::Changed),

@@ -1,12 +1,13 @@
 //! Adds and removes finalizers.
 
 use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use crate::{
     apply::FieldManager,
     call::{CallError, Calls, ErrorClass, Object},
+    checked_api::CheckedApi,
 };
 
 impl Calls {
@@ -40,7 +41,7 @@ impl Calls {
     /// Whether the namespace is known to be terminating. Kubernetes deletes the Roles of a terminating
     /// namespace. So an operator whose rights come from a Role there may be unable to remove its finalizers.
     pub async fn is_namespace_terminating(&self, name: &str) -> bool {
-        let api = Api::<Namespace>::all(self.client().clone());
+        let api = CheckedApi::<Namespace>::all(self.client().clone());
         let namespace = self.send("get namespace", api.get_metadata(name)).await;
         namespace.is_ok_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
     }

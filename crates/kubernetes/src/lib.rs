@@ -8,7 +8,10 @@
 mod adaptive_timeout;
 pub mod apply;
 pub mod call;
+mod checked_api;
 pub mod client;
+// The plugin is also built for macOS, which lacks this clock.
+#[cfg(target_os = "linux")]
 pub mod clock;
 pub mod conditions;
 pub mod delete;
@@ -16,6 +19,7 @@ pub mod endpoint_slices;
 pub mod events;
 mod finalizers;
 pub mod labels;
+#[cfg(target_os = "linux")]
 pub mod leader_election;
 pub mod nodes;
 pub mod pods;
@@ -34,3 +38,4 @@ mod samples;
 
 pub use apply::FieldManager;
 pub use call::{CallError, Calls, ErrorClass, Object, bounded};
+pub use checked_api::{CheckedApi, InvalidName, check_name};

@@ -4,10 +4,10 @@
 //! the right to read them. A failed read gives `NodeLookup::Unknown`. Only a 404 proves that a node is gone.
 
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume};
-use kube::{Api, Resource, api::ListParams};
+use kube::{Resource, api::ListParams};
 use serde::de::DeserializeOwned;
 
-use crate::call::Calls;
+use crate::{call::Calls, checked_api::CheckedApi};
 
 /// An administrator or a cloud controller sets this taint to confirm that a node and its pods are down.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -97,7 +97,7 @@ impl Calls {
             limit: Some(2),
             ..ListParams::default()
         };
-        let api = Api::<Node>::all(self.client().clone());
+        let api = CheckedApi::<Node>::all(self.client().clone());
         match self.send("list nodes", api.list(&params)).await.map(|list| list.items) {
             Ok(nodes) => match nodes.as_slice() {
                 [node] => NodeLookup::Known(NodeFacts::of(node)),
@@ -124,7 +124,7 @@ impl Calls {
             + DeserializeOwned
             + std::fmt::Debug,
     {
-        let api = Api::<K>::all(self.client().clone());
+        let api = CheckedApi::<K>::all(self.client().clone());
         match self.send(call, api.get_opt(name)).await {
             Ok(found) => Some(found),
             Err(error) => {

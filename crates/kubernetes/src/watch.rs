@@ -10,11 +10,9 @@
 //! watch never makes it `Missing`.
 
 use crate::call::{Object, bounded};
+use crate::checked_api::CheckedApi;
 use futures::{StreamExt, TryStreamExt};
-use kube::{
-    Api,
-    api::{ListParams, WatchEvent, WatchParams},
-};
+use kube::api::{ListParams, WatchEvent, WatchParams};
 use std::{
     collections::BTreeMap,
     hash::{BuildHasher as _, RandomState},
@@ -91,7 +89,7 @@ impl<K: Object> Watch<K> {
     pub fn start(client: impl Into<WatchClient>, namespace: &str, name: &str, period: Duration) -> Self {
         let (sender, seen) = watch::channel(WatchState::default());
         let client: WatchClient = client.into();
-        let api = Api::namespaced(client.client.clone(), namespace);
+        let api = CheckedApi::namespaced(client.client.clone(), namespace);
         let mut interruptions = client.interruptions((K::kind(&()).into(), name.to_owned()));
         let (selector, version) = (format!("metadata.name={name}"), watch::Sender::new(None));
         let task = tokio::spawn(async move {
@@ -122,7 +120,7 @@ impl<K: Object> Watch<K> {
 
 async fn run_watch<K: Object>(
     client: &WatchClient,
-    api: &Api<K>,
+    api: &CheckedApi<K>,
     field_selector: &str,
     period: Duration,
     version: &watch::Sender<Option<String>>,
@@ -166,7 +164,7 @@ async fn run_watch<K: Object>(
 /// Replaces the state with a complete list, and returns the resourceVersion to watch from.
 async fn list_objects<K: Object>(
     client: &WatchClient,
-    api: &Api<K>,
+    api: &CheckedApi<K>,
     field_selector: &str,
     timeout: Duration,
     sender: &watch::Sender<WatchState<K>>,
@@ -187,7 +185,7 @@ async fn list_objects<K: Object>(
 /// Applies events until the server ends the watch, and keeps the resourceVersion to resume from in `version`.
 async fn receive_events<K: Object>(
     client: &WatchClient,
-    api: &Api<K>,
+    api: &CheckedApi<K>,
     field_selector: &str,
     period: Duration,
     version: &watch::Sender<Option<String>>,

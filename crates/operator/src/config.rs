@@ -25,6 +25,7 @@ pub enum OperatorCommand {
 pub struct RunArgs {
     /// A namespace to watch; repeat for several. All namespaces are watched by default.
     #[arg(long = "watch-namespace", env = "MATRIARCH_WATCH_NAMESPACES", value_delimiter = ',')]
+    #[arg(value_parser = parse_namespace)]
     pub watch_namespaces: Vec<String>,
     /// The image that contains `/usr/local/bin/matriarch-agent`.
     #[arg(long, env = "MATRIARCH_AGENT_IMAGE")]
@@ -88,6 +89,10 @@ pub struct Platform {
 pub fn find_cluster_domain(resolv_conf: &str) -> Option<String> {
     let search = resolv_conf.lines().find_map(|line| line.strip_prefix("search"))?;
     Some(search.split_whitespace().nth(1)?.strip_prefix("svc.")?.trim_end_matches('.').to_owned())
+}
+
+fn parse_namespace(text: &str) -> Result<String, kubernetes::InvalidName> {
+    kubernetes::check_name(text).map(|()| text.to_owned())
 }
 
 fn parse_label(text: &str) -> Result<(String, String), String> {

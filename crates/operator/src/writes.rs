@@ -1,10 +1,10 @@
 //! Write requests that [`Calls`] does not offer. They use the operator's field manager and `Calls`' timeout.
 
 use kube::{
-    Api, ResourceExt as _,
+    ResourceExt as _,
     api::{Patch, PatchParams, PostParams},
 };
-use kubernetes::{CallError, Calls, FieldManager, Object, bounded};
+use kubernetes::{CallError, Calls, CheckedApi, FieldManager, Object, bounded};
 use serde_json::Value;
 
 /// Sends a JSON merge patch for an object that was read before. `call` names the request in errors.
@@ -58,8 +58,8 @@ pub(crate) async fn replace<K: Object>(calls: &Calls, object: &K) -> Result<(), 
     bounded("replace", calls.bound(), api.replace(&name, &params, object)).await.map(drop)
 }
 
-fn api_of<K: Object>(calls: &Calls, object: &K) -> Api<K> {
-    Api::namespaced(calls.client().clone(), &object.namespace().unwrap_or_default())
+fn api_of<K: Object>(calls: &Calls, object: &K) -> CheckedApi<K> {
+    calls.api(&object.namespace().unwrap_or_default())
 }
 
 fn patch_params() -> PatchParams {

@@ -11,7 +11,8 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{self, SendRequest};
 use k8s_openapi::api::core::v1::Pod;
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
+use kubernetes::CheckedApi;
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::io::DuplexStream;
@@ -70,7 +71,7 @@ pub(crate) struct Agents {
 }
 
 impl Agents {
-    pub(crate) async fn ask(api: &Api<Pod>, pods: &[Pod]) -> Self {
+    pub(crate) async fn ask(api: &CheckedApi<Pod>, pods: &[Pod]) -> Self {
         let asked = pods.iter().map(async |pod| {
             let name = pod.name_any();
             let answer = ask(api, &name).await;
@@ -133,12 +134,12 @@ impl Agents {
 }
 
 /// Opens a connection to a port of the pod.
-pub(crate) async fn connect(api: &Api<Pod>, pod: &str, port: u16) -> Result<DuplexStream> {
+pub(crate) async fn connect(api: &CheckedApi<Pod>, pod: &str, port: u16) -> Result<DuplexStream> {
     let mut forwarder = Right("get and create pods/portforward").call(api.portforward(pod, &[port])).await?;
     forwarder.take_stream(port).context("Kubernetes has not forwarded the port")
 }
 
-async fn ask(api: &Api<Pod>, pod: &str) -> Result<AgentReport> {
+async fn ask(api: &CheckedApi<Pod>, pod: &str) -> Result<AgentReport> {
     let stream = timeout(STEP_TIMEOUT, connect(api, pod, ports::HTTP)).await??;
     let (mut sender, connection) = http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
     tokio::spawn(connection);

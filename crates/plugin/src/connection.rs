@@ -10,7 +10,8 @@ use api::PostgresCluster;
 use api::names::labels;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::{Api, Client, ResourceExt as _};
+use kube::{Client, ResourceExt as _};
+use kubernetes::CheckedApi;
 use serde_json::{Value, json};
 
 use crate::cli::{ClusterName, ConnectionFlags};
@@ -43,13 +44,17 @@ impl Connection {
     pub(crate) async fn clusters(&self, wanted: &ClusterName) -> Result<Vec<Cluster>> {
         let (api, place, right) = if self.flags.all_namespaces {
             (
-                Api::all(self.client.clone()),
+                CheckedApi::all(self.client.clone()),
                 "any namespace".to_owned(),
                 "list postgresclusters in all namespaces",
             )
         } else {
             let place = format!("the namespace {}", self.client.default_namespace());
-            (Api::default_namespaced(self.client.clone()), place, "list postgresclusters")
+            (
+                CheckedApi::namespaced(self.client.clone(), self.client.default_namespace()),
+                place,
+                "list postgresclusters",
+            )
         };
         let mut found: Vec<PostgresCluster> = match Right(right).call(api.list(&ListParams::default())).await
         {
@@ -148,11 +153,11 @@ impl Cluster {
         self.object.namespace().unwrap_or_default()
     }
 
-    pub(crate) fn api<K>(&self) -> Api<K>
+    pub(crate) fn api<K>(&self) -> CheckedApi<K>
     where
         K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
     {
-        Api::namespaced(self.client.clone(), &self.namespace())
+        CheckedApi::namespaced(self.client.clone(), &self.namespace())
     }
 
     pub(crate) fn beside(&self, object: PostgresCluster) -> Self {
@@ -160,9 +165,9 @@ impl Cluster {
     }
 
     /// The object with the fields that only a newer operator knows.
-    pub(crate) fn untyped_api(&self) -> Api<kube::api::DynamicObject> {
+    pub(crate) fn untyped_api(&self) -> CheckedApi<kube::api::DynamicObject> {
         let resource = kube::api::ApiResource::erase::<PostgresCluster>(&());
-        Api::namespaced_with(self.client.clone(), &self.namespace(), &resource)
+        CheckedApi::namespaced_with(self.client.clone(), &self.namespace(), &resource)
     }
 
     /// Reads the object again. Fails if it was deleted, also if another one has its name now.

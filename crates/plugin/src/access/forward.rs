@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::names::ports;
 use k8s_openapi::api::core::v1::Pod;
-use kube::Api;
+use kubernetes::CheckedApi;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -96,7 +96,7 @@ async fn follow_target(
 
 async fn relay(
     mut client: TcpStream,
-    pods: &Api<Pod>,
+    pods: &CheckedApi<Pod>,
     mut targets: watch::Receiver<Option<Target>>,
 ) -> Result<()> {
     client.set_nodelay(true)?;

@@ -10,8 +10,9 @@ use api::names;
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
 use kube::api::LogParams;
-use kube::{Api, ResourceExt as _};
+use kubernetes::CheckedApi;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -77,7 +78,11 @@ pub(super) fn parameters() -> LogParams {
     LogParams { container: Some(names::CONTAINER.to_owned()), timestamps: true, ..LogParams::default() }
 }
 
-pub(super) async fn read(api: &Api<Pod>, pod: &str, parameters: &LogParams) -> Result<Vec<Line>, CallError> {
+pub(super) async fn read(
+    api: &CheckedApi<Pod>,
+    pod: &str,
+    parameters: &LogParams,
+) -> Result<Vec<Line>, CallError> {
     let mut stream = READ_LOGS.call(api.log_stream(pod, parameters)).await?.lines();
     let mut lines = Vec::new();
     // Each line has its own time limit, so that a long log can be read over a slow link.
@@ -146,7 +151,7 @@ fn drain(
     print_sorted(lines, format)
 }
 
-async fn stream(api: Api<Pod>, pod: String, after: Option<Timestamp>, sender: mpsc::Sender<Line>) {
+async fn stream(api: CheckedApi<Pod>, pod: String, after: Option<Timestamp>, sender: mpsc::Sender<Line>) {
     // The API server takes whole seconds, so the start is earlier and the filter below is exact.
     let since_time = after.and_then(|time| Timestamp::from_second(time.as_second()).ok());
     let parameters = LogParams { follow: true, since_time, ..parameters() };

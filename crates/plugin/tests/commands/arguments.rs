@@ -37,3 +37,8 @@ fn promote_points_to_switchover() {
     Mock::healthy().expect(2, "promote pg-1", "switchover --to");
     Mock::healthy().expect(1, "promote pg-1 --allow-data-loss", "switchover pg -n default --to pg-1");
 }
+
+#[test]
+fn a_placeholder_as_namespace_is_refused() {
+    Mock::healthy().expect(1, "backups -n #{Namespace}", "is not a valid name");
+}
