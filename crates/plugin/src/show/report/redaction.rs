@@ -75,8 +75,17 @@ const HARMLESS: &[&str] = &[
     "zone",
 ];
 /// Keys below which users write what they like, even numbers that are passwords.
-const FREE_FORM: [&str; 8] =
-    ["annotations", "args", "command", "env", "hba", "labels", "managedFields", "podTemplate"];
+const FREE_FORM: [&str; 9] = [
+    "annotations",
+    "appSecretTemplate",
+    "args",
+    "command",
+    "env",
+    "hba",
+    "labels",
+    "managedFields",
+    "podTemplate",
+];
 
 pub(super) fn redact(value: &mut Value) {
     redact_under("", value);
@@ -150,6 +159,7 @@ mod tests {
             "metadata": {"name": "pg", "annotations": {"name": "SECRET"}},
             "spec": {
                 "podTemplate": {"env": [{"name": "SECRET"}]}, "ofANewerOperator": "SECRET", "checks": ["select SECRET"],
+                "appSecretTemplate": {"keys": {"name": "SECRET", "PIN": "4711"}},
                 "postgres": {"hba": ["SECRET"], "parameters": {"work_mem": "4MB", "app.pin": "4711", "role": "SECRET"}},
             },
             "status": {"conditions": [{"reason": "Refused", "message": "SECRET"}], "lsn": "0/5000060"},
