@@ -1,16 +1,18 @@
 //! `restore`: creates a second cluster from the backups of the first, with a copy of its spec.
 
 use anyhow::{Result, ensure};
-use api::PostgresCluster;
 use api::conditions::{reasons, types};
+use api::names::{self, labels};
+use api::{DeletionPolicy, PostgresCluster};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use kube::api::PostParams;
+use kube::api::{ListParams, PostParams};
 use serde_json::{Map, Value, json};
 
 use super::follow::{Progress, follow};
 use super::{backup, stop, upgrade};
-use crate::connection::Connection;
+use crate::connection::{Cluster, Connection};
 use crate::outcome::Outcome;
 use crate::rights::Right;
 use crate::{cli, members, terminal};
@@ -37,6 +39,7 @@ pub(crate) async fn create_copy(connection: &Connection, arguments: &cli::Restor
         arguments.copy != original.name(),
         "--as must name a new cluster; to keep the name, see docs/go-back-in-time.md"
     );
+    ensure_no_volumes(&original, &arguments.copy).await?;
     let clusters = original.untyped_api();
     let mut spec =
         Right("get postgresclusters").call(clusters.get(&original.name())).await?.data["spec"].take();
@@ -55,6 +58,26 @@ pub(crate) async fn create_copy(connection: &Connection, arguments: &cli::Restor
     let copy = original.beside(created.try_parse()?);
     let what = format!("the restore into {}", arguments.copy);
     follow(&what, arguments.operation.waiting, async || Ok(progress(&copy.reread().await?))).await
+}
+
+/// The copy would take over the volumes of an earlier cluster of its name, and its deletion could destroy them.
+async fn ensure_no_volumes(original: &Cluster, copy: &str) -> Result<()> {
+    let api = original.api::<PersistentVolumeClaim>();
+    let claims = Right("list persistentvolumeclaims").call(api.list(&ListParams::default())).await?;
+    let is_of_copy = |claim: &&PersistentVolumeClaim| {
+        let name = claim.name_any();
+        let ordinal = name.rsplit('-').next().and_then(|last| last.parse().ok());
+        claim.labels().get(labels::CLUSTER).is_some_and(|cluster| cluster == copy)
+            || ordinal.is_some_and(|ordinal| name == names::data_claim(&names::pod(copy, ordinal)))
+    };
+    let taken: Vec<String> =
+        claims.items.iter().filter(is_of_copy).map(PersistentVolumeClaim::name_any).collect();
+    ensure!(
+        taken.is_empty(),
+        "the data of a cluster {copy} already exists in the volumes {}, so nothing would be restored; choose another name for --as",
+        taken.join(", ")
+    );
+    Ok(())
 }
 
 fn manifest(
@@ -88,7 +111,15 @@ fn manifest(
 
 fn progress(copy: &PostgresCluster) -> Progress {
     let name = copy.name_any();
-    let stays = |why: &str| Progress::Failed(format!("{why}; {name} stays, so correct it or delete it"));
+    let effect = match copy.spec.deletion_policy {
+        DeletionPolicy::Delete => {
+            "destroys the data on its volumes unless you first set spec.deletionPolicy to Retain"
+        }
+        DeletionPolicy::Retain => "keeps its volumes",
+    };
+    let stays = |why: &str| {
+        Progress::Failed(format!("{why}; {name} stays, so correct it or delete it, which {effect}"))
+    };
     match Progress::of_obstacle(copy) {
         Some(Progress::Failed(why)) => return stays(&why),
         Some(obstacle) => return obstacle,

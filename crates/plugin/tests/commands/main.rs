@@ -6,5 +6,6 @@ mod import;
 mod kubeconfig;
 mod mock;
 mod queries;
+mod restore;
 mod silence;
 mod upgrade;

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 pub(crate) struct Mock {
     pub(crate) cluster: Value,
     pub(crate) pods: Vec<Value>,
+    pub(crate) claims: Vec<Value>,
     /// The pages `/status` of the agents that can be reached, by ordinal.
     pub(crate) agents: BTreeMap<u64, Value>,
     /// Applies to the opening of a forwarded port, and to the answer through it.
@@ -77,6 +78,7 @@ impl Mock {
         Self {
             cluster,
             pods: [("pg-0", "master"), ("pg-1", "replica"), ("pg-2", "replica")].map(pod).into(),
+            claims: Vec::new(),
             agents: (0..3).map(|it| (it, page(it))).collect(),
             delay: Duration::ZERO,
             operator_renewals: None,
@@ -136,6 +138,7 @@ impl Mock {
             [.., "postgresclusters"] => json!({"metadata": {}, "items": [self.cluster]}),
             [.., "postgresclusters", _] => self.patched_cluster(),
             [.., "pods"] => json!({"metadata": {}, "items": self.pods}),
+            [.., "persistentvolumeclaims"] => json!({"metadata": {}, "items": self.claims}),
             [.., "leases", _] => lease(),
             [.., pod, "log"] => {
                 return write!(stream, "HTTP/1.0 200 X\r\n\r\n2026-12-24T15:30:00Z I am {pod}\n");
