@@ -69,14 +69,24 @@ impl<'a> Store<'a> {
         let prefix = self.prefix().unwrap_or_default();
         match self {
             Self::S3(S3 { endpoint, bucket, .. }) | Self::Gcs(Gcs { endpoint, bucket, .. }) => {
-                format!("{endpoint}/{bucket}/{prefix}")
+                format!("{}/{bucket}/{prefix}", canonical_endpoint(endpoint))
             }
             Self::Azure(Azure { endpoint, account, container, .. }) => {
-                format!("{account}.{endpoint}/{container}/{prefix}")
+                format!("{account}.{}/{container}/{prefix}", canonical_endpoint(endpoint))
             }
             Self::Volume(volume) => format!("{}/{prefix}", volume.cluster.as_deref().unwrap_or_default()),
         }
     }
+}
+
+/// Gives one text for the usual spellings of a store. A bucket's name means the same at every endpoint of AWS.
+fn canonical_endpoint(endpoint: &str) -> String {
+    let endpoint = endpoint.to_ascii_lowercase();
+    let (host, port) = endpoint.split_once(':').unwrap_or((&endpoint, "443"));
+    let is_aws = (host.starts_with("s3.") || host.starts_with("s3-")) && host.ends_with(".amazonaws.com");
+    let host = if is_aws { "s3.amazonaws.com" } else { host };
+    let host = host.trim_end_matches(".cluster.local").trim_end_matches(".svc");
+    if ["80", "443"].contains(&port) { host.to_owned() } else { format!("{host}:{port}") }
 }
 
 /// The directory in a store, and the Secrets that give access to it.

@@ -102,3 +102,20 @@ fn settings_with_an_identity_have_the_field_that_released_agents_require() {
     let settings = serde_json::to_value(plain_settings(&cluster)).unwrap();
     assert_eq!(settings["backup"]["repositories"][0]["s3"]["credentialsSecret"], "");
 }
+
+#[test]
+fn the_spellings_of_one_endpoint_are_one_location() {
+    let location = |endpoint: &str| {
+        let store = serde_json::json!({"endpoint": endpoint, "bucket": "backups"});
+        api::Store::S3(&serde_json::from_value(store).unwrap()).location()
+    };
+    for (one, other, is_same) in [
+        ("Store.example", "store.example:443", true),
+        ("minio.storage:9000", "minio.storage.svc.cluster.local:9000", true),
+        ("s3.amazonaws.com", "s3.eu-central-1.amazonaws.com", true),
+        ("minio.storage:9000", "minio.storage:9001", false),
+        ("a.elb.amazonaws.com", "b.elb.amazonaws.com", false),
+    ] {
+        assert_eq!(location(one) == location(other), is_same, "{one} and {other}");
+    }
+}
