@@ -70,7 +70,7 @@ impl ManagedDatabases {
         all
     }
 
-    /// Stores an attempt's outcome. The objects in `left` were skipped for lack of time, and keep their
+    /// Stores an attempt's outcome. The objects in `left` were skipped, and keep their
     /// previous entries in `report`.
     pub(crate) fn set_outcome(&self, complete_for: (u64, String), tried: Vec<Applied>, left: &[&Mark]) {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);

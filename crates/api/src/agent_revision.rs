@@ -160,6 +160,7 @@ capabilities! {
     BackupProcesses: 4, Reported, "back up with a chosen number of processes", ["backup.processes"];
     Sites: 4, Replaced, "be part of a database with two sites", ["site"];
     AnyHistory: 5, Awaited, "archive WAL after a restore to a time before a failover", [];
+    WithdrawnDrops: 5, Awaited, "check a drop again at the last moment, and keep secrets out of debug logs", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -4,6 +4,7 @@
 //! The operator lists the requested objects in a Secret. The test fails if a leader never reads that Secret,
 //! if a leader does not report the objects, or if the next leader creates a role again.
 
+pub(crate) mod drops;
 pub(crate) mod logs;
 
 use api::databases::{

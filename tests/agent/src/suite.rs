@@ -40,6 +40,7 @@ pub(crate) fn main() -> ExitCode {
             on_new_cluster("passwords", passwords::scenario),
             on_new_cluster("collations", collations::scenario).with_kind("major=17"),
             on_new_cluster("databases", databases::scenario),
+            on_new_cluster("withdrawn-drops", databases::drops::scenario),
             on_new_cluster("strangers", strangers::scenario),
             on_new_cluster("authority", authority::scenario),
             on_new_cluster("hba-secret", hba_secret::scenario),

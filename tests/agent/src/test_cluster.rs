@@ -20,7 +20,7 @@ use crate::steps::Steps;
 use crate::writer::RowWriter;
 
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Dropping the cluster kills all its processes.
 pub(crate) struct TestCluster {

@@ -178,6 +178,7 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
             let databases = DatabasesContext {
                 databases: &context.databases,
                 extension_images_pending: context.settings()?.extension_images_pending,
+                is_paused: context.settings()?.paused,
                 layout: &context.server.layout,
                 calls: &context.calls,
                 namespace: &context.config.namespace,

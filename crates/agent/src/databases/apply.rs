@@ -19,7 +19,7 @@ use postgres::catalog::databases::{
     Access, Claim, CollationProvider, Connect, DatabaseContents, DatabaseOptions, DatabaseSpec,
     DatabasesError, Extension, Grant, Locale, Parameters, PasswordSpec, RoleOptions, RoleSpec, Tenant,
     drop_database, drop_role, ensure_contents, ensure_database, ensure_database_options, ensure_role,
-    list_in_extensions, record_namespaces, revoke_mistaken_grants,
+    list_in_extensions, record_namespaces, revoke_mistaken_grants, wait_until_unused,
 };
 use postgres::catalog::scram::Verifier;
 use postgres::files::extension_images::{ExtensionImages, MountedImage};
@@ -43,6 +43,7 @@ pub(crate) struct DatabasesContext<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) cluster: &'a str,
     pub(crate) extension_images_pending: bool,
+    pub(crate) is_paused: bool,
 }
 
 /// `run` identifies the run of PostgreSQL, and `version` is the digest of the list.
@@ -71,6 +72,13 @@ pub(crate) async fn apply_databases(
             left.push(object.mark());
             continue;
         }
+        if object.mark().drop {
+            match Box::pin(drop_if_still_wanted(context, &mut session, object)).await? {
+                Some(applied) => tried.push(applied),
+                None => left.push(object.mark()),
+            }
+            continue;
+        }
         let claim = claim(object.mark(), namespaces, has_rival(&wanted, &object));
         tried.push(match object {
             WantedObject::Role(role) => ensure_wanted_role(&mut session, role, claim).await?,
@@ -89,17 +97,43 @@ pub(crate) async fn apply_databases(
     Ok(())
 }
 
+/// Returns `None` if the cluster is paused, or if the operator has withdrawn the drop since the attempt began.
+async fn drop_if_still_wanted(
+    context: DatabasesContext<'_>,
+    session: &mut ReusedSession<'_>,
+    object: WantedObject<'_>,
+) -> anyhow::Result<Option<Applied>> {
+    let mark = object.mark();
+    if context.is_paused {
+        return Ok(None);
+    }
+    if let WantedObject::Database(database) = object {
+        let unused = wait_until_unused(session.get().await?, &mark.uid, &database.name).await;
+        if unused.is_err() {
+            return session.report_outcome(mark, unused).map(Some);
+        }
+    }
+    let open = session.get().await?;
+    let newest = read_wanted(context).await?;
+    let outcome = match object {
+        WantedObject::Role(role) if newest.roles.contains(role) => {
+            drop_role(open, &mark.uid, &role.name).await
+        }
+        WantedObject::Database(database) if newest.databases.contains(database) => {
+            drop_database(open, &mark.uid, &database.name).await.map(|()| false)
+        }
+        _ => return Ok(None),
+    };
+    let role_stays = matches!(outcome, Ok(true));
+    Ok(Some(Applied { role_stays, ..session.report_outcome(mark, outcome)? }))
+}
+
 async fn ensure_wanted_role(
     session: &mut ReusedSession<'_>,
     role: &WantedRole,
     claim: Claim,
 ) -> anyhow::Result<Applied> {
     let mark = &role.mark;
-    if mark.drop {
-        let outcome = drop_role(session.get().await?, &mark.uid, &role.name).await;
-        let role_stays = matches!(outcome, Ok(true));
-        return Ok(Applied { role_stays, ..session.report_outcome(mark, outcome)? });
-    }
     let outcome = match role_of(role, claim) {
         Ok(role) => ensure_role(session.get().await?, &role).await,
         Err(why) => return Ok(Applied { error: Some(why), ..applied(mark) }),
@@ -115,10 +149,6 @@ async fn ensure_wanted_database(
     contents: DatabaseContents,
 ) -> anyhow::Result<Applied> {
     let mark = &database.mark;
-    if mark.drop {
-        let outcome = drop_database(session.get().await?, &mark.uid, &database.name).await;
-        return session.report_outcome(mark, outcome);
-    }
     let spec = database_of(database, claim);
     let outcome = ensure_database(session.get().await?, &spec).await;
     // The contents use a separate, single-use session, because the database's owner is not trusted.

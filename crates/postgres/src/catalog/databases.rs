@@ -24,6 +24,7 @@ mod search_path;
 mod tenant;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError, column};
@@ -295,14 +296,39 @@ pub async fn drop_role(session: &Session, uid: &str, name: &str) -> Result<bool,
     .await
 }
 
+async fn owns_database(
+    session: &Session,
+    registry: &Registry,
+    uid: &str,
+    name: &str,
+) -> Result<bool, SqlError> {
+    let Some(recorded) = registry.of(uid, ObjectKind::Database, name) else { return Ok(false) };
+    Ok(ExistingDatabase::read(session, name).await?.is_some_and(|existing| existing.matches(recorded)))
+}
+
+/// Waits five seconds for the clients of the resource's database to leave. `DROP DATABASE` would wait as long,
+/// but its caller could not check afterwards whether the drop is still wanted.
+pub async fn wait_until_unused(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
+    const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
+                                         WHERE datname = $1::text::name AND backend_type = 'client backend')";
+    if !owns_database(session, &Registry::read(session).await?, uid, name).await? {
+        return Ok(());
+    }
+    for _ in 0..25 {
+        let is_used: bool = session.value("find the clients of a database", QUERY, &[&name]).await?;
+        if !is_used {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Err(DatabasesError::InUse(name.to_owned()))
+}
+
 /// Drops the database `name`, but only if it belongs to the resource `uid`. Fails if the database is in use.
 /// When this returns, the drop has reached the synchronous standbys.
 pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
     let mut registry = Registry::read(session).await?;
-    if let Some(recorded) = registry.of(uid, ObjectKind::Database, name)
-        && let Some(existing) = ExistingDatabase::read(session, name).await?
-        && existing.matches(recorded)
-    {
+    if owns_database(session, &registry, uid, name).await? {
         session.batch("drop a database", &format!("DROP DATABASE {}", quote_identifier(name)?)).await?;
     }
     in_transaction(session, async {

@@ -37,6 +37,8 @@ pub enum DatabasesError {
          and create it anew"
     )]
     Dropped { kind: ObjectKind, name: String },
+    #[error("the database {0:?} is being accessed by other users, and is dropped once their sessions end")]
+    InUse(String),
     #[error(
         "the role {0:?} has the rights of a superuser, or may create roles, replicate, bypass row security or reach the \
          server's files; a resource can neither take over such a role nor make another one its member. Choose another \
@@ -66,7 +68,7 @@ pub enum DatabasesError {
     BeyondAllowance(String),
     #[error(
         "spec.extensions: a script that runs as superuser would use the extension {0:?}, which an ordinary role owns; drop it, \
-         and the superuser creates it anew"
+         and the superuser creates it anew; that destroys the data in its tables and in columns of its types"
     )]
     ForeignRequirement(String),
     #[error(
@@ -144,8 +146,8 @@ pub enum DatabasesError {
     /// A role other than the superuser owns the extension's schema. That role could create malicious objects
     /// there, and the extension's script would use them.
     #[error(
-        "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; drop or \
-         rename that schema"
+        "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; rename \
+         that schema, or drop it with all data in it"
     )]
     ForeignSchema { schema: String, owner: String },
     #[error(

@@ -1,0 +1,87 @@
+//! Tests that the leader drops a database only if that is still wanted at that moment.
+
+use anyhow::{Result, ensure};
+use api::databases::{FIRST_FORMAT, WantedDatabase, WantedObjects};
+use postgres::Session;
+use serde_json::json;
+
+use super::{mark, reported, request_objects, role};
+use crate::objects;
+use crate::test_cluster::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, until};
+
+pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
+    cluster.writer.stop();
+    let member = cluster.member("pg-0");
+    member.start_with(&[("RUST_LOG", "info,tokio_postgres=debug".to_owned())]);
+    cluster.wait_for_roles("the first leader", "pg-0", None).await?;
+    let databases = ["unused", "used"].map(|name| WantedDatabase {
+        mark: mark(name),
+        name: name.to_owned(),
+        owner: "shop".to_owned(),
+        ..WantedDatabase::default()
+    });
+    let mut wanted = WantedObjects {
+        format: FIRST_FORMAT,
+        roles: vec![role("r", "shop")],
+        databases: databases.into(),
+        ..WantedObjects::default()
+    };
+    request(cluster, &mut wanted, "create");
+    await_attempt(cluster, "create").await?;
+    let observer = Session::open(&member.layout, WAIT_TIMEOUT).await?;
+    ensure!(count_databases(&observer).await? == 2, "the databases were not made");
+    let mut faults = Vec::new();
+    if member.log(true).contains("SCRAM-SHA-256$4096") {
+        faults.push("a verifier is in the debug log");
+    }
+
+    let client = Session::open_database(&member.layout, "used", WAIT_TIMEOUT).await?;
+    cluster.change_settings(&json!({"paused": true}));
+    for database in &mut wanted.databases {
+        database.mark.drop = true;
+    }
+    request(cluster, &mut wanted, "paused");
+    await_attempt(cluster, "paused").await?;
+    if count_databases(&observer).await? < 2 {
+        faults.push("a paused cluster has dropped a database");
+    }
+
+    // Once `unused` is gone, the leader works on a list that still has the drop of `used`.
+    request(cluster, &mut wanted, "resumed");
+    cluster.change_settings(&json!({"paused": false}));
+    let first_drop = async {
+        while count_databases(&observer).await? == 2 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, first_drop).await??;
+    wanted.databases.clear();
+    objects::put_databases_secret(&cluster.api, &serde_json::to_string(&wanted)?);
+    drop(client);
+    await_attempt(cluster, "resumed").await?;
+    if count_databases(&observer).await? == 0 {
+        faults.push("a withdrawn drop was carried out");
+    }
+    ensure!(faults.is_empty(), "{faults:?}");
+    Ok(())
+}
+
+/// The role's digest shows in the report which version the leader has worked on.
+fn request(cluster: &TestCluster, wanted: &mut WantedObjects, version: &str) {
+    version.clone_into(&mut wanted.roles[0].mark.digest);
+    request_objects(cluster, wanted, version);
+}
+
+async fn await_attempt(cluster: &TestCluster, version: &str) -> Result<()> {
+    until(version, || {
+        let report = reported(cluster, "pg-0")?;
+        if report[0]["digest"] == version { Ok(()) } else { Err(report.to_string()) }
+    })
+    .await
+}
+
+async fn count_databases(session: &Session) -> Result<i64> {
+    const QUERY: &str = "SELECT count(*) FROM pg_database WHERE datname IN ('unused', 'used')";
+    Ok(session.value("count the databases", QUERY, &[]).await?)
+}
