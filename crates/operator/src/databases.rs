@@ -9,6 +9,7 @@ mod conditions;
 mod context;
 mod controller;
 mod databases_secret;
+mod drops;
 mod failures;
 mod finalizer;
 mod login_secret;

@@ -139,7 +139,7 @@ fn no_room(cluster: &PostgresCluster, resource: &Resource) -> ResourceRefusal {
     }
     let message = format!(
         "the cluster {name} has room for {} roles and databases from resources, and this namespace has used its share; delete \
-         some, or make this {kind} by SQL",
+         some, which drops the data of those with deletionPolicy Delete, or make this {kind} by SQL",
         Applied::MOST
     );
     ResourceRefusal::new(reasons::REFUSED, message)
@@ -186,6 +186,8 @@ impl<'a> RequestedNames<'a> {
             return Ok(());
         }
         let (other, kind) = (format!("{}/{}", first.namespace(), first.object_name()), kind.name());
-        refused(format!("{other} requests the {kind} {name:?} already; delete one of the two"))
+        refused(format!(
+            "{other} requests the {kind} {name:?} already; delete one of the two, and the other keeps the {kind}"
+        ))
     }
 }

@@ -3,17 +3,20 @@
 //! The operator writes the Secret first. Then it writes the list's digest into the ConfigMap with the
 //! members' settings. The leader reads the Secret when that digest changes.
 
+use std::collections::BTreeSet;
+
 use api::{
     CommonMetadata, PostgresCluster,
-    databases::WantedObjects,
+    databases::{Mark, WantedObjects},
     names::{self, labels},
 };
 use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, FieldManager, delete::Deletion};
 use serde::Serialize;
+use serde_json::json;
 
-use crate::{build::secrets, digest, ownership::owner_reference, settings_entry};
+use crate::{build::secrets, digest, ownership::owner_reference, settings_entry, writes::merge_patch};
 
 pub(super) fn digest_of(wanted: &impl Serialize) -> String {
     digest::short_digest(&serde_json::to_string(wanted).unwrap_or_default())
@@ -59,6 +62,35 @@ pub(super) async fn publish_list(
         calls.apply(FieldManager::OPERATOR, &secret).await?;
     }
     settings_entry::write(calls, cluster, names::DATABASES_KEY, Some(&digest)).await
+}
+
+/// Removes the drops from the published list, except those of the resources with the UIDs `due`. It changes
+/// nothing else, so it also runs while the cluster is paused or no new list can be built.
+pub(super) async fn withdraw_drops_except(
+    calls: &Calls,
+    cluster: &PostgresCluster,
+    due: &BTreeSet<&str>,
+) -> Result<(), CallError> {
+    let name = names::databases_secret(&cluster.name_any());
+    let secret = calls.get::<Secret>(&cluster.namespace().unwrap_or_default(), &name).await?;
+    // The leader obeys the list even if the Secret has lost its label, so the owner is not checked.
+    let Some(secret) = secret else { return Ok(()) };
+    let mut list = published_list(Some(&secret));
+    let count_before = list.roles.len() + list.databases.len();
+    let stays = |mark: &Mark| !mark.drop || due.contains(mark.uid.as_str());
+    list.roles.retain(|role| stays(&role.mark));
+    list.databases.retain(|database| stays(&database.mark));
+    if list.roles.len() + list.databases.len() == count_before {
+        return Ok(());
+    }
+    let text = serde_json::to_string(&list).unwrap_or_default();
+    let digest = digest::short_digest(&text);
+    let patch = json!({
+        "metadata": {"resourceVersion": secret.metadata.resource_version},
+        "data": secrets::bytes([(names::DATABASES_KEY, text)]),
+    });
+    merge_patch(calls, "withdraw drops", &secret, &patch).await?;
+    settings_entry::write(calls, cluster, names::DATABASES_KEY, Some(&digest)).await.map(drop)
 }
 
 /// Called when no PostgresRole or PostgresDatabase refers to the cluster any more.

@@ -62,6 +62,14 @@ impl Failures {
         self.first.get_or_insert(error);
     }
 
+    /// Notes the failure of a step that all resources share, and returns the condition of those that need it.
+    pub(super) fn note_for_all(&mut self, step: &str, error: CallError) -> ResourceRefusal {
+        tracing::warn!(error = error.message(), "cannot {step}");
+        let refusal = refusal_of(step, &error);
+        self.note(error);
+        refusal
+    }
+
     pub(super) fn of(&self, resource: &Resource) -> Option<&Failure> {
         self.of_resources.get(resource.uid())
     }
@@ -76,7 +84,11 @@ impl Failure {
         if error.class() == ErrorClass::Conflict {
             return Self::Conflict;
         }
-        let message = format!("the operator cannot {step}, and keeps trying: {}", error.message());
-        Self::Refused(ResourceRefusal::new(reasons::OBJECT_REFUSED, message))
+        Self::Refused(refusal_of(step, error))
     }
+}
+
+fn refusal_of(step: &str, error: &CallError) -> ResourceRefusal {
+    let message = format!("the operator cannot {step}, and keeps trying: {}", error.message());
+    ResourceRefusal::new(reasons::OBJECT_REFUSED, message)
 }

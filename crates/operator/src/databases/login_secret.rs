@@ -78,8 +78,10 @@ pub(super) fn database<'a>(role: &'a PostgresRole, sql_name: &'a str) -> &'a str
     role.spec.database.as_deref().unwrap_or(sql_name)
 }
 
-pub(super) fn verifier_of(secret: &Secret) -> Option<String> {
-    text(secret, VERIFIER)
+/// Ignores a verifier that the operator cannot have made. A team can edit it, and all teams share the room in the
+/// list and the operator's time.
+pub(super) fn verifier_of(secret: &Secret) -> Option<Verifier> {
+    Verifier::parse(&text(secret, VERIFIER)?).filter(Verifier::has_default_form)
 }
 
 /// Returns the desired Secret and the verifier of its password.
@@ -116,8 +118,7 @@ pub(super) fn build_secret(
     };
     // Reuse the stored verifier, because a new one would have a different salt. The leader would see that as
     // a new password and set it, overwriting any password that a user has set with SQL.
-    let verifier = there.and_then(verifier_of).and_then(|kept| Verifier::parse(&kept));
-    let verifier = verifier.filter(|kept| kept.accepts(password) == Some(true));
+    let verifier = there.and_then(verifier_of).filter(|kept| kept.accepts(password) == Some(true));
     let verifier = verifier.unwrap_or_else(|| Verifier::new(password)).as_str().to_owned();
     let mut data = login.entries(address);
     data.insert(VERIFIER.to_owned(), ByteString(verifier.clone().into_bytes()));
@@ -140,6 +141,9 @@ pub(super) fn user_password(
     secret: Option<&Secret>,
 ) -> Result<String, ResourceRefusal> {
     let missing = |what: String| Err(ResourceRefusal::new(reasons::PASSWORD_MISSING, what));
+    if let Err(invalid) = kubernetes::check_name(name) {
+        return missing(format!("spec.passwordSecret.name: {invalid}; write the name of a Secret"));
+    }
     let Some(secret) = secret else {
         return missing(format!("spec.passwordSecret: there is no Secret {name}; make it"));
     };

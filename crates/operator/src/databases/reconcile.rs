@@ -11,13 +11,14 @@ use api::{
 };
 use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{ResourceExt as _, runtime::controller::Action};
-use kubernetes::{CallError, Calls, ErrorClass, delete::Deletion, events::Severity};
+use kubernetes::{CallError, Calls, ErrorClass, check_name, delete::Deletion, events::Severity};
 
 use super::{
     admission::{is_allowed, members_support},
     conditions::ResourceOutcome,
     context::DatabasesContext,
     databases_secret,
+    drops::{self, ObjectFate},
     failures::{Failure, Failures},
     finalizer, login_secret,
     requests::{self, ResourceRequest},
@@ -39,6 +40,8 @@ const USER_PASSWORD_INTERVAL: Duration = Duration::from_secs(60);
 const MISSING_RIGHTS_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const FINALIZER_STEP: &str = "change the finalizer";
+/// The reason of the Event about an object that stays despite `deletionPolicy: Delete`.
+const NOT_DROPPED: &str = "NotDropped";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -105,26 +108,23 @@ impl Round<'_> {
         // Also read every namespace that the cluster allows, so that the published list is complete.
         let from: BTreeSet<String> = from.iter().chain(&cluster.spec.database_namespaces).cloned().collect();
         let (mut roles, mut databases, mut unreadable) = Box::pin(self.read_resources(&from)).await?;
-        if cluster.metadata.deletion_timestamp.is_some() {
-            // The cluster's own deletion policy decides about its data, so no role or database is dropped.
-            let (deleted, kept): (Vec<_>, Vec<_>) =
-                resources(&roles, &databases).into_iter().partition(Resource::is_deleted);
-            self.remove_finalizers(&deleted).await;
-            self.refuse_all(&kept, reasons::DELETING, format!("the cluster {name} is being deleted")).await;
-            return Ok(Some(Action::await_change()));
-        }
-        let is_retained =
-            |resource: &Resource| resource.is_deleted() && (!resource.drops || cluster.is_standby_site());
-        let retained: Vec<_> = resources(&roles, &databases).into_iter().filter(is_retained).collect();
-        self.remove_finalizers(&retained).await;
-        roles.retain(|role| !is_retained(&Resource::of_role(role)));
-        databases.retain(|database| !is_retained(&Resource::of_database(database)));
-        let all = resources(&roles, &databases);
+        let found = resources(&roles, &databases);
+        let is_cluster_deleted = cluster.metadata.deletion_timestamp.is_some();
         // Set finalizers before any slow or fallible step, because a user may delete the resource at any time.
-        for resource in all.iter().filter(|it| !it.is_deleted() && is_allowed(cluster, it)) {
+        for resource in
+            found.iter().filter(|it| !is_cluster_deleted && !it.is_deleted() && is_allowed(cluster, it))
+        {
             self.failures
                 .attempt(resource, FINALIZER_STEP, finalizer::set(calls, resource, resource.drops))
                 .await;
+        }
+        let released = Box::pin(self.release_kept_objects(cluster, &found)).await;
+        roles.retain(|role| !released.contains(&role.uid().unwrap_or_default()));
+        databases.retain(|database| !released.contains(&database.uid().unwrap_or_default()));
+        let all = resources(&roles, &databases);
+        if is_cluster_deleted {
+            self.refuse_all(&all, reasons::DELETING, format!("the cluster {name} is being deleted")).await;
+            return Ok(Some(Action::await_change()));
         }
         if cluster.spec.paused {
             let why =
@@ -169,7 +169,14 @@ impl Round<'_> {
         if let Some(namespaces) = &mut wanted.namespaces {
             namespaces.incomplete = !unreadable.is_empty();
         }
-        let published = databases_secret::publish_list(calls, cluster, existing.as_ref(), &wanted).await?;
+        let published = databases_secret::publish_list(calls, cluster, existing.as_ref(), &wanted).await;
+        let published = published.unwrap_or_else(|error| {
+            let refusal = self.failures.note_for_all("pass roles and databases on to the primary", error);
+            for request in requests.iter_mut().filter(|request| request.awaits_leader(cluster)) {
+                request.digest = Err(refusal.clone());
+            }
+            false
+        });
         // Refused resources come last, because there can be any number of them.
         requests.sort_by_key(|request| (!is_allowed(cluster, &request.resource), request.digest.is_err()));
         for request in requests {
@@ -182,6 +189,45 @@ impl Round<'_> {
             (true, false) if !unreadable.is_empty() => MISSING_RIGHTS_INTERVAL,
             (true, false) => IDLE_INTERVAL,
         })))
+    }
+
+    /// Takes every drop that is not wanted now out of the leader's list. Only then does it end the deletion of the
+    /// resources whose objects stay, so that no drop outlives its resource. Returns the UIDs of those resources.
+    async fn release_kept_objects(
+        &mut self,
+        cluster: &PostgresCluster,
+        all: &[Resource],
+    ) -> BTreeSet<String> {
+        let fates = all.iter().filter(|it| it.is_deleted()).map(|it| (it, drops::fate(cluster, it, all)));
+        let (dropped, kept): (Vec<_>, Vec<_>) = fates.partition(|(_, fate)| *fate == ObjectFate::Dropped);
+        let due: BTreeSet<&str> =
+            dropped.iter().filter(|_| !cluster.spec.paused).map(|(it, _)| it.uid()).collect();
+        let withdrawal = databases_secret::withdraw_drops_except(&self.context.calls, cluster, &due).await;
+        let refusal = withdrawal.err().map(|error| {
+            let cause = self.failures.note_for_all("withdraw drops from the primary", error);
+            ResourceRefusal {
+                message: format!("it may still be dropped, because {}", cause.message),
+                ..cause
+            }
+        });
+        for (resource, fate) in &kept {
+            if let Some(refusal) = &refusal {
+                self.report(resource, None, ResourceOutcome::Refused(refusal.clone())).await;
+                continue;
+            }
+            self.remove_finalizers(std::slice::from_ref(*resource)).await;
+            if let ObjectFate::Claimed(why) = fate {
+                let note = format!(
+                    "the {} {:?} stays although {}/{} is deleted, because {why}",
+                    resource.kind.name(),
+                    resource.name,
+                    resource.namespace(),
+                    resource.object_name()
+                );
+                self.context.events.publish(cluster, Severity::Normal, NOT_DROPPED, "Release", &note).await;
+            }
+        }
+        kept.iter().map(|(resource, _)| resource.uid().to_owned()).collect()
     }
 
     /// Reports the result of a request, or ends the deletion of its resource.
@@ -244,10 +290,14 @@ impl Round<'_> {
 
     async fn report_missing_cluster(&mut self, from: &BTreeSet<String>) -> Result<(), CallError> {
         let (roles, databases, _) = self.read_resources(from).await?;
-        let why = format!(
-            "there is no PostgresCluster {} in the namespace {}; make it, or delete this resource and create it anew with the right spec.cluster",
-            self.cluster, self.namespace
-        );
+        let remedy = "delete this resource and create it anew with the right spec.cluster";
+        let why = match check_name(self.namespace).and(check_name(self.cluster)) {
+            Err(invalid) => format!("spec.cluster: {invalid}; {remedy}"),
+            Ok(()) => format!(
+                "there is no PostgresCluster {} in the namespace {}; make it, or {remedy}",
+                self.cluster, self.namespace
+            ),
+        };
         let (deleted, kept): (Vec<_>, Vec<_>) =
             resources(&roles, &databases).into_iter().partition(Resource::is_deleted);
         self.remove_finalizers(&deleted).await;
@@ -293,7 +343,7 @@ impl Round<'_> {
         let (calls, namespace, cluster) = (&self.context.calls, self.namespace, self.cluster);
         let (mut roles, mut databases, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
         let others = from.iter().map(String::as_str).filter(|other| *other != namespace);
-        for place in std::iter::once(namespace).chain(others) {
+        for place in std::iter::once(namespace).chain(others).filter(|place| check_name(place).is_ok()) {
             let both = tokio::try_join!(
                 calls.list::<PostgresRole>(place, ""),
                 calls.list::<PostgresDatabase>(place, "")

@@ -16,7 +16,7 @@ use super::{
     failures::Failures,
     login_secret,
     older_agents::{self, Restricted},
-    resource::{Resource, ResourceRefusal, resources},
+    resource::{Resource, ResourceRefusal, report_on, resources},
     role_request::RoleRequest,
 };
 use crate::build::secrets::ClusterAddress;
@@ -32,6 +32,16 @@ pub(super) struct ResourceRequest {
     pub(super) warning: Option<String>,
     /// Conditions that say why a login with the role's Secret may fail although the role exists.
     pub(super) hints: Vec<WantedCondition>,
+}
+
+impl ResourceRequest {
+    /// Whether no leader has reported on this version of the request yet.
+    pub(super) fn awaits_leader(&self, cluster: &PostgresCluster) -> bool {
+        self.digest.as_ref().is_ok_and(|digest| {
+            self.resource.status.reported.as_ref() != Some(digest)
+                && report_on(cluster, &self.resource).is_none_or(|report| report.digest != *digest)
+        })
+    }
 }
 
 /// Builds the list for the leader, and writes the Secret of each role that can log in. `published` is the list
@@ -60,17 +70,18 @@ pub(super) async fn gather_requests(
         if has_namespaces {
             mark.own_roles = own_roles(role_resources, resource, &role.spec.member_of);
         }
-        let request = RoleRequest { cluster, role, resource, mark };
+        let is_published = published.roles.iter().any(|before| before.mark.uid == resource.uid());
+        let request = RoleRequest { cluster, role, resource, mark, is_published };
         let mut hints = Vec::from_iter(undeclared_database(cluster, role, resource, database_resources));
         let prepared = match refusals.get(resource.uid()) {
             Some(refusal) => Err(refusal.clone()),
             None => request.prepare(calls, failures, address, &mut hints).await,
         };
-        let secret = prepared.as_ref().ok().and_then(|(_, secret)| secret.clone());
-        let digest = prepared.map(|(role, _)| {
-            let digest = role.mark.digest.clone();
-            wanted.roles.push(role);
-            digest
+        let secret = prepared.as_ref().ok().and_then(|prepared| prepared.secret.clone());
+        let digest = prepared.and_then(|prepared| {
+            let digest = prepared.wanted.mark.digest.clone();
+            wanted.roles.push(prepared.wanted);
+            prepared.held_back.map_or(Ok(digest), Err)
         });
         requests.push(ResourceRequest { resource: resource.clone(), secret, digest, warning: None, hints });
     }

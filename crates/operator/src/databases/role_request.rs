@@ -28,52 +28,86 @@ pub(super) struct RoleRequest<'a> {
     pub(super) resource: &'a Resource,
     /// Without a digest.
     pub(super) mark: Mark,
+    /// Whether the leader's list has this resource already.
+    pub(super) is_published: bool,
+}
+
+pub(super) struct PreparedRole {
+    pub(super) wanted: WantedRole,
+    /// The name of the role's Secret, if that exists.
+    pub(super) secret: Option<String>,
+    /// Why the password or the Secret stays as it is, while the rest of the role is applied.
+    pub(super) held_back: Option<ResourceRefusal>,
 }
 
 impl RoleRequest<'_> {
-    /// Writes the role's Secret if that is due. Returns the request, and the Secret's name if it exists.
-    /// Adds a warning about the password to `hints`.
+    /// Writes the role's Secret if that is due. Adds a warning about the password to `hints`.
     pub(super) async fn prepare(
         &self,
         calls: &Calls,
         failures: &mut Failures,
         address: &ClusterAddress,
         hints: &mut Vec<WantedCondition>,
-    ) -> Result<(WantedRole, Option<String>), ResourceRefusal> {
+    ) -> Result<PreparedRole, ResourceRefusal> {
         let Self { role, resource, .. } = *self;
         if !resource.is_deleted() {
             self.check_groups()?;
             self.check_attributes()?;
         }
+        let without_password =
+            |held_back| PreparedRole { wanted: self.with_password(None), secret: None, held_back };
         if resource.is_deleted() || !role.spec.login {
-            return Ok((self.with_verifier(None), None));
+            return Ok(without_password(None));
         }
+        match self.prepare_login(calls, failures, address, hints).await {
+            // A fault of a Secret must not preserve rights that the resource has withdrawn.
+            Err(refusal) if self.is_published => Ok(without_password(Some(refusal))),
+            prepared => prepared,
+        }
+    }
+
+    async fn prepare_login(
+        &self,
+        calls: &Calls,
+        failures: &mut Failures,
+        address: &ClusterAddress,
+        hints: &mut Vec<WantedCondition>,
+    ) -> Result<PreparedRole, ResourceRefusal> {
+        let Self { role, resource, .. } = *self;
         login_secret::check_template(role)?;
-        let mut user_password = None;
-        if let Some(key) = &role.spec.password_secret {
-            let secret = self.read_secret(calls, failures, &key.name).await?;
-            user_password = Some(login_secret::user_password(&key.name, &key.key, secret.as_ref())?);
-            hints.extend(stray_characters::condition(secret.iter().map(|it| (it, key.key.as_str()))));
-        }
         let name = names::login_secret(resource.object_name());
         let existing = self.read_secret(calls, failures, &name).await?;
         let existing = existing.as_ref();
         login_secret::check_owner(role, existing)?;
+        let current = existing.and_then(Password::in_secret);
+        let (user_password, held_back) =
+            match (self.read_user_password(calls, failures, hints).await, &current) {
+                (Ok(password), _) => (password, None),
+                (Err(mut refusal), Some(current)) => {
+                    refusal.message.push_str("; until then, the role keeps its password");
+                    (Some(current.text.clone()), Some(refusal))
+                }
+                (Err(refusal), None) => return Err(refusal),
+            };
         if let Some(existing) = existing.filter(|_| user_password.is_none()) {
             login_secret::check_password(existing)?;
             hints.extend(stray_characters::condition([(existing, "password")]));
         }
-        let current = existing.and_then(Password::in_secret);
+        // A stored password that stands in for the user's may be a generated one, so it counts as such.
+        let generated = user_password.is_none() || held_back.is_some();
+        let with_verifier = |verifier| self.with_password(Some(WantedPassword { verifier, generated }));
         let wanted = Password::wanted(role, current.as_ref(), user_password);
         let is_new = current.as_ref().is_none_or(|current| current.text != wanted.text);
         // The request that is safe while the Secret does not have `wanted`. It is one that the leader has
         // accepted, if there is any.
         let with_current =
-            existing.and_then(login_secret::verifier_of).map(|it| self.with_verifier(Some(it)));
-        let held = with_current.filter(|it| self.is_accepted(it)).unwrap_or_else(|| self.with_verifier(None));
+            existing.and_then(login_secret::verifier_of).map(|it| with_verifier(it.as_str().to_owned()));
+        let held = with_current.filter(|it| self.is_accepted(it)).unwrap_or_else(|| self.with_password(None));
         let is_due = !is_new || self.is_accepted(&held) || self.cannot_ask_first();
         let there = existing.map(|_| name.clone());
-        let Some(password) = (if is_due { Some(wanted) } else { current }) else { return Ok((held, there)) };
+        let Some(password) = (if is_due { Some(wanted) } else { current }) else {
+            return Ok(PreparedRole { wanted: held, secret: there, held_back });
+        };
         // The proxy refuses replication connections.
         let direct = role.spec.replication.then(|| address.bypassing_proxy(self.cluster));
         let address = direct.as_ref().unwrap_or(address);
@@ -96,10 +130,23 @@ impl RoleRequest<'_> {
             return Err(ResourceRefusal::new(reasons::WAITING, format!("the Secret {name} was not written")));
         }
         Ok(if is_written && is_due {
-            (self.with_verifier(Some(verifier)), Some(name))
+            PreparedRole { wanted: with_verifier(verifier), secret: Some(name), held_back }
         } else {
-            (held, there)
+            PreparedRole { wanted: held, secret: there, held_back }
         })
+    }
+
+    async fn read_user_password(
+        &self,
+        calls: &Calls,
+        failures: &mut Failures,
+        hints: &mut Vec<WantedCondition>,
+    ) -> Result<Option<String>, ResourceRefusal> {
+        let Some(key) = &self.role.spec.password_secret else { return Ok(None) };
+        let secret = self.read_secret(calls, failures, &key.name).await?;
+        let password = login_secret::user_password(&key.name, &key.key, secret.as_ref())?;
+        hints.extend(stray_characters::condition(secret.iter().map(|it| (it, key.key.as_str()))));
+        Ok(Some(password))
     }
 
     async fn read_secret(
@@ -158,14 +205,13 @@ impl RoleRequest<'_> {
             && report_on(self.cluster, self.resource).is_none_or(|report| report.error.is_none())
     }
 
-    fn with_verifier(&self, verifier: Option<String>) -> WantedRole {
+    fn with_password(&self, password: Option<WantedPassword>) -> WantedRole {
         let (spec, lives) = (&self.role.spec, !self.resource.is_deleted());
-        let generated = spec.password_secret.is_none();
         let mut wanted = WantedRole {
             mark: self.mark.clone(),
             name: self.resource.name.clone(),
             login: spec.login && lives,
-            password: verifier.map(|verifier| WantedPassword { verifier, generated }),
+            password,
             member_of: if lives { spec.member_of.clone() } else { Vec::new() },
             createdb: spec.createdb && lives,
             replication: spec.replication && lives,

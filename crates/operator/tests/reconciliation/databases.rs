@@ -2,7 +2,10 @@
 //! The operator writes login Secrets, conditions, and a list of roles and databases. The leader applies that
 //! list in PostgreSQL.
 
+mod drops;
+mod independence;
 mod options;
+mod placeholders;
 mod tenants;
 mod usable;
 

@@ -13,6 +13,8 @@ use ring::{digest, hmac, pbkdf2};
 
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
+const SALT_BYTES: usize = 16;
+
 /// A verifier with more iterations is not checked, because a user could make the check take minutes.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
@@ -49,6 +51,11 @@ impl Verifier {
     /// Parses a verifier. Rejects any other text, so that the result is safe in an SQL literal.
     pub fn parse(text: &str) -> Option<Self> {
         parts(text).map(|_| Self(text.to_owned()))
+    }
+
+    /// Whether it has the iterations and the length of one from [`Self::new`], so that it is small and quickly checked.
+    pub fn has_default_form(&self) -> bool {
+        self.0.starts_with(&format!("SCRAM-SHA-256${ITERATIONS}:")) && self.salt().len() == SALT_BYTES
     }
 
     pub fn as_str(&self) -> &str {

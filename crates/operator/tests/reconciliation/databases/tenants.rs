@@ -8,7 +8,7 @@ use crate::released::samples::{assert_kept, read, samples, text};
 /// The revision of the second release's agent, which stores no namespaces.
 const RELEASED: AgentRevision = AgentRevision(1);
 
-fn shared(agents: AgentRevision) -> InMemoryApiServer {
+pub(super) fn shared(agents: AgentRevision) -> InMemoryApiServer {
     let server = shop();
     server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!(["team-a", "team-b"]));
     server.set_agents(agents);
@@ -17,7 +17,7 @@ fn shared(agents: AgentRevision) -> InMemoryApiServer {
 
 impl InMemoryApiServer {
     /// Adds a resource that is younger than all others.
-    fn add(&self, namespace: &str, key: &str, mut spec: Value) {
+    pub(super) fn add(&self, namespace: &str, key: &str, mut spec: Value) {
         spec["cluster"] = json!({"name": "pg", "namespace": "shop"});
         let second = self.0.lock().unwrap().0.len().try_into().unwrap();
         let created = jiff::Timestamp::from_second(second).unwrap().to_string();
@@ -32,7 +32,7 @@ impl InMemoryApiServer {
     }
 
     /// Answers requests with this method and this part of a path with an error.
-    fn refuse(&self, method: &'static str, path: &'static str, code: u16) {
+    pub(super) fn refuse(&self, method: &'static str, path: &'static str, code: u16) {
         self.1.lock().unwrap().push(Refusal { method, path, code, count: 0 });
     }
 
