@@ -64,7 +64,30 @@ pub(super) fn compare(
     }
     changes.note_each(database, &missing, "the copy lacks these, so create those that you need");
     changes.note_each(database, &other, "these may differ from the source");
+    note_standard_rows(database, source, changes);
     Ok(())
+}
+
+/// A change to a row that comes with an extension is in no dump, and equal counts do not show it.
+fn note_standard_rows(database: &str, source: &Inventory, changes: &mut Changes) {
+    let rows = source.rows();
+    let mut by_extension = BTreeMap::<_, Vec<_>>::new();
+    for (label, table) in source.by_label() {
+        let is_empty =
+            rows.get(table.counts_for.as_ref().unwrap_or(label)).is_none_or(|count| *count == Some(0));
+        if table.has_standard_rows && !is_empty {
+            by_extension.entry(&table.extension).or_default().push(label.lossy());
+        }
+    }
+    // A note shows only its first names, so one extension with many tables must not hide another.
+    for tables in by_extension.values() {
+        changes.note_each(
+            database,
+            tables,
+            "the rows that come with an extension were neither copied nor compared, so repeat any change that you \
+             made to them in",
+        );
+    }
 }
 
 /// Notes the source server's parameters that can change the answer of a query, and have another value here.

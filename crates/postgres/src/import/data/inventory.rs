@@ -44,6 +44,8 @@ pub(super) struct CatalogObject {
     is_readable: bool,
     /// Schema and name of an extension's table that may hold rows, and that no dump includes.
     pub(super) undumped: Option<(String, String)>,
+    /// Whether a dump leaves some or all rows of this table to `CREATE EXTENSION`.
+    pub(super) has_standard_rows: bool,
 }
 
 #[derive(Debug)]

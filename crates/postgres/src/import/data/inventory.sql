@@ -35,7 +35,8 @@ SELECT o.oid::int8, encode(convert_to(concat(kind, ' ', n.nspname || '.', o.name
        coalesce(has_table_privilege(t.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE')
                 AND NOT row_security_active(t.oid), false) AS is_readable,
        CASE WHEN e.oid IS NOT NULL AND (t.oid = ANY (e.extconfig)) IS NOT TRUE
-            THEN CASE WHEN pg_relation_size(t.oid) > 0 THEN ARRAY[n.nspname, t.relname] END END AS undumped
+            THEN CASE WHEN pg_relation_size(t.oid) > 0 THEN ARRAY[n.nspname, t.relname] END END AS undumped,
+       e.oid IS NOT NULL AND e.extcondition[array_position(e.extconfig, t.oid)] IS DISTINCT FROM '' AS has_standard_rows
   FROM objects o LEFT JOIN pg_namespace n ON n.oid = namespace
   LEFT JOIN pg_class t ON kind = 'table' AND t.oid = o.oid AND t.relkind = 'r'
   LEFT JOIN pg_depend ON classid = catalog AND objid = o.oid AND deptype = 'e'

@@ -118,3 +118,27 @@ each_major!(long_reference_systems_arrive_before_the_tables, async |lab| {
     }
     import.finish().await.unwrap();
 });
+
+// The test plays the extension's script, which fills `filtered` and `undumped` with its standard rows.
+each_major!(long_the_report_names_tables_whose_rows_come_from_an_extension, async |lab| {
+    const SCRIPT: &str = "
+        CREATE TABLE public.filtered AS SELECT 1 AS id; CREATE TABLE public.undumped AS SELECT 1 AS id;
+        CREATE TABLE public.whole (id int); CREATE TABLE public.empty (id int)";
+    const ON_SOURCE: &str = "
+        CREATE EXTENSION tcn; ALTER EXTENSION tcn ADD TABLE filtered; ALTER EXTENSION tcn ADD TABLE undumped;
+        ALTER EXTENSION tcn ADD TABLE whole; ALTER EXTENSION tcn ADD TABLE empty;
+        UPDATE filtered SET id = 2; INSERT INTO whole VALUES (1); RESET ROLE;
+        UPDATE pg_extension SET extconfig = ARRAY['whole'::regclass, 'filtered'],
+               extcondition = ARRAY['', 'WHERE id > 100'] WHERE extname = 'tcn'";
+    let lab = ImportLab::new(&lab).await;
+    lab.application().await.sql(&format!("{SCRIPT}; {ON_SOURCE}")).await;
+    let mut import = lab.begin();
+    for _ in 0..2 {
+        import.run_past("create a database like the source's").await;
+        lab.target.session_in("shop").await.sql(SCRIPT).await;
+    }
+    let notes = import.finish().await.unwrap().catalog.notes.join("\n");
+    assert_eq!(lab.target.session_in("shop").await.get::<i32>("TABLE public.filtered").await, 1);
+    assert!(notes.contains("public.filtered") && notes.contains("public.undumped"), "{notes}");
+    assert!(!notes.contains("public.whole") && !notes.contains("public.empty"), "{notes}");
+});
