@@ -17,6 +17,7 @@ mod excerpts;
 mod finishing;
 mod new_directory;
 mod obstacles;
+mod pools;
 mod programs;
 mod relations;
 mod standby;
@@ -48,6 +49,7 @@ pub use directories::{
 };
 pub use finishing::{Finished, finish};
 pub use obstacles::{DataObstacle, VolumeFitness, replication_obstacles};
+pub use pools::PoolParameters;
 pub use programs::{Invocation, NewPrograms};
 pub use standby::{Proof, link, prepare_download, prove};
 pub use suspect_indexes::indexes_to_rebuild;

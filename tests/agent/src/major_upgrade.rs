@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_cluster("unicode-and-statistics", 1, definitions::unicode_and_statistics),
         on_cluster("late-untrusted-code", 1, definitions::late_untrusted_code),
         on_cluster("new-parameters", 1, definitions::new_parameters),
+        on_cluster("pool-parameters", 1, definitions::pool_parameters),
         commits::in_flight(),
         consumers::leaving(),
     ]);

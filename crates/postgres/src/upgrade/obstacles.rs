@@ -44,6 +44,8 @@ pub enum DataObstacle {
     Check(String),
     #[error("the new version does not run with the cluster's settings: {0}; correct spec.postgres")]
     Settings(String),
+    #[error("the new version refuses the parameters of the pool {pool}: {why}; correct them in spec.pools")]
+    PoolParameters { pool: String, why: String },
     #[error(
         "{what} cannot be carried over to the new version: {why}; change or drop that object, or use an image \
          with the same extensions and the latest minor version"

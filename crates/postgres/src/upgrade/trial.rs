@@ -14,7 +14,7 @@ use super::obstacles::{self, list_databases, unless_dropped};
 use super::programs::{private_options, private_socket};
 use super::unicode::{self, UnicodeRelations};
 use super::untrusted_code::SharedSnapshot;
-use super::{Converter, DataObstacle, NewPrograms, UpgradeError, excerpts, suspect_indexes};
+use super::{Converter, DataObstacle, NewPrograms, PoolParameters, UpgradeError, excerpts, suspect_indexes};
 use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
 use crate::command::controldata::ControlData;
 use crate::command::deadline::Deadline;
@@ -74,12 +74,15 @@ impl Trial {
 
 impl<P: NewPrograms> Converter<'_, P> {
     /// Needs the old server running as a primary, and only reads from it.
-    pub async fn trial(&self) -> Result<Trial, UpgradeError> {
+    pub async fn trial(&self, pools: &[PoolParameters]) -> Result<Trial, UpgradeError> {
         self.clear().await?;
         let old = self.read_old_control().await?;
         let collations = survey(self.layout).await?.versions_of_data();
         let mut trial = Trial { obstacles: obstacles::in_catalog(self.layout).await?, ..Trial::default() };
         trial.obstacles.extend(exclusively(self.layout, obstacles::on_volume).await?);
+        for pool in pools {
+            trial.obstacles.extend(Box::pin(self.try_pool(pool)).await?);
+        }
         let rehearsed = self.rehearse_within_room(&old, &collations, &mut trial).await;
         self.clear().await?;
         rehearsed?;

@@ -67,7 +67,7 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     let touched: String = session.get("SELECT pg_relation_filepath('touched')").await;
     let untouched: String = session.get(r#"SELECT pg_relation_filepath('"t;"')"#).await;
 
-    let trial = converter(&one).trial().await.unwrap();
+    let trial = converter(&one).trial(&[]).await.unwrap();
     assert_eq!((trial.obstacles, trial.collation_change), (Vec::new(), None));
     assert!(trial.transaction_bytes >= 2 * 8192 && Some(trial.initdb_duration) < trial.duration);
     let volume = upgrade::VolumeFitness::probe(&two.layout).await;
@@ -185,7 +185,7 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
          CREATE VIEW public.outdated AS SELECT removed(), 'secret' AS password",
     )
     .await;
-    let trial = converter(&one).trial().await.unwrap();
+    let trial = converter(&one).trial(&[]).await.unwrap();
     let [DataObstacle::Tablespace(_), DataObstacle::Check(_), DataObstacle::Restore { why, .. }] =
         &trial.obstacles[..]
     else {
@@ -197,7 +197,7 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
     one.sql("DROP TABLE public.t; CREATE TABLE public.procedures (p regproc)").await;
     one.sql("DROP TABLESPACE fast").await;
     one.settings.hba.user_lines = vec![HbaLine::new("host all all all scram-sha-256 removed=1").unwrap()];
-    let trial = converter(&one).trial().await.unwrap();
+    let trial = converter(&one).trial(&[]).await.unwrap();
     let [DataObstacle::Check(check), DataObstacle::Settings(settings)] = &trial.obstacles[..] else {
         panic!("{trial:?}")
     };
@@ -221,7 +221,7 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
     // PostgreSQL 19 refuses to create such a name.
     one.sql(r"UPDATE pg_database SET datname = E'a\nb' WHERE datname = 'template1'").await;
     one.sql("UPDATE pg_database SET datctype = 'missing' WHERE datname = 'template0'").await;
-    let trial = converter(&one).trial().await.unwrap();
+    let trial = converter(&one).trial(&[]).await.unwrap();
     assert!(
         matches!(trial.obstacles[..], [DataObstacle::DatabaseName(_), DataObstacle::Initdb(_)]),
         "{trial:?}"
@@ -243,7 +243,7 @@ each_major!(a_trial_names_a_locked_table, async |lab| {
     };
     let programs = converter(&one);
     let trial = tokio::select! {
-        trial = Box::pin(programs.trial()) => trial.unwrap(),
+        trial = Box::pin(programs.trial(&[])) => trial.unwrap(),
         never = shorten_the_wait => never,
     };
     let message = trial.obstacles[0].to_string();
@@ -280,7 +280,7 @@ each_major!(a_trial_runs_the_code_of_a_team_only_if_that_is_trusted, async |lab|
     )
     .await;
     let mut programs = converter(&one);
-    let trial = programs.trial().await.unwrap();
+    let trial = programs.trial(&[]).await.unwrap();
     let [DataObstacle::UntrustedCode(code)] = &trial.obstacles[..] else { panic!("{trial:?}") };
     let expected = [
         "function s.alarm()",
@@ -293,7 +293,7 @@ each_major!(a_trial_runs_the_code_of_a_team_only_if_that_is_trusted, async |lab|
     assert_eq!(code.objects, expected);
 
     programs.trust.roles.clone_from(&code.owners);
-    let trial = programs.trial().await.unwrap();
+    let trial = programs.trial(&[]).await.unwrap();
     let [DataObstacle::Restore { why, .. }] = &trial.obstacles[..] else { panic!("{trial:?}") };
     assert!(why.contains("ran as superuser"), "{why}");
 });
@@ -330,6 +330,6 @@ each_major!(a_trial_restores_only_what_it_has_searched, async |lab| {
     let trust = CodeTrust { allows_other_namespaces: true, ..CodeTrust::default() };
     let programs =
         Converter { layout: &one.layout, old: &lab.binaries, new: &new, settings: &one.settings, trust };
-    assert_eq!(programs.trial().await.unwrap().obstacles, []);
+    assert_eq!(programs.trial(&[]).await.unwrap().obstacles, []);
     assert!(new.2.lock().unwrap().is_empty(), "the rename has brought no second dump");
 });

@@ -60,10 +60,11 @@ pub(super) async fn late_untrusted_code(upgrading: &UpgradingCluster) -> Result<
 
 /// One edit asks for the upgrade, and replaces a parameter that only the old version accepts.
 pub(super) async fn new_parameters(upgrading: &UpgradingCluster) -> Result<()> {
-    let ((old, old_value), new) = match upgrading.old_major {
-        ..17 => (("old_snapshot_threshold", "-1"), "io_combine_limit"),
-        17 => (("log_connections", "tr"), "vacuum_max_eager_freeze_failure_rate"),
-        _ => (("escape_string_warning", "off"), "wal_sender_shutdown_timeout"),
+    let (old, old_value) = outdated_parameter(upgrading.old_major);
+    let new = match upgrading.old_major {
+        ..17 => "io_combine_limit",
+        17 => "vacuum_max_eager_freeze_failure_rate",
+        _ => "wal_sender_shutdown_timeout",
     };
     upgrading.cluster.change_settings(&json!({"postgres": {"parameters": {old: old_value}}}));
     let obstacles = upgrading.check().await?.obstacles;
@@ -76,4 +77,36 @@ pub(super) async fn new_parameters(upgrading: &UpgradingCluster) -> Result<()> {
     let value: String = session(upgrading.leader()?).await?.value("read a parameter", query, &[&new]).await?;
     ensure!(value == "1", "{new} is {value}");
     Ok(())
+}
+
+/// Only a pool has the parameter that the new version refuses. It is added after a check that has passed.
+pub(super) async fn pool_parameters(upgrading: &UpgradingCluster) -> Result<()> {
+    let set = |pool: &str, parameters| {
+        upgrading.cluster.change_settings(&json!({"pools": {pool: {"parameters": parameters}}}));
+    };
+    set("first", json!({"work_mem": "77MB"}));
+    let obstacles = upgrading.check().await?.obstacles;
+    ensure!(obstacles.is_empty(), "{obstacles:?}");
+
+    let (name, value) = outdated_parameter(upgrading.old_major);
+    set("second", json!({name: value}));
+    let blocked = || upgrading.report().filter(|it| !it.obstacles.is_empty());
+    let obstacles = upgrading.wait_for("the check objects", blocked).await?.obstacles;
+    ensure!(
+        matches!(&obstacles[..], [only] if only.message.contains(name) && only.message.contains("second")),
+        "{obstacles:?}"
+    );
+
+    set("second", json!({name: null}));
+    upgrading.request(&json!({}));
+    upgrading.verify_on_new_version().await
+}
+
+/// A name and a value that this version accepts, and the next one does not.
+fn outdated_parameter(major: u16) -> (&'static str, &'static str) {
+    match major {
+        ..17 => ("old_snapshot_threshold", "-1"),
+        17 => ("log_connections", "tr"),
+        _ => ("escape_string_warning", "off"),
+    }
 }

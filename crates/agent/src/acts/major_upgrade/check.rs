@@ -1,5 +1,6 @@
 //! The leader's check: looks for obstacles again and again, and offers an attempt when there is none.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use api::major_upgrade::{UpgradeObstacle, UpgradeReport, UpgradeSettings};
 use api::{MemberSettings, RefusalCode};
 use ha::{AttemptStep, Names, StoppedRun, UpgradeOffer};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use postgres::settings::{GateState, ServerSettings};
-use postgres::upgrade::{CodeTrust, Converter, Trial};
+use postgres::settings::{GateState, ServerSettings, UserParameters};
+use postgres::upgrade::{CodeTrust, Converter, PoolParameters, Trial};
 use tokio::time::{Instant, timeout};
 
 use super::{UpgradeState, millis, obstacles, timed};
@@ -46,8 +47,29 @@ impl LastTrial {
             (true, true) => FRESH_TRIAL,
             (true, false) => TRIAL_INTERVAL,
         };
-        self.settings.postgres == settings.postgres && self.ended.elapsed() < lasts
+        self.settings.postgres == settings.postgres
+            && parameters_by_pool(&self.settings).eq(parameters_by_pool(settings))
+            && self.ended.elapsed() < lasts
     }
+}
+
+fn parameters_by_pool(
+    settings: &MemberSettings,
+) -> impl Iterator<Item = (&String, &BTreeMap<String, String>)> {
+    settings
+        .pools
+        .iter()
+        .map(|(name, pool)| (name, &pool.parameters))
+        .filter(|(_, values)| !values.is_empty())
+}
+
+fn pools_to_try(settings: &MemberSettings) -> anyhow::Result<Vec<PoolParameters>> {
+    let pools = parameters_by_pool(settings).map(|(name, values)| {
+        let parameters = UserParameters::new(values.clone(), Vec::<String>::new())
+            .with_context(|| format!("the parameters of the pool {name} are refused"))?;
+        Ok(PoolParameters { name: name.clone(), parameters })
+    });
+    pools.collect()
 }
 
 /// Doubles the `previous` rest while the kinds of obstacles stay the same.
@@ -144,7 +166,8 @@ async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
     let trust = code_trust(context)?;
     let new = shared.next.open(&old, &server.postmaster, &server.layout, &trust).await?;
     let programs = Converter { layout: &server.layout, old: &old, new: &new, settings: &settings, trust };
-    let trial = Box::pin(programs.trial()).await?;
+    let pools = pools_to_try(context.settings()?.as_ref())?;
+    let trial = Box::pin(programs.trial(&pools)).await?;
     shared.results().prepared.clone_from(&trial.prepared);
     Ok(trial)
 }

@@ -79,6 +79,7 @@ fn of_data(obstacle: &DataObstacle) -> UpgradeObstacle {
         | DataObstacle::Initdb(_)
         | DataObstacle::Check(_)
         | DataObstacle::Settings(_)
+        | DataObstacle::PoolParameters { .. }
         | DataObstacle::Restore { .. } => ObstacleCode::TrialFailed,
     };
     UpgradeObstacle::new(code, obstacle.to_string())

@@ -140,7 +140,7 @@ each_major!(the_application_inherits_what_postgres_owned, async |lab| {
     client.batch_execute("ALTER TABLE theirs ADD y int; INSERT INTO shop.tree VALUES (1, 1)").await.unwrap();
     lab.target.login("app", "shop", Some("new")).await.unwrap();
 
-    assert_eq!(converter(&lab.target).trial().await.unwrap().obstacles, []);
+    assert_eq!(converter(&lab.target).trial(&[]).await.unwrap().obstacles, []);
     let dump = lab.target.lab.path().join("all.sql");
     run_client(&lab.target, "pg_dumpall", &dump).await;
     lab.renew_target().await;
