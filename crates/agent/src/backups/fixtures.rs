@@ -18,7 +18,7 @@ pub(super) fn name(timeline: u32, number: u64) -> String {
 /// `forks` has each ancestor with the position at which it was left.
 pub(super) fn wal(timeline: u32, forks: &[(u32, u64)]) -> OwnWal {
     let ancestors = forks.iter().map(|(timeline, at)| Fork { timeline: Timeline(*timeline), at: Lsn(*at) });
-    let history = History { timeline: Timeline(timeline), ancestors: ancestors.collect() };
+    let history = History::new(Timeline(timeline), ancestors.collect());
     OwnWal { history, size: SegmentSize::new(SEGMENT).unwrap() }
 }
 

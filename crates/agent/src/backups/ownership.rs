@@ -78,9 +78,7 @@ fn is_own_history(archived: &History, own: &History, record: &Record) -> bool {
         return archived == own;
     }
     let is_ancestor = own.fork_of(archived.timeline).is_some();
-    if is_ancestor
-        && own.ancestors.iter().filter(|it| it.timeline < archived.timeline).eq(&archived.ancestors)
-    {
+    if is_ancestor && own.up_to(archived.timeline) == *archived {
         return true;
     }
     // The timeline may have been abandoned. Later terms count too: a file that one of them has planted forks

@@ -1,9 +1,14 @@
 //! Reads and renders timeline history files, which say where each timeline forked from its parent.
+//!
+//! The positions in a file can fall. A recovery that follows timeline 3, and reaches its target while it is still
+//! on timeline 2, copies the file of timeline 3 and adds its own, earlier position. PostgreSQL searches a history
+//! from the newest line, so a later fork overrides the earlier ones. [`History`] reads it in the same way (B10).
 
 pub mod planted_files;
 
 use std::fmt::Write;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use ha::{Lsn, Timeline};
@@ -22,7 +27,11 @@ pub struct Fork {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     pub timeline: Timeline,
+    /// Where the WAL of this history leaves each ancestor. These positions never fall.
     pub ancestors: Vec<Fork>,
+    /// The lines of the file. Files that we write repeat them, because `pg_rewind` takes the first line that
+    /// differs between two servers for the place where they diverged.
+    lines: Vec<Fork>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -48,9 +57,20 @@ pub fn file_name(timeline: Timeline) -> String {
 }
 
 impl History {
+    /// `lines` are the forks as a file lists them.
+    pub fn new(timeline: Timeline, lines: Vec<Fork>) -> Self {
+        let mut ancestors = lines.clone();
+        let mut limit = Lsn(u64::MAX);
+        for fork in ancestors.iter_mut().rev() {
+            limit = limit.min(fork.at);
+            fork.at = limit;
+        }
+        Self { timeline, ancestors, lines }
+    }
+
     /// The history of timeline 1, which has no file.
     pub fn first() -> Self {
-        Self { timeline: Timeline(1), ancestors: Vec::new() }
+        Self::new(Timeline(1), Vec::new())
     }
 
     /// Each line of `text` has the parent timeline, the switch point and the reason, separated by tabs.
@@ -74,7 +94,7 @@ impl History {
             }
             ancestors.push(fork);
         }
-        Ok(Self { timeline, ancestors })
+        Ok(Self::new(timeline, ancestors))
     }
 
     /// Reads the history of a timeline from a `pg_wal` directory; `None` if there is no file.
@@ -92,7 +112,7 @@ impl History {
 
     pub fn render(&self) -> String {
         let mut out = String::new();
-        for fork in &self.ancestors {
+        for fork in &self.lines {
             // Writing to a String cannot fail.
             let _ = writeln!(out, "{}\t{}\tforked off", fork.timeline, fork.at);
         }
@@ -101,18 +121,21 @@ impl History {
 
     #[must_use]
     pub fn child(&self, timeline: Timeline, at: Lsn) -> Self {
-        let mut ancestors = self.ancestors.clone();
-        ancestors.push(Fork { timeline: self.timeline, at });
-        Self { timeline, ancestors }
+        let mut lines = self.lines.clone();
+        lines.push(Fork { timeline: self.timeline, at });
+        Self::new(timeline, lines)
     }
 
     /// The history of one of its ancestors, or of a timeline that it has skipped.
     #[must_use]
     pub fn up_to(&self, timeline: Timeline) -> Self {
-        Self {
-            timeline,
-            ancestors: self.ancestors.iter().filter(|fork| fork.timeline < timeline).copied().collect(),
-        }
+        Self::new(timeline, self.lines.iter().filter(|fork| fork.timeline < timeline).copied().collect())
+    }
+
+    /// The positions that the file lists for an ancestor, although a later fork has gone back before them.
+    pub fn overridden(&self) -> impl Iterator<Item = Range<Lsn>> {
+        let ranges = self.ancestors.iter().zip(&self.lines).map(|(fork, line)| fork.at..line.at);
+        ranges.filter(|range| !range.is_empty())
     }
 
     /// Whether WAL that ends at `end` is a part of this history.
@@ -136,11 +159,17 @@ impl History {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    /// A quarter of a segment. With so coarse positions, forks often repeat or share a segment.
+    const STEP: u64 = 1 << 18;
+    const STEPS: u64 = 24;
 
     fn history(timeline: u32, forks: &[(u32, u64)]) -> History {
         let ancestors = forks.iter().map(|(t, at)| Fork { timeline: Timeline(*t), at: Lsn(*at) }).collect();
-        History { timeline: Timeline(timeline), ancestors }
+        History::new(Timeline(timeline), ancestors)
     }
 
     #[test]
@@ -151,6 +180,41 @@ mod tests {
         assert_eq!(History::parse(Timeline(4), &parsed.render()).unwrap(), parsed);
         for bad in ["1", "x\t0/1\t", "1\tx\t", "2\t0/1\t\n1\t0/2\t", "4\t0/1\tself"] {
             assert!(History::parse(Timeline(4), bad).is_err(), "{bad:?}");
+        }
+    }
+
+    proptest! {
+        /// The model is the WAL itself: each new timeline overwrites everything from its fork on.
+        #[test]
+        fn any_history_names_the_timeline_that_wrote_each_position(
+            forks in prop::collection::vec((1..3_u32, 1..STEPS), 1..7),
+        ) {
+            let size = SegmentSize::new(4 * STEP).unwrap();
+            let mut writers: Vec<_> = (0..STEPS).map(|step| (Lsn(step * STEP), Timeline(1))).collect();
+            let mut history = History::first();
+            let mut file = String::new();
+            for (increase, step) in forks {
+                let parent = history;
+                let at = Lsn(step * STEP);
+                writeln!(file, "{}\t{at}\tforked off", parent.timeline).unwrap();
+                history = History::parse(Timeline(parent.timeline.0 + increase), &file).unwrap();
+                for (_, writer) in writers.iter_mut().filter(|(lsn, _)| *lsn >= at) {
+                    *writer = history.timeline;
+                }
+                prop_assert_eq!(&history.render(), &file);
+                prop_assert_eq!(&parent.child(history.timeline, at), &history);
+                prop_assert_eq!(history.up_to(parent.timeline), parent);
+            }
+            for segment in writers.chunks(4) {
+                let (lsn, last_writer) = segment[3];
+                prop_assert_eq!(history.segment_name(size.segment(lsn), size), size.file_name(last_writer, lsn));
+            }
+            for Fork { timeline, at } in history.ancestors.iter().copied() {
+                let left_at = writers.iter().find(|(_, writer)| *writer > timeline).unwrap().0;
+                prop_assert_eq!((at, history.fork_of(timeline)), (left_at, Some(left_at)));
+                let contains = |lsn| history.contains(ha::Position { timeline, lsn });
+                prop_assert!(contains(left_at) && !contains(Lsn(left_at.0 + 1)));
+            }
         }
     }
 }

@@ -14,14 +14,16 @@ pub(super) fn fork_point(record: &Record, mine: Timeline) -> Option<Position> {
     // Each step moves to an older timeline, so the length of the history limits both loops.
     for _ in 0..=record.history.len() {
         let mut leaders = record.timeline;
+        let mut shared = limit;
         for _ in 0..=record.history.len() {
             if leaders == own {
                 // If the leader is on an ancestor of `mine`, this member's WAL left that timeline at `limit`.
                 return (own != mine).then_some(Position { timeline: own, lsn: limit });
             }
             let Some((older, at)) = parent(leaders) else { break };
+            shared = shared.min(at);
             if older == own {
-                return Some(Position { timeline: own, lsn: at.min(limit) });
+                return Some(Position { timeline: own, lsn: shared });
             }
             leaders = older;
         }
@@ -65,6 +67,8 @@ mod tests {
             fork_point(&record_with_forks(&[(2, 1, 500), (3, 1, 300)]), Timeline(2)),
             Some(at(1, 300))
         );
+        let falling = record_with_forks(&[(2, 1, 900), (3, 2, 500)]);
+        assert_eq!(fork_point(&falling, Timeline(1)), Some(at(1, 500)));
         assert_eq!(fork_point(&line, Timeline(9)), None, "unknown");
     }
 }

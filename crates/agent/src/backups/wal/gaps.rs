@@ -69,6 +69,22 @@ pub(crate) async fn record(archiving: &Archiving, destination: &Destination, seg
     }
 }
 
+/// Records the segments that an agent before revision 5 has discarded after a restore. They lie before the
+/// beginning of the archive, where nothing else looks. `upcoming` is the first segment that is still to be pushed.
+pub(super) async fn record_misread(
+    archiving: &Archiving,
+    destination: &Destination,
+    info: &Info,
+    wal: &OwnWal,
+    upcoming: u64,
+) {
+    let first = info.first_segment().and_then(|first| wal.number(first)).unwrap_or(upcoming);
+    // No backup could finish while segments were discarded, so any backup has closed this gap.
+    if let Some(last) = wal.last_misread_before(first.min(upcoming)).filter(|_| info.backup.is_empty()) {
+        record(archiving, destination, &wal.name(last), GapCause::Unavailable).await;
+    }
+}
+
 /// If a backup has closed the repository's gap, notes the gap on that backup and returns the gap.
 pub(crate) async fn note_closed(
     archiving: &Archiving,

@@ -15,7 +15,7 @@ impl OwnWal {
     pub(crate) async fn load(server: &LocalServer, timeline: Timeline) -> anyhow::Result<Self> {
         // Like PostgreSQL, assume that a timeline without a history file has no ancestors.
         let history = History::load(&server.layout.wal(), timeline)?;
-        let history = history.unwrap_or(History { timeline, ancestors: Vec::new() });
+        let history = history.unwrap_or_else(|| History::new(timeline, Vec::new()));
         Ok(Self { history, size: server.segment_size().await? })
     }
 
@@ -32,6 +32,15 @@ impl OwnWal {
     /// The first segment of the leader's own timeline. All earlier ones are finished.
     pub(crate) fn first_own_segment(&self) -> u64 {
         self.history.ancestors.last().map_or(0, |fork| self.size.segment(fork.at))
+    }
+
+    /// The last segment before `end` that an agent before revision 5 would have discarded. Such an agent took
+    /// the positions of a history file literally, and so mistook these segments for abandoned ones.
+    pub(crate) fn last_misread_before(&self, end: u64) -> Option<u64> {
+        let ranges = self.history.overridden();
+        ranges
+            .filter_map(|it| (self.size.segment(it.start)..self.size.segment(it.end).min(end)).next_back())
+            .max()
     }
 
     /// The last segment of this history in an archive whose newest file is `newest`. That file may lie beyond
@@ -82,5 +91,12 @@ mod tests {
         ] {
             assert_eq!(wal.last_archived(&newest, &record), last, "{newest}");
         }
+    }
+
+    #[test]
+    fn b10_earlier_agents_misread_only_the_segments_that_a_restore_went_back_over() {
+        let restored = wal(3, &[(1, 9 * SEGMENT + 8), (2, 5 * SEGMENT + 8)]);
+        assert_eq!([5, 6, 20].map(|end| restored.last_misread_before(end)), [None, Some(5), Some(8)]);
+        assert_eq!(wal(3, &[(1, 5 * SEGMENT), (2, 9 * SEGMENT)]).last_misread_before(20), None);
     }
 }

@@ -21,6 +21,7 @@ use backup::{Error, Info, PgBackRest};
 use ha::{Lsn, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use postgres::failover::promote::flush_position;
 use postgres::wal::archiver::{is_marked_archived, waiting_files, waiting_since};
 use postgres::wal::zero_padding;
 use tokio::time::Instant;
@@ -205,7 +206,23 @@ impl<'a> Pusher<'a> {
             last.or_else(|| fork.filter(|first| self.path_of(&wal.name(*first)).exists())?.checked_sub(1));
         destination.state().last_segment = last.map(|number| wal.name(number));
         window_end::adopt(&context.archiving, destination, wal, last);
+        let upcoming = self.first_upcoming(wal).await?;
+        // A history file shows that a leader has used this directory before.
+        if !archived.is_empty() {
+            gaps::record_misread(&context.archiving, destination, &info, wal, upcoming).await;
+        }
+        // PostgreSQL may have been allowed to remove segments, for example while all repositories were read-only.
+        self.start_unmarked(&repository, wal, upcoming).await?;
         Ok(repository)
+    }
+
+    /// The first segment that waits to be archived, or else the one that is being written.
+    async fn first_upcoming(&self, wal: &OwnWal) -> anyhow::Result<u64> {
+        // Read the position first, so that the listing has the mark of every segment before it.
+        let open = wal.size.segment(flush_position(&*self.context.server.session().await?).await?);
+        let layout = self.context.server.layout.clone();
+        let waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await??;
+        Ok(waiting.iter().filter_map(|file| wal.number(file)).fold(open, u64::min))
     }
 
     /// Pushes the segments before `last` whose pushes were overtaken and then aborted. Until that is done,

@@ -90,9 +90,9 @@ pub(super) async fn recover(
 
     let control = context.server.read_control_file(binaries).await?;
     let own = History::load(&context.server.layout.wal(), control.reached())?;
-    let mut ancestors = own.map(|history| history.ancestors).unwrap_or_default();
-    let fork = ancestors.pop().context("the restored database is on no timeline of its own")?;
-    let history = History { timeline: fork.timeline, ancestors };
+    let own = own.context("the restored database has no history file")?;
+    let fork = own.ancestors.last().context("the restored database is on no timeline of its own")?;
+    let history = own.up_to(fork.timeline);
     Ok(ReplayEnd {
         lsn: fork.at,
         last_commit,
