@@ -161,6 +161,7 @@ capabilities! {
     Sites: 4, Replaced, "be part of a database with two sites", ["site"];
     AnyHistory: 5, Awaited, "archive WAL after a restore to a time before a failover", [];
     WithdrawnDrops: 5, Awaited, "check a drop again at the last moment, and keep secrets out of debug logs", [];
+    StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -159,6 +159,9 @@ pub struct StoredBackup {
     /// Whether pages of the database had wrong checksums.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
+    /// Whether the backup ends in WAL that a failover has abandoned. Restoring it needs `target.timeline`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub abandoned: bool,
     /// The standby that the files were copied from. Absent if they were copied from the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]

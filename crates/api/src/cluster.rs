@@ -51,7 +51,7 @@ pub use postgres::{HbaSecret, Postgres, SuperuserLogin};
 pub use proxy::{Proxy, ProxyMode};
 pub use restore::{Restore, RestoreTarget};
 pub use restore_drill::{LastDrill, Obstacle, RestoreDrill, RestoreDrillStatus, RunningDrill};
-pub use restore_status::{RestoreEnd, Restored, WalSwitch};
+pub use restore_status::{LastStop, RestoreEnd, Restored, WalSwitch};
 pub use scheduling::{Resources, Scheduling, SecurityContext};
 pub use service_account::MemberAccount;
 pub use services::{

@@ -306,6 +306,10 @@ pub mod reasons {
     pub const ENDS_BEFORE_TARGET: &str = "EndsBeforeTarget";
     /// The original was lost while it archived several segments, and the data ends at the first that is missing.
     pub const ENDS_AT_MISSING_SEGMENT: &str = "EndsAtMissingSegment";
+    /// A failover abandoned WAL near the end of the restore, so the data may differ from what the original had.
+    pub const WAL_ABANDONED: &str = "WalAbandoned";
+    /// The whole archive is restored, but the original has not told whether it wrote more.
+    pub const END_UNCONFIRMED: &str = "EndUnconfirmed";
     /// The restored data ends after `DROP DATABASE` has begun, and before it has committed.
     pub const DATABASE_UNUSABLE: &str = "DatabaseUnusable";
     /// The data was restored into an image in which a collation has another version.

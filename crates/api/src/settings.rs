@@ -157,7 +157,7 @@ pub struct RequestedSwitchover {
     pub to: Option<String>,
 }
 
-/// What the operator knows about the running cluster whose backups are restored.
+/// What the operator knows about the cluster whose backups are restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Original {
@@ -169,6 +169,9 @@ pub struct Original {
     /// Why the original's archiving fails, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// Whether the original is stopped, so that it neither answers nor archives.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
 }
 
 /// Forces the election of a member, although acknowledged commits may be lost. The request is valid only in

@@ -1,6 +1,7 @@
 //! Lists and reads the files of the WAL archive, of which `pgbackrest info` names only the first and the last.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use crate::configuration::STANZA;
 use crate::error::Error;
@@ -32,6 +33,28 @@ impl PgBackRest {
         let directory = segment.get(..DIRECTORY_NAME).unwrap_or(segment);
         let names = self.list_directory(&format!("{}/{directory}", archive_directory(info))).await?;
         Ok(names.iter().filter_map(|name| segment_of(name)).collect())
+    }
+
+    /// The last archived segment of each of these timelines that has one.
+    pub async fn last_segments(
+        &self,
+        info: &Info,
+        timelines: RangeInclusive<u32>,
+    ) -> Result<BTreeMap<u32, String>, Error> {
+        let mut directories = self.list_directory(&archive_directory(info)).await?;
+        directories
+            .retain(|name| name.len() == DIRECTORY_NAME && name.bytes().all(|it| it.is_ascii_hexdigit()));
+        directories.sort();
+        let mut found = BTreeMap::new();
+        for directory in directories.iter().rev() {
+            let timeline = directory.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok());
+            if let Some(timeline) = timeline.filter(|it| timelines.contains(it) && !found.contains_key(it))
+                && let Some(last) = self.archived_beside(info, directory).await?.pop_last()
+            {
+                found.insert(timeline, last);
+            }
+        }
+        Ok(found)
     }
 
     /// The names in a directory below the repository's configured path. A missing directory is empty.

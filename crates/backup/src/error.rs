@@ -45,7 +45,7 @@ pub enum Error {
     InfoMissing { file: String },
     /// The backup is not in the target timeline's history, for example after a forced promotion.
     #[error(
-        "the backup {backup} is not in the history of timeline {timeline}; choose another backup or timeline"
+        "the backup {backup} is not in the history of timeline {timeline}; choose another backup, or set target.timeline to that of this backup"
     )]
     OtherHistory {
         backup: String,

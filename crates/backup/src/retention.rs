@@ -19,14 +19,20 @@ pub struct RetentionPolicy {
 impl RetentionPolicy {
     /// Returns the names of the full backups that neither rule keeps, oldest first. `now` is Unix time in
     /// seconds. A damaged backup, one with page checksum errors, counts toward neither rule but can expire.
-    pub fn expired<'a>(&self, info: &'a Info, now: i64) -> Vec<&'a str> {
+    /// Neither does a backup count that ends in WAL which a failover has abandoned.
+    pub fn expired<'a>(
+        &self,
+        info: &'a Info,
+        now: i64,
+        is_abandoned: impl Fn(&BackupInfo) -> bool,
+    ) -> Vec<&'a str> {
         let begin = now.saturating_sub(DAY.saturating_mul(self.days.into()));
         let (mut kept, mut reaches_back) = (0, false);
         let mut expired: Vec<&str> = Vec::new();
         for full in info.full_backups().rev() {
             if kept >= self.full.max(1) && reaches_back {
                 expired.push(&full.label);
-            } else if full.error != Some(true) {
+            } else if full.error != Some(true) && !is_abandoned(full) {
                 kept += 1;
                 // A restore to the time `begin` needs a backup that ended before then.
                 reaches_back = full.timestamp.stop <= begin;
@@ -71,7 +77,7 @@ mod tests {
 
     fn expired(full: u32, days: u32, ages: &[(i64, bool)]) -> Vec<i64> {
         let info = repository(ages);
-        let expired = RetentionPolicy { full, days }.expired(&info, NOW);
+        let expired = RetentionPolicy { full, days }.expired(&info, NOW, |_| false);
         expired.iter().map(|label| label.trim_end_matches("Full").parse().unwrap()).collect()
     }
 
@@ -97,5 +103,12 @@ mod tests {
         assert_eq!(expired(1, 1, &[(90, false), (60, true), (50, true)]), [0; 0], "newer ones are damaged");
         assert_eq!(expired(1, 1, &[(90, true), (80, false), (70, false), (60, true)]), [90, 80]);
         assert_eq!(expired(1, 1, &[(90, true), (80, true)]), [0; 0]);
+    }
+
+    #[test]
+    fn an_abandoned_backup_does_not_replace_a_usable_one() {
+        let info = repository(&[(30, false), (20, false), (10, false)]);
+        let expired = RetentionPolicy { full: 1, days: 0 }.expired(&info, NOW, |it| it.label == "10Full");
+        assert_eq!(expired, ["30Full"]);
     }
 }

@@ -311,12 +311,12 @@ async fn expiring_a_backup_removes_its_dependents_and_its_wal() {
     assert_eq!(info.backups_after_last_gap(), &info.backup[2..]);
     let now = info.backup.last().unwrap().timestamp.stop;
     let retention = backup::RetentionPolicy { full: 1, days: 0 };
-    assert_eq!(retention.expired(&info, now), [&names[0]]);
+    assert_eq!(retention.expired(&info, now, |_| false), [&names[0]]);
     repository.expire(&names[0], 1).await.unwrap();
     let info = repository.info().await.unwrap();
     assert_eq!(kinds(&info), [BackupKind::Full, BackupKind::Incremental]);
     assert_eq!(info.archive[0].min, info.backup[0].archive.start, "older segments are removed");
-    assert_eq!(retention.expired(&info, now), [""; 0]);
+    assert_eq!(retention.expired(&info, now, |_| false), [""; 0]);
     let refused = repository.expire(&names[3], 1).await.unwrap_err().to_string();
     assert!(refused.contains("cannot be expired until another full backup"), "{refused}");
     assert_eq!(repository.info().await.unwrap(), info, "the last full backup stays");

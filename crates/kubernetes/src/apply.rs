@@ -20,6 +20,8 @@ impl FieldManager {
     pub const DRILL_STATUS: Self = Self("matriarch.dev/drill-status");
     /// Used by agents for `status.restored`, the point up to which a new cluster was restored from backup.
     pub const RESTORE_STATUS: Self = Self("matriarch.dev/restore-status");
+    /// Used by agents for `status.lastStop`.
+    pub const STOP_STATUS: Self = Self("matriarch.dev/stop-status");
     /// Used by agents for `status.import`.
     pub const IMPORT_STATUS: Self = Self("matriarch.dev/import-status");
     /// Used by agents for `status.lastRefusedImage`.

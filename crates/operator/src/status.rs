@@ -187,6 +187,7 @@ fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
         import: None,
         last_refused_image: None,
         wal_switch: None,
+        last_stop: None,
         proxies: None,
         logical_slots: None,
         site: None,

@@ -87,7 +87,13 @@ async fn run_backup_step(
     let closed = noted.as_ref().ok().cloned().flatten();
     let has_gap = gaps::open_gap(&context.archiving, destination).is_some_and(|gap| Some(gap) != closed);
     let update_status = |info: &Info| {
-        report::update_status(info, gaps::window_start(info, &wal), has_gap, &mut destination.state().status);
+        report::update_status(
+            info,
+            &wal,
+            gaps::window_start(info, &wal),
+            has_gap,
+            &mut destination.state().status,
+        );
     };
     // Move the window first, so that the status never shows the old window without its gap.
     update_status(&info);
@@ -101,7 +107,7 @@ async fn run_backup_step(
     let retention =
         backup.find_written(Some(destination.name())).context("the repository is gone")?.retention();
     // Expiry comes first, to make room for the backup. A failed expiry must not prevent the backup.
-    let expired = expire(&repository, &info, retention).await;
+    let expired = expire(&repository, &info, &wal, retention).await;
     if matches!(expired, Ok(true)) {
         update_status(&repository.info().await?);
     }
@@ -237,12 +243,18 @@ async fn report_progress(destination: &Destination, repository: &PgBackRest, due
 }
 
 /// Returns whether any backup had expired.
-async fn expire(repository: &PgBackRest, info: &Info, retention: api::Retention) -> anyhow::Result<bool> {
+async fn expire(
+    repository: &PgBackRest,
+    info: &Info,
+    wal: &OwnWal,
+    retention: api::Retention,
+) -> anyhow::Result<bool> {
     let retention = RetentionPolicy {
         full: retention.full.unwrap_or_default(),
         days: retention.days.unwrap_or_default(),
     };
-    let expired = retention.expired(info, Timestamp::now().as_second());
+    let now = Timestamp::now().as_second();
+    let expired = retention.expired(info, now, |backup| gaps::is_abandoned(backup, &wal.history, wal.size));
     let all = info.full_backups().count();
     for (index, full) in expired.iter().enumerate() {
         repository.expire(full, all - index - 1).await.context("an old backup cannot be removed")?;

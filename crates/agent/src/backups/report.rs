@@ -8,19 +8,24 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::next_backup::{DueBackup, request_of};
 use super::standby::STANDBY_ANNOTATION;
+use super::wal::gaps;
+use super::wal::own_wal::OwnWal;
 
 /// Updates the status from the repository's contents. Call this only while no backup runs. `first` is the
 /// backup with which the restorable window begins. An open gap keeps the end of the window where it is.
 pub(super) fn update_status(
     info: &Info,
+    wal: &OwnWal,
     first: Option<&BackupInfo>,
     has_gap: bool,
     status: &mut RepositoryStatus,
 ) {
     status.running = None;
     let last = info.last_backup();
+    let is_abandoned = |backup: &BackupInfo| gaps::is_abandoned(backup, &wal.history, wal.size);
     if !has_gap || status.restorable_until.is_none() {
-        status.restorable_until = status.restorable_until.take().max(last.and_then(restorable_from));
+        let continued = info.backup.iter().rfind(|backup| !is_abandoned(backup));
+        status.restorable_until = status.restorable_until.take().max(continued.and_then(restorable_from));
     }
     status.last_backup = last.and_then(|last| {
         Some(LastBackup {
@@ -32,14 +37,15 @@ pub(super) fn update_status(
     });
     status.restorable_from = first.and_then(restorable_from);
     let surplus = info.backup.len().saturating_sub(RepositoryStatus::MOST);
-    status.backups = Some(info.backup.iter().skip(surplus).filter_map(stored).collect());
+    status.backups =
+        Some(info.backup.iter().skip(surplus).filter_map(|it| stored(it, is_abandoned(it))).collect());
 }
 
 pub(super) fn running(due: &DueBackup, percent: Option<u8>) -> RunningBackup {
     RunningBackup { kind: type_of(due.kind), percent: percent.map(i32::from), request: due.request.clone() }
 }
 
-fn stored(backup: &BackupInfo) -> Option<StoredBackup> {
+fn stored(backup: &BackupInfo, abandoned: bool) -> Option<StoredBackup> {
     let took = backup.timestamp.stop.saturating_sub(backup.timestamp.start);
     Some(StoredBackup {
         name: backup.label.clone(),
@@ -52,6 +58,7 @@ fn stored(backup: &BackupInfo) -> Option<StoredBackup> {
         first_segment: backup.archive.start.clone(),
         last_segment: backup.archive.stop.clone(),
         damaged: backup.error == Some(true),
+        abandoned,
         standby: backup.annotation.as_ref().and_then(|all| all.get(STANDBY_ANNOTATION)).cloned(),
         request: request_of(backup).cloned(),
     })
@@ -81,7 +88,7 @@ fn signed(bytes: u64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backups::fixtures::backup;
+    use crate::backups::fixtures::{backup, wal};
 
     #[test]
     fn the_status_has_the_last_backups_and_the_earliest_time_that_can_be_restored() {
@@ -90,7 +97,7 @@ mod tests {
         let backups = (0..250).map(|hour| backup(BackupKind::Incremental, at(hour))).collect();
         let info = Info { backup: backups, ..Info::default() };
         let mut status = RepositoryStatus { restorable_until: Some(Time(at(9))), ..Default::default() };
-        update_status(&info, info.backup.get(1), true, &mut status);
+        update_status(&info, &wal(1, &[]), info.backup.get(1), true, &mut status);
         assert_eq!(status.restorable_until, Some(Time(at(9))), "a gap is open");
         let shown = status.backups.unwrap();
         assert_eq!(shown.len(), RepositoryStatus::MOST);
@@ -100,7 +107,15 @@ mod tests {
         let earliest = status.restorable_from.unwrap().0;
         assert_eq!(earliest.to_string(), "2026-12-24T01:00:11Z");
         let mut status = RepositoryStatus::default();
-        update_status(&Info::default(), None, false, &mut status);
+        update_status(&Info::default(), &wal(1, &[]), None, false, &mut status);
         assert_eq!(status.backups, Some(Vec::new()), "known to be none");
+    }
+
+    #[test]
+    fn an_abandoned_backup_is_marked_and_does_not_extend_the_window() {
+        let info = Info { backup: vec![backup(BackupKind::Full, Timestamp::UNIX_EPOCH)], ..Info::default() };
+        let mut status = RepositoryStatus::default();
+        update_status(&info, &wal(2, &[(1, 1)]), None, false, &mut status);
+        assert!(status.restorable_until.is_none() && status.backups.unwrap()[0].abandoned);
     }
 }

@@ -37,6 +37,19 @@ pub struct Restored {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 24))]
     pub missing_segment: Option<String>,
+    /// Timelines with archived WAL that a failover abandoned. They may have commits from before the target time,
+    /// which the data lacks. At most ten.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 10))]
+    pub abandoned_timelines: Vec<i64>,
+    /// A timeline on which the original went on, and of which no WAL is archived. The data has WAL that the
+    /// original abandoned for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_timeline: Option<i64>,
+    /// Name of the original, if it has not told where its WAL ends. It may have more than its archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub unconfirmed_by: Option<String>,
     /// The collations that had another version in the image than in the restored data, and their indexes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
@@ -46,6 +59,8 @@ pub struct Restored {
 impl Restored {
     /// The length of `unusable_databases` that the schema allows.
     pub const MAX_UNUSABLE_DATABASES: usize = 10;
+    /// The length of `abandoned_timelines` that the schema allows.
+    pub const MAX_ABANDONED_TIMELINES: usize = 10;
 }
 
 /// Why a restore ended where it did.
@@ -71,4 +86,27 @@ pub struct WalSwitch {
     /// File name of the segment that the switch completed.
     #[schemars(length(max = 24))]
     pub segment: String,
+}
+
+/// A clean stop of a primary from which no other member took over.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LastStop {
+    /// The value of `status.epoch` at the stop. If that is higher now, the cluster has run again.
+    #[schemars(range(min = 0))]
+    pub epoch: i64,
+    /// Where the commits end in the write-ahead log.
+    pub wal_end: WalSwitch,
+    /// The repositories that lack some of that log.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4), inner(length(max = 63)))]
+    pub unarchived_in: Vec<String>,
+}
+
+impl crate::PostgresCluster {
+    /// The report on the stop, if the cluster is stopped and has had no primary since that report.
+    pub fn current_stop(&self) -> Option<&LastStop> {
+        let status = self.status.as_ref().filter(|_| self.spec.instances == 0)?;
+        status.last_stop.as_deref().filter(|stop| Some(stop.epoch) >= status.epoch)
+    }
 }

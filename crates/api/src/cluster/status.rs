@@ -104,6 +104,11 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_switch: Option<WalSwitch>,
 
+    /// With backups: what was archived when the primary last stopped without a successor. Written by its agent,
+    /// from revision 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_stop: Option<Box<super::LastStop>>,
+
     /// The revisions of the session proxies that the leader hears. Written by the leader's agent, from revision 3 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxies: Option<ProxyRevisions>,

@@ -193,9 +193,13 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
 
 fn completed(repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBackupStatus {
     let damaged = "pages of the database had wrong checksums: look for damaged disks, and check the data with pg_amcheck";
+    let timeline = backup.last_segment.as_ref().and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
+    let abandoned = timeline.filter(|_| backup.abandoned).map(|timeline| {
+        format!("a failover has abandoned the WAL in which this backup ends: to restore it, set bootstrap.restore.target.timeline to {timeline}")
+    });
     PostgresBackupStatus {
         phase: Some(BackupPhase::Completed),
-        message: backup.damaged.then(|| damaged.to_owned()),
+        message: backup.damaged.then(|| damaged.to_owned()).or(abandoned),
         repository: Some(repository.name.clone()),
         backup: Some(backup.clone()),
         ..PostgresBackupStatus::default()

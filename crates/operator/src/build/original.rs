@@ -1,29 +1,45 @@
-//! Describes the *original*, the running cluster whose backups are being restored, to the restoring members.
+//! Describes the *original*, the cluster whose backups are being restored, to the restoring members.
 //!
 //! An archive does not show whether its cluster has written more. So the original's leader is asked for its
 //! position ([`crate::apply`]), and the restore does not end before that position unless it finds its target.
+//! A stopped original has left its position in its status.
 
-use api::{PostgresCluster, settings::Original};
+use api::{PostgresCluster, RepositoryStatus, settings::Original};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
 use crate::dereference::ObservedCluster;
 
-/// Returns `None` unless the cluster is being restored from a cluster that runs.
+/// Returns `None` unless the cluster is being restored from a cluster that still exists.
 pub fn describe(observed: &ObservedCluster) -> Option<Original> {
-    let (original, needed) = find(observed)?;
+    let (original, needed) = find_in_any_state(observed)?;
     let status = original.status.as_ref()?;
-    let position = status.wal_switch.clone().filter(|switch| switch.covers.0 >= needed);
+    let stopped = original.spec.instances == 0 && status.instances == Some(0);
+    let answer = status.wal_switch.clone().filter(|switch| switch.covers.0 >= needed);
+    let position = answer.or_else(|| Some(original.current_stop().filter(|_| stopped)?.wal_end.clone()));
     let (backup, restore) = (status.backup.as_ref()?, observed.cluster.spec.bootstrap.restore.as_ref()?);
     // With `clusterUid`, the copy may call the repository by another name than the original does.
     let named = restore.repository.as_ref().and_then(|name| backup.repository(name));
-    let problem = named.or(backup.repositories.first()).and_then(|repository| repository.problem.clone());
-    Some(Original { name: original.name_any(), position, problem })
+    let report = named.or(backup.repositories.first());
+    // With a position, the restore finds out itself whether WAL is missing.
+    let shortfall = report.and_then(describe_shortfall).filter(|_| position.is_none());
+    let problem = report.and_then(|report| report.problem.clone()).or(shortfall);
+    Some(Original { name: original.name_any(), position, problem, stopped })
 }
 
-/// Returns the original, and the time up to which the restore needs its commits.
+fn describe_shortfall(report: &RepositoryStatus) -> Option<String> {
+    let gap =
+        report.gap.as_ref().map(|gap| format!("the archive lacks the WAL segment {}", gap.last_segment));
+    gap.or_else(|| report.behind.then(|| "WAL is archived more slowly than it is written".to_owned()))
+}
+
+/// Returns the original if it runs, and the time up to which the restore needs its commits.
 pub fn find(observed: &ObservedCluster) -> Option<(&PostgresCluster, Timestamp)> {
-    let original = observed.objects.restore_source.as_deref().filter(|it| it.spec.instances > 0)?;
+    find_in_any_state(observed).filter(|(original, _)| original.spec.instances > 0)
+}
+
+fn find_in_any_state(observed: &ObservedCluster) -> Option<(&PostgresCluster, Timestamp)> {
+    let original = observed.objects.restore_source.as_deref()?;
     let restore = observed.cluster.spec.bootstrap.restore.as_ref()?;
     let directory = &original.status.as_ref()?.backup.as_ref()?.cluster_uid;
     if restore.cluster_uid.as_ref().is_some_and(|wanted| wanted != directory) {

@@ -58,7 +58,13 @@ pub(super) fn conditions(
     };
     let gaps = collect(&|it| it.gap.as_ref().map(explain_gap));
     let unhealthy = |reason, message| WantedCondition::new(types::BACKUP_HEALTHY, false, reason, message);
-    let healthy = if let Some(problems) = collect(&|it| it.problem.clone()) {
+    let unarchived = |report: &RepositoryStatus| {
+        cluster.current_stop().filter(|stop| stop.unarchived_in.contains(&report.name))?;
+        Some(
+            report.problem.as_ref().map_or_else(|| UNARCHIVED.to_owned(), |it| format!("{UNARCHIVED}: {it}")),
+        )
+    };
+    let healthy = if let Some(problems) = collect(&|it| unarchived(it).or_else(|| it.problem.clone())) {
         unhealthy(reasons::BACKUP_FAILS, problems)
     } else if let Some(gaps) = gaps.clone() {
         unhealthy(reasons::WAL_MISSING, gaps)
@@ -86,6 +92,8 @@ pub(super) fn conditions(
 const BEHIND: &str = "WAL is archived more slowly than it is written, so the last minutes cannot be restored, and \
     backups wait. The metric matriarch_agent_archive_lag_seconds says how long it is. If this lasts, use a nearer or \
     faster store, or write less";
+const UNARCHIVED: &str = "the cluster stopped before all its WAL was archived, so deleting its volumes destroys \
+    the last writes; start it again, and keep it running until its backups are healthy";
 const NONE_SINCE_UPGRADE: &str = "there is no backup of this major version yet, so new writes are only on the members until the first one ends";
 const UNREAD: &str =
     "the leader has not read it yet (if spec.backup is new, every member is replaced once before that)";

@@ -19,6 +19,8 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         cluster_uid,
         later_cluster_uid,
         collation_change,
+        unconfirmed_by,
+        ..
     } = restored;
     let ends = match last_commit {
         Some(time) => format!("the data ends at {lsn}, and its last commit was at {}", time.0),
@@ -37,6 +39,8 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         }
         None => ends,
     };
+    let abandoned = describe_abandoned_wal(restored);
+    let ends = abandoned.as_ref().map_or_else(|| ends.clone(), |abandoned| format!("{ends}; {abandoned}"));
     if let Some((uid, later)) = cluster_uid.as_ref().zip(later_cluster_uid.as_ref()) {
         let message = format!(
             "the directory {uid} is restored, but a cluster of this name went on in {later}, and its writes are missing: {ends}; if {later} has a backup, restore that directory to get them, as in docs/go-back-in-time.md"
@@ -48,6 +52,12 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
             "the archive lacks the WAL segment {segment}, so the few later ones could not be replayed: {ends}; that happens when the original is lost while it archives, so check for missing writes before you rely on this cluster"
         );
         return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_AT_MISSING_SEGMENT, message));
+    }
+    if let Some(original) = unconfirmed_by {
+        let message = format!(
+            "everything that was archived is restored, but {original} has not told where its WAL ends, so its volumes may have later writes: {ends}; check for missing writes before you delete those volumes, or restore again while {original} has a primary"
+        );
+        return Some(WantedCondition::unknown(types::RESTORED, reasons::END_UNCONFIRMED, message));
     }
     let (reason, outcome) = match (*end)? {
         RestoreEnd::Target => (reasons::TARGET_REACHED, "the target was reached"),
@@ -61,12 +71,29 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         }
     };
     let message = format!("{outcome}; {ends}");
-    Some(if unusable.is_some() {
+    Some(if abandoned.is_some() {
+        WantedCondition::unknown(types::RESTORED, reasons::WAL_ABANDONED, ends)
+    } else if unusable.is_some() {
         WantedCondition::unknown(types::RESTORED, reasons::DATABASE_UNUSABLE, message)
     } else if collation_change.is_some() {
         WantedCondition::unknown(types::RESTORED, reasons::COLLATIONS_DIFFER, message)
     } else {
         WantedCondition::new(types::RESTORED, true, reason, message)
+    })
+}
+
+fn describe_abandoned_wal(restored: &Restored) -> Option<String> {
+    if let Some(later) = restored.later_timeline {
+        return Some(format!(
+            "the original went on with timeline {later}, of which no WAL is archived, so the data lacks those writes and may have some that the failover abandoned; check it before you rely on this cluster"
+        ));
+    }
+    let timelines: Vec<_> = restored.abandoned_timelines.iter().map(i64::to_string).collect();
+    (!timelines.is_empty()).then(|| {
+        format!(
+            "a failover abandoned WAL there, which may have further commits from before the target time; to get them, restore into another cluster with bootstrap.restore.target.timeline set to {}",
+            timelines.join(" or ")
+        )
     })
 }
 

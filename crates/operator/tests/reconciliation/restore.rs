@@ -22,6 +22,10 @@ fn describe(restore: &str, instances: u8) -> Option<Original> {
         })),
         ..with_spec(&format!("  instances: {instances}"))
     };
+    describe_source(restore, source)
+}
+
+fn describe_source(restore: &str, source: PostgresCluster) -> Option<Original> {
     let mut copy = with_spec(&format!("  bootstrap: {{restore: {restore}}}"));
     copy.metadata.creation_timestamp = parse(json!("2026-01-01T00:00:00Z"));
     copy.metadata.managed_fields = parse(json!([{"time": "2026-01-01T00:09:00Z"}]));
@@ -37,9 +41,74 @@ fn a_position_of_the_original_counts_only_if_it_covers_the_target() {
     assert_eq!(is_answered("{cluster: pg}"), Some(false), "the present is the last edit");
     assert_eq!(is_answered("{cluster: pg, clusterUid: another}"), None);
     assert_eq!(is_answered("{cluster: pg, target: {immediate: true}}"), None);
-    assert_eq!(describe("{cluster: pg}", 0), None, "a stopped cluster archives nothing more");
+    assert!(!describe("{cluster: pg}", 0).unwrap().stopped, "its primary may still archive");
     assert_eq!(describe("{cluster: pg}", 3).unwrap().problem.as_deref(), Some("no bucket"));
     assert_eq!(describe("{cluster: pg, repository: other}", 3).unwrap().problem, None);
+}
+
+/// A cluster whose stop in epoch 3 left WAL unarchived. `epoch` is that of its last primary.
+fn stopped(epoch: u8, report: &Value) -> PostgresCluster {
+    let end =
+        json!({"covers": "2026-01-01T00:01:00Z", "lsn": "0/800000", "segment": "000000010000000000000001"});
+    PostgresCluster {
+        status: parse(json!({
+            "instances": 0, "epoch": epoch, "backup": {"clusterUid": "first", "repositories": [report]},
+            "lastStop": {"epoch": 3, "walEnd": end, "unarchivedIn": ["main"]},
+        })),
+        ..with_spec(
+            "  instances: 0\n  backup: {repositories: [{name: main, gcs: {bucket: b, credentialsSecret: key}}]}",
+        )
+    }
+}
+
+#[test]
+fn a_stopped_original_tells_where_its_wal_ends_or_what_it_last_reported() {
+    let gap = json!({"lastSegment": "000000010000000000000001", "cause": "Dropped"});
+    let describe = |epoch, report: &Value| describe_source("{cluster: pg}", stopped(epoch, report)).unwrap();
+    for (report, is_problem) in [
+        (json!({"name": "main"}), false),
+        (json!({"name": "main", "problem": "no bucket"}), true),
+        (json!({"name": "main", "behind": true}), true),
+        (json!({"name": "main", "gap": gap}), true),
+    ] {
+        assert_eq!(describe(3, &report).position.unwrap().lsn, "0/800000");
+        let ran_again = describe(4, &report);
+        assert_eq!(
+            (ran_again.stopped, ran_again.position, ran_again.problem.is_some()),
+            (true, None, is_problem)
+        );
+    }
+}
+
+#[test]
+fn a_stop_that_left_wal_unarchived_is_a_failure_of_the_backups() {
+    for (epoch, fails) in [(3, true), (4, false)] {
+        let observed =
+            observed_at(NOW.parse().unwrap(), &stopped(epoch, &json!({"name": "main"})), &nothing());
+        let conditions = compute_status(&StatusInputs::of_observed(&observed)).conditions;
+        assert_eq!(conditions.iter().any(|it| it.reason == "BackupFails"), fails, "{conditions:?}");
+    }
+}
+
+#[test]
+fn abandoned_wal_and_a_silent_original_leave_a_restore_in_doubt() {
+    for (restored, reason, words) in [
+        (
+            json!({"lsn": "0/1", "end": "Target", "abandonedTimelines": [1, 2]}),
+            "WalAbandoned",
+            "target.timeline set to 1 or 2",
+        ),
+        (json!({"lsn": "0/1", "end": "EndOfArchive", "laterTimeline": 3}), "WalAbandoned", "timeline 3"),
+        (
+            json!({"lsn": "0/1", "end": "EndOfArchive", "unconfirmedBy": "old"}),
+            "EndUnconfirmed",
+            "old has not told",
+        ),
+    ] {
+        let condition = condition(json!({"restored": restored}), "Restored").unwrap();
+        assert_eq!((&*condition.status, &*condition.reason), ("Unknown", reason));
+        assert!(condition.message.contains(words), "{}", condition.message);
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod plan;
 mod recovery;
 mod room;
 mod selection;
+mod timelines;
 mod wal_fetch;
 
 use std::time::Duration;
@@ -114,6 +115,19 @@ async fn restore_and_verify(
     let (plan, mut end) =
         replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
     let mut restored = end::judge(&plan, &info, &end, &original)?;
+    // A user who names a timeline has chosen among them.
+    if plan.target.timeline.is_none() {
+        restored.later_timeline = Box::pin(timelines::find_later(&source, &info, &end)).await?;
+        restored.abandoned_timelines = Box::pin(timelines::find_abandoned(
+            &context.server.layout,
+            binaries,
+            &source,
+            &info,
+            &plan,
+            &end,
+        ))
+        .await?;
+    }
     if let Some(before) = dropped_database::find_position(context, binaries, &source, &plan, &end).await? {
         tracing::info!(%before, "the recovery ended within DROP DATABASE, so it is repeated up to that");
         stop::stop_postgres(context, StopMode::Fast).await?;
@@ -162,36 +176,38 @@ async fn replay(
     Ok((plan, end.context(CORRECT_SOURCE)?))
 }
 
-/// Copies the backup that `RestorePlan` chooses. pgBackRest rejects a backup that the target timeline does
-/// not descend from (B7). This function then tries another backup, unless the spec names one.
+/// Copies the backup that `RestorePlan` chooses. If the target timeline does not descend from a backup (B7),
+/// this function tries another one, unless the spec names it.
 async fn copy_backup(
     context: &Context,
     source: &Source<'_>,
     mut info: Info,
     restore: &Restore,
 ) -> anyhow::Result<RestorePlan> {
-    loop {
+    let plan = loop {
         let plan = RestorePlan::new(&info, restore, Timestamp::now())?;
-        tracing::info!(backup = plan.backup.label, timeline = plan.timeline, "restoring");
-        let (fresh, progress) = (context.server.layout.unfinished_data(), &context.act_progress);
-        let copy = BackupCopy::begin(fresh, &plan.backup, "copying the backup", progress).await?;
-        let mut retries = Retries::default();
-        let other_history = loop {
-            let copied = tokio::select! {
-                copied = copy.run(&source.repository, plan.timeline, restore.processes) => copied,
-                never = source.explain_stalls() => match never {},
-            };
-            let Err(error) = copied else { break None };
-            if matches!(error.downcast_ref(), Some(backup::Error::OtherHistory { .. })) {
-                break Some(error);
-            }
-            source.prepare_retry(&mut retries, error).await?;
-        };
-        let Some(error) = other_history else { return Ok(plan) };
+        let plan = timelines::complete_plan(source, &info, plan).await?;
+        if timelines::continues_backup(&plan)? {
+            break plan;
+        }
         info.backup.retain(|backup| backup.label != plan.backup.label);
         if restore.backup.is_some() || info.backup.is_empty() {
-            return Err(error);
+            return Err(
+                backup::Error::OtherHistory { backup: plan.backup.label, timeline: plan.timeline }.into()
+            );
         }
+    };
+    tracing::info!(backup = plan.backup.label, timeline = plan.timeline, "restoring");
+    let fresh = context.server.layout.unfinished_data();
+    let copy = BackupCopy::begin(fresh, &plan.backup, "copying the backup", &context.act_progress).await?;
+    let mut retries = Retries::default();
+    loop {
+        let copied = tokio::select! {
+            copied = copy.run(&source.repository, plan.timeline, restore.processes) => copied,
+            never = source.explain_stalls() => match never {},
+        };
+        let Err(error) = copied else { return Ok(plan) };
+        source.prepare_retry(&mut retries, error).await?;
     }
 }
 

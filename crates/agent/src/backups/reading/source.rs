@@ -118,9 +118,18 @@ impl<'a> Source<'a> {
     /// Copies a file of the archive to `to`. Returns false if the archive lacks it, and fails if it is
     /// unreadable.
     pub(crate) async fn fetch(&self, file: &str, to: &std::path::Path) -> anyhow::Result<bool> {
-        let (data, mut retries) = (self.context.server.layout.data(), Retries::default());
+        let data = self.context.server.layout.data();
+        self.read_through_outages(|| self.repository.fetch_to(file, &data, to)).await
+    }
+
+    /// Repeats `read` for as long as [`Self::prepare_retry`] allows.
+    pub(crate) async fn read_through_outages<T, F>(&self, read: impl Fn() -> F) -> anyhow::Result<T>
+    where
+        F: Future<Output = Result<T, backup::Error>>,
+    {
+        let mut retries = Retries::default();
         loop {
-            match self.repository.fetch_to(file, &data, to).await {
+            match read().await {
                 Ok(found) => return Ok(found),
                 Err(error) => self.prepare_retry(&mut retries, error.into()).await?,
             }

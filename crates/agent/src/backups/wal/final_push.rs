@@ -3,25 +3,41 @@
 //! Normally the next leader archives that WAL. A cluster that is stopped or deleted has no next leader, so
 //! without this module a restore would lack the last minute of writes. The WAL is pushed to the archive after
 //! PostgreSQL has stopped, because a clean shutdown finishes the last segment.
+//!
+//! The leader then leaves the end of its WAL in the status, because a restore cannot ask a stopped cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
+use api::settings::ClusterIdentity;
+use api::{LastStop, PostgresClusterStatus, WalSwitch};
 use futures::future::join_all;
-use ha::Timeline;
+use ha::{Epoch, Lsn, Timeline};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kubernetes::FieldManager;
+use postgres::command::controldata::ClusterState;
+use tokio::time::timeout;
 
-use super::wal_push;
+use super::{gaps, wal_push};
 use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::Destination;
 use crate::backups::archive_state::duty::Duty;
 use crate::clock;
 use crate::peers::peer_presence::may_succeed;
+use crate::routes::apply_status;
 
 /// How long the push may delay the pod's termination. Clients of a single-member cluster wait meanwhile (B5).
 const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for the report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct FinalPush {
     destinations: Vec<Arc<Destination>>,
+    /// The repositories that accepted no WAL before the stop. They must not delay it.
+    failing: Vec<Arc<Destination>>,
+    epoch: Epoch,
     timeline: Timeline,
 }
 
@@ -29,23 +45,53 @@ impl FinalPush {
     /// Call this before PostgreSQL stops, while the member still leads. Returns `None` unless this member
     /// archives WAL, its pod is terminating, and every peer is terminating, absent or passive.
     pub(crate) fn plan(context: &BackupContext) -> Option<Self> {
-        let Duty::Push { timeline, .. } = *context.archiving.duty.borrow() else { return None };
+        let Duty::Push { epoch, timeline } = *context.archiving.duty.borrow() else { return None };
         let (peers, now) = (context.channel.heard(), clock::now());
         let is_last = !peers.values().any(|peer| may_succeed(peer, now));
-        let mut destinations = context.archiving.destinations.borrow().clone();
-        destinations.retain(|destination| destination.is_connected());
-        (is_last && *context.server.postmaster.terminating().borrow())
-            .then_some(Self { destinations, timeline })
+        let all = context.archiving.destinations.borrow().clone();
+        let (destinations, failing) = all.into_iter().partition(|destination| destination.is_connected());
+        (is_last && *context.server.postmaster.terminating().borrow()).then_some(Self {
+            destinations,
+            failing,
+            epoch,
+            timeline,
+        })
     }
 
     pub(crate) async fn run(self, context: &BackupContext) {
-        join_all(self.destinations.iter().map(|destination| self.push(context, destination))).await;
+        let complete =
+            join_all(self.destinations.iter().map(|destination| self.push(context, destination))).await;
+        let mut lacking: Vec<_> = self.failing.iter().map(|it| it.name().to_owned()).collect();
+        for (destination, is_complete) in self.destinations.iter().zip(complete) {
+            if !is_complete {
+                lacking.push(destination.name().to_owned());
+            }
+        }
+        let reported = timeout(REPORT_TIMEOUT, Box::pin(self.report(context, lacking))).await;
+        if let Err(error) = reported.unwrap_or_else(|late| Err(late.into())) {
+            // This is usual when the cluster is being deleted.
+            tracing::info!(error = format!("{error:#}"), "the status does not say where the WAL ends");
+        }
     }
 
-    async fn push(&self, context: &BackupContext, destination: &Destination) {
-        let pushed =
-            tokio::time::timeout(PUSH_TIMEOUT, wal_push::push_once(context, destination, self.timeline))
-                .await;
+    async fn report(&self, context: &BackupContext, unarchived_in: Vec<String>) -> anyhow::Result<()> {
+        let control = context.server.read_control_file(&context.server.binaries()?).await?;
+        ensure!(control.state == ClusterState::ShutDown, "PostgreSQL has not stopped cleanly");
+        // The shutdown checkpoint begins a new segment, so all commits lie before that one (P23).
+        let end = control.segment.start(control.checkpoint);
+        let segment = control.segment.file_name(self.timeline, Lsn(end.0.saturating_sub(1)));
+        let wal_end = WalSwitch { covers: Time(Timestamp::now()), lsn: end.to_string(), segment };
+        let stop = LastStop { epoch: i64::try_from(self.epoch.0)?, wal_end, unarchived_in };
+        let status =
+            PostgresClusterStatus { last_stop: Some(Box::new(stop)), ..PostgresClusterStatus::default() };
+        let settings = context.cluster_config.settings()?;
+        let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
+        apply_status(&context.calls, FieldManager::STOP_STATUS, (namespace, name, uid), &status).await
+    }
+
+    /// Returns whether the repository has all WAL since its last backup.
+    async fn push(&self, context: &BackupContext, destination: &Destination) -> bool {
+        let pushed = timeout(PUSH_TIMEOUT, wal_push::push_once(context, destination, self.timeline)).await;
         if let Err(error) = pushed.unwrap_or_else(|late| Err(late.into())) {
             let (repository, error) = (destination.name(), format!("{error:#}"));
             tracing::warn!(
@@ -53,6 +99,8 @@ impl FinalPush {
                 error,
                 "the last WAL could not be archived, so only the volume has it"
             );
+            return false;
         }
+        gaps::open_gap(&context.archiving, destination).is_none()
     }
 }

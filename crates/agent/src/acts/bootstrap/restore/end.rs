@@ -30,6 +30,12 @@ pub(super) fn judge(
         cluster_uid: None,
         later_cluster_uid: None,
         missing_segment: unfinished_push(plan, end).filter(|_| why != RestoreEnd::Target),
+        abandoned_timelines: Vec::new(),
+        later_timeline: None,
+        unconfirmed_by: match original {
+            OriginalReport::Silent { name } if why == RestoreEnd::EndOfArchive => Some(name.clone()),
+            _ => None,
+        },
     };
     let wanted = plan.target.lsn.as_ref().map(|lsn| lsn.parse::<Lsn>()).transpose()?;
     if let Some(original) = original.position() {
@@ -41,9 +47,11 @@ pub(super) fn judge(
     }
     if let Some(evidence) = find_missing_wal(plan, info, end, original) {
         let commit = end.last_commit.map(|time| format!(", whose last commit was at {time}"));
+        let timeline = plan.target.timeline.map(|timeline| format!(", timeline: {timeline}"));
         bail!(
-            "{evidence}, so only the data up to {lsn} can be restored{}; if the missing WAL cannot be brought back, set bootstrap.restore.target to {{lsn: {lsn}}}",
+            "{evidence}, so only the data up to {lsn} can be restored{}; if the missing WAL cannot be brought back, set bootstrap.restore.target to {{lsn: {lsn}{}}}",
             commit.unwrap_or_default(),
+            timeline.unwrap_or_default(),
             lsn = end.lsn
         );
     }
@@ -107,15 +115,17 @@ fn find_missing_wal(
         return Some(format!("the archive lacks the WAL after {}, although it has later WAL", end.lsn));
     }
     let OriginalPosition { name, lsn, segment: last } = match original {
-        OriginalReport::Nothing => return None,
+        OriginalReport::Nothing | OriginalReport::Silent { .. } => return None,
         OriginalReport::Failure { name, problem } => {
-            return Some(format!("{name} may have WAL that is not archived, because it reports: {problem}"));
+            return Some(format!(
+                "{name} may have WAL that is not archived (start it if it is stopped, and correct its backups), because it reports: {problem}"
+            ));
         }
         OriginalReport::Position(position) => position,
     };
     let (timeline, _) = segment(Some(last))?;
     ((end.history.timeline, end.lsn) < (timeline, *lsn)).then(|| {
-        format!("{name} has written up to {lsn} on timeline {timeline}, but its archive ends earlier (see its condition BackupHealthy)")
+        format!("{name} has written up to {lsn} on timeline {timeline}, but its archive ends earlier (start it if it is stopped, and see its condition BackupHealthy)")
     })
 }
 
@@ -238,5 +248,12 @@ mod tests {
         let end = ReplayEnd { unreadable, ..ended(END, true) };
         let refused = verdict(RestoreTarget::default(), &end, None).unwrap_err();
         assert!(refused.starts_with("the archived file a cannot be read (damaged)"), "{refused}");
+    }
+
+    #[test]
+    fn the_advised_target_keeps_the_chosen_timeline() {
+        let target = RestoreTarget { timeline: Some(4), ..RestoreTarget::default() };
+        let refused = verdict(target, &ended(GAP, true), None).unwrap_err();
+        assert!(refused.ends_with("to {lsn: 0/7000100, timeline: 4}"), "{refused}");
     }
 }

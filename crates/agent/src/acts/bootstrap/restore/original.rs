@@ -1,4 +1,5 @@
-//! Learns how far the original cluster has written, if it still runs. The operator asks its leader.
+//! Learns how far the original cluster has written, if it still exists. The operator asks its leader, or reads
+//! what that reported at its stop.
 
 use std::time::Duration;
 
@@ -20,8 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// What a restore has learnt from the original.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum OriginalReport {
-    /// The original does not run here, or does not answer and reports no problem.
+    /// The original does not exist here.
     Nothing,
+    /// The original does not answer and reports no problem.
+    Silent {
+        name: String,
+    },
     /// The original does not answer, for example because it has no leader, but reports that its backups fail.
     Failure {
         name: String,
@@ -55,27 +60,32 @@ pub(super) async fn await_report(
     let began = Instant::now();
     let target = restore.target.as_ref().and_then(|target| target.time.as_ref());
     let age = target.and_then(|time| Duration::try_from(Timestamp::now().duration_since(time.0)).ok());
-    let (name, switch) = loop {
+    let (name, switch, stopped) = loop {
         let original = context.settings()?.original.clone();
         let wait = match original.clone() {
-            Some(api::settings::Original { name, position: Some(switch), .. }) => break (name, switch),
+            Some(api::settings::Original { name, position: Some(switch), stopped, .. }) => {
+                break (name, switch, stopped);
+            }
+            Some(original) if original.stopped => Duration::ZERO,
             Some(_) => ARCHIVED_AFTER,
             None => age.map_or(Duration::ZERO, |age| ARCHIVED_AFTER.saturating_sub(age)),
         };
         if began.elapsed() >= wait {
-            let failure =
-                original.and_then(|it| Some(OriginalReport::Failure { name: it.name, problem: it.problem? }));
-            return Ok(failure.unwrap_or(OriginalReport::Nothing));
+            return Ok(original.map_or(OriginalReport::Nothing, |it| match it.problem {
+                Some(problem) => OriginalReport::Failure { name: it.name, problem },
+                None => OriginalReport::Silent { name: it.name },
+            }));
         }
         context.act_progress.note("waiting until the original has archived its WAL", 0, None);
         sleep(POLL_INTERVAL).await;
     };
     let began = Instant::now();
     let has_segment = |info: backup::Info| info.last_segment() >= Some(switch.segment.as_str());
-    while began.elapsed() < SEGMENT_WAIT && !repository.info().await.is_ok_and(has_segment) {
+    while !stopped && began.elapsed() < SEGMENT_WAIT && !repository.info().await.is_ok_and(has_segment) {
         context.act_progress.note("waiting until the original has archived its WAL", 0, None);
         sleep(POLL_INTERVAL).await;
     }
-    let lsn = switch.lsn.parse().with_context(|| format!("status.walSwitch of {name} is not valid"))?;
+    let lsn =
+        switch.lsn.parse().with_context(|| format!("the position in the status of {name} is not valid"))?;
     Ok(OriginalReport::Position(OriginalPosition { name, lsn, segment: switch.segment }))
 }

@@ -6,6 +6,7 @@ use backup::{BackupInfo, Info};
 use ha::Lsn;
 use jiff::Timestamp;
 use postgres::wal::SegmentSize;
+use postgres::wal::timeline_history::History;
 
 use super::original::OriginalPosition;
 use crate::backups::wal::transfers::MAX_AT_ONCE;
@@ -18,8 +19,11 @@ pub(super) struct RestorePlan {
     /// stops at the first missing history file, and the archived timeline numbers can have gaps (B2).
     pub(super) timeline: u32,
     pub(super) target: RestoreTarget,
-    /// File name of the last archived segment. `None` unless the restore follows the newest timeline.
+    /// File name of the last archived segment of `timeline`. [`super::timelines::complete_plan`] looks it up for
+    /// an earlier timeline than the newest.
     pub(super) last_segment: Option<String>,
+    /// The history of `timeline`. `None` until that function has read it.
+    pub(super) history: Option<History>,
 }
 
 impl RestorePlan {
@@ -33,7 +37,7 @@ impl RestorePlan {
         }
         let backup = choose_backup(info, wanted, &target, timeline)?.clone();
         let last_segment = info.last_segment().filter(|_| timeline == newest).map(str::to_owned);
-        Ok(Self { backup, timeline, target, last_segment })
+        Ok(Self { backup, timeline, target, last_segment, history: None })
     }
 
     /// Returns PostgreSQL's recovery parameters, except `restore_command`.
@@ -79,6 +83,13 @@ impl RestorePlan {
         last.is_some_and(|(_, last)| number + MAX_AT_ONCE > last)
     }
 
+    /// Whether `file` is a segment that the followed timeline does not continue. PostgreSQL asks for such a file
+    /// if the right one is missing, and would then replay past the fork (B7).
+    pub(super) fn is_abandoned(&self, file: &str, size: SegmentSize) -> bool {
+        let segment = self.history.as_ref().zip(size.parse_file_name(file));
+        segment.is_some_and(|(history, (_, number))| history.segment_name(number, size) != file)
+    }
+
     pub(super) fn has_target(&self) -> bool {
         let RestoreTarget { time, lsn, xid, name, immediate, .. } = &self.target;
         time.is_some() || lsn.is_some() || xid.is_some() || name.is_some() || *immediate
@@ -97,9 +108,11 @@ fn choose_backup<'a>(
     if let Some(name) = &wanted.backup {
         let labels: Vec<&str> = info.backup.iter().map(|backup| backup.label.as_str()).collect();
         let named = info.backup.iter().find(|backup| backup.label == *name);
-        return named.with_context(|| {
+        let named = named.with_context(|| {
             format!("backup: there is no {name}; the repository has {}", labels.join(", "))
-        });
+        })?;
+        ensure_ends_before(named, target)?;
+        return Ok(named);
     }
     // A backup with damaged pages would fail the checksum verification, so it is the last choice.
     let (damaged, intact): (Vec<_>, Vec<_>) = info.backup.iter().rev().partition(|it| it.error == Some(true));
@@ -124,6 +137,27 @@ fn choose_backup<'a>(
         });
     }
     Ok(latest_first.next().unwrap_or(first))
+}
+
+/// PostgreSQL notices a backup that ends after the target only if a transaction committed while it ran.
+fn ensure_ends_before(backup: &BackupInfo, target: &RestoreTarget) -> anyhow::Result<()> {
+    const ADVICE: &str = "remove backup, name an earlier one, or choose a later target";
+    let label = &backup.label;
+    if let Some(time) = &target.time {
+        let earliest = Timestamp::from_second(backup.timestamp.stop.saturating_add(1))?;
+        ensure!(
+            earliest <= time.0,
+            "target.time: the earliest time that the backup {label} can restore is {earliest}; {ADVICE}"
+        );
+    }
+    if let Some(lsn) = &target.lsn {
+        let earliest: Lsn = backup.lsn.stop.parse()?;
+        ensure!(
+            earliest <= lsn.parse::<Lsn>()?,
+            "target.lsn: the earliest position that the backup {label} can restore is {earliest}; {ADVICE}"
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -266,5 +300,29 @@ pub(super) mod tests {
         let last_segment = Some("000000040000000000000028".to_owned());
         let longer = RestorePlan { last_segment, ..plan(at(3000)).unwrap() };
         assert_eq!(longer.awaits("000000040000000000000008", &original, size), None, "no push is that late");
+    }
+
+    #[test]
+    fn a_named_backup_must_end_before_the_target() {
+        let wanted = Restore { backup: Some("two".to_owned()), ..Restore::default() };
+        let refusal = |target| choose_backup(&info(), &wanted, &target, 4).err().map(|it| it.to_string());
+        assert!(refusal(at(1500)).unwrap().contains("target.time"));
+        assert!(refusal(at(2000)).is_some(), "it may have ended later within this second");
+        assert!(refusal(lsn("0/5000000")).unwrap().contains("target.lsn"));
+        assert_eq!([at(2001), lsn("0/5000100"), RestoreTarget::default()].map(refusal), [None, None, None]);
+    }
+
+    #[test]
+    fn b7_a_missing_segment_is_not_replaced_by_that_of_the_abandoned_timeline() {
+        let history = Some(History::first().child(ha::Timeline(4), Lsn(0x0700_0100)));
+        let plan = RestorePlan { history, ..plan(RestoreTarget::default()).unwrap() };
+        let files = [
+            "000000010000000000000006",
+            "000000010000000000000007",
+            "000000040000000000000007",
+            "00000004.history",
+        ];
+        let size = SegmentSize::new(16 << 20).unwrap();
+        assert_eq!(files.map(|file| plan.is_abandoned(file, size)), [false, true, false, false]);
     }
 }

@@ -39,7 +39,8 @@ pub(super) async fn select(
     if let Some(uid) = &restore.cluster_uid
         && !parent.below(uid).list().await?.is_empty()
     {
-        let is_newest_wanted = restore.target.is_none() && !spec.read_only;
+        // A copy of another cluster is meant to lack the writes of earlier copies.
+        let is_newest_wanted = restore.target.is_none() && restore.cluster.is_none();
         let later = if is_newest_wanted { find_later(&parent, owner, uid).await } else { None };
         return Ok(Some(Selection { uid: uid.clone(), later }));
     }

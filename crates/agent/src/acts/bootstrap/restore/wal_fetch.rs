@@ -104,7 +104,9 @@ impl<'a> WalFetcher<'a> {
     }
 
     async fn fetch(&self, reader: &mut ReadAhead, file: &str, to: &Path) -> bool {
-        if self.unreadable().is_some_and(|known| known.name == file) {
+        if self.plan.is_abandoned(file, self.size)
+            || self.unreadable().is_some_and(|known| known.name == file)
+        {
             return false;
         }
         let fetched = self.fetch_when_archived(reader, file, to).await;
@@ -147,7 +149,8 @@ impl<'a> WalFetcher<'a> {
             // If the archive has gone on for too far or too long, the segment is there now or never.
             if lead.is_some_and(|lead| {
                 lead >= MAX_AT_ONCE
-                    || overtaken_at.get_or_insert_with(Instant::now).elapsed() > TOLERATED_HOLE
+                    || (!original.stopped
+                        && overtaken_at.get_or_insert_with(Instant::now).elapsed() > TOLERATED_HOLE)
             }) {
                 return self.fetch_through_outages(reader, file, to).await;
             }
@@ -176,6 +179,13 @@ impl<'a> WalFetcher<'a> {
         let instead =
             format!("to restore without that WAL, set bootstrap.restore.target to {{lsn: {start}}}");
         let (why, tolerated) = match &original.problem {
+            _ if original.stopped => (
+                format!(
+                    "{waits}, and is stopped, so only its volumes have those writes; start {} with working backups, and the restore goes on; {instead}",
+                    original.name
+                ),
+                Duration::ZERO,
+            ),
             Some(problem) => (
                 format!(
                     "{waits}, and the restore goes on once its archiving is corrected; {instead}; {} reports: {problem}",
