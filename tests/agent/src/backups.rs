@@ -7,6 +7,7 @@ mod identity;
 mod lag;
 mod lifecycle;
 mod parallel;
+mod past;
 mod released;
 mod roll_back;
 pub(crate) mod sites;
@@ -21,7 +22,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 18] = [
+const TESTS: [(&str, Test); 23] = [
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
     ("window-after-failover", |it| Box::pin(failover::window_keeps_its_end(it))),
@@ -39,10 +40,19 @@ const TESTS: [(&str, Test); 18] = [
     ("chain-logical-slot", |it| Box::pin(chain::logical_slot_is_blocked(it))),
     ("chain-before-import", |it| Box::pin(chain::backups_come_before_an_import(it))),
     ("chain-doubts", |it| Box::pin(chain::doubts_are_not_none(it))),
+    ("past-restore-before-failover", |it| Box::pin(past::restore_before_a_failover_is_backed_up(it))),
+    ("past-discarded-wal", |it| Box::pin(past::discarded_wal_is_a_gap(it))),
+    ("past-read-only", |it| Box::pin(past::wal_of_a_read_only_time_is_a_gap(it))),
+    ("past-stopped-original", |it| Box::pin(past::restore_waits_for_a_stopped_original(it))),
+    ("past-abandoned-wal", |it| Box::pin(past::abandoned_wal_is_named(it))),
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 6] = [
+const LONG: [&str; 10] = [
+    "past-discarded-wal",
+    "past-read-only",
+    "past-stopped-original",
+    "past-abandoned-wal",
     "without-kubernetes",
     "chain-before-import",
     "chain-logical-slot",

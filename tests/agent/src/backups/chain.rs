@@ -21,13 +21,13 @@ const INIT_SQL: &str = "CREATE TABLE public.kept AS SELECT 0 AS a; GRANT SELECT 
     AS 'INSERT INTO public.kept SELECT max(a) + 1 FROM public.kept RETURNING a::text';";
 
 /// A cluster with `bootstrap.restore.optional`, and the [`OBJECTS`] as they are before it has data.
-struct Recreated<'a> {
+pub(super) struct Recreated<'a> {
     cluster: &'a BackedUpCluster,
     objects: Vec<Value>,
 }
 
 impl<'a> Recreated<'a> {
-    async fn prepare(cluster: &'a BackedUpCluster) -> anyhow::Result<Self> {
+    pub(super) async fn prepare(cluster: &'a BackedUpCluster) -> anyhow::Result<Self> {
         cluster.store.start().await?;
         cluster.use_prefix(PREFIX);
         put_config_map(&cluster.api, "kept", &json!({"sql": INIT_SQL}));
@@ -40,7 +40,7 @@ impl<'a> Recreated<'a> {
     }
 
     /// Removes all that a namespace holds. The next cluster gets the directory `uid`.
-    fn lose(&self, uid: &str) -> anyhow::Result<()> {
+    pub(super) fn lose(&self, uid: &str) -> anyhow::Result<()> {
         self.cluster.kill_all();
         for member in &self.cluster.members {
             fs::remove_dir_all(member.layout.volume())?;
@@ -54,7 +54,7 @@ impl<'a> Recreated<'a> {
     }
 
     /// Starts `pg-0`, checks its rows, and archives one more row after the first backup.
-    async fn live(&self, expected: &str) -> anyhow::Result<()> {
+    pub(super) async fn live(&self, expected: &str) -> anyhow::Result<()> {
         self.cluster.member("pg-0").start();
         self.cluster.wait_for_backups(1).await?;
         let rows = self.cluster.query("pg-0", ROWS).await?;
@@ -79,7 +79,7 @@ impl<'a> Recreated<'a> {
         Ok(())
     }
 
-    fn directory(&self, uid: &str) -> PathBuf {
+    pub(super) fn directory(&self, uid: &str) -> PathBuf {
         self.cluster.store.path(PREFIX).with_file_name(uid)
     }
 

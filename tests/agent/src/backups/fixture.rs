@@ -71,6 +71,10 @@ impl BackedUpCluster {
     /// Kills all members, and removes their report from the status, so that the next one is certainly new.
     pub(super) fn kill_all(&self) {
         self.members.iter().for_each(crate::member::LocalMember::kill);
+        self.forget_status();
+    }
+
+    pub(super) fn forget_status(&self) {
         let mut object = self.api.get("postgresclusters", CLUSTER).unwrap();
         object["status"] = json!({});
         self.api.put("postgresclusters", object);
