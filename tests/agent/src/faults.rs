@@ -4,4 +4,6 @@ pub(crate) mod damaged_files;
 pub(crate) mod disks;
 pub(crate) mod full_volumes;
 pub(crate) mod late_watches;
+pub(crate) mod locked_catalog;
+pub(crate) mod rejoin;
 pub(crate) mod stuck_receiver;

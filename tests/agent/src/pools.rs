@@ -1,6 +1,6 @@
 //! Tests of members in pools, with real agents and PostgreSQL servers. Each test has a cluster of its own.
 
-mod checks;
+pub(crate) mod checks;
 pub(crate) mod reporting;
 pub(crate) mod shadow;
 mod spare;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Trial};
 use postgres::Binaries;
 
-use crate::faults::{damaged_files, disks, full_volumes, late_watches, stuck_receiver};
+use crate::faults::{damaged_files, disks, full_volumes, late_watches, locked_catalog, rejoin, stuck_receiver};
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
@@ -33,6 +33,8 @@ pub(crate) fn main() -> ExitCode {
         import::trials(),
         full_volumes::trials(),
         disks::trials(),
+        rejoin::trials(),
+        locked_catalog::trials(),
         pools::trials(),
         logical_slots::trials(),
         backups::trials(),

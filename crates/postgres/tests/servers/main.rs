@@ -25,6 +25,7 @@ mod planted_files;
 mod proxied_login;
 mod proxy_certificate;
 mod rejecting_standby;
+mod rejoin;
 mod restored;
 mod roles;
 mod script;

@@ -14,7 +14,7 @@ use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, until};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Logs in as the application.
-pub(super) async fn connect(member: &LocalMember) -> anyhow::Result<Client> {
+pub(crate) async fn connect(member: &LocalMember) -> anyhow::Result<Client> {
     let mut config = Config::new();
     config.host(member.address.to_string()).port(ports::POSTGRES).user("app").dbname("app");
     let (client, connection) = config.connect(NoTls).await?;
@@ -23,12 +23,12 @@ pub(super) async fn connect(member: &LocalMember) -> anyhow::Result<Client> {
 }
 
 /// Asks as the superuser, in the application's database. `query` returns one boolean.
-pub(super) async fn holds(member: &LocalMember, query: &'static str) -> anyhow::Result<bool> {
+pub(crate) async fn holds(member: &LocalMember, query: &'static str) -> anyhow::Result<bool> {
     let session = Session::open_database(&member.layout, "app", WAIT_TIMEOUT).await?;
     Ok(session.value::<Option<bool>>("check", query, &[]).await? == Some(true))
 }
 
-pub(super) async fn wait_until_holds(member: &LocalMember, query: &'static str) -> anyhow::Result<()> {
+pub(crate) async fn wait_until_holds(member: &LocalMember, query: &'static str) -> anyhow::Result<()> {
     let start = Instant::now();
     loop {
         match holds(member, query).await {
@@ -76,7 +76,7 @@ pub(super) fn readers(cluster: &TestCluster) -> Vec<String> {
 }
 
 /// Waits until the primary has acknowledged more rows.
-pub(super) async fn wait_for_writes(cluster: &TestCluster) -> anyhow::Result<()> {
+pub(crate) async fn wait_for_writes(cluster: &TestCluster) -> anyhow::Result<()> {
     let wanted = cluster.writer.acknowledged() + 3;
     until("acknowledged rows", || match cluster.writer.acknowledged() {
         rows if rows >= wanted => Ok(()),
@@ -86,7 +86,7 @@ pub(super) async fn wait_for_writes(cluster: &TestCluster) -> anyhow::Result<()>
 }
 
 /// Waits until the member has every row that was acknowledged, among them some new ones.
-pub(super) async fn wait_until_current(cluster: &TestCluster, member: &LocalMember) -> anyhow::Result<()> {
+pub(crate) async fn wait_until_current(cluster: &TestCluster, member: &LocalMember) -> anyhow::Result<()> {
     wait_for_writes(cluster).await?;
     cluster.writer.verify_rows(&member.layout, Some(WAIT_TIMEOUT)).await
 }

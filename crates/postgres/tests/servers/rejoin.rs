@@ -1,0 +1,58 @@
+//! Tests that servers keep the WAL that a returning member needs, to be rewound or to stream (P11, P22).
+
+use std::collections::BTreeSet;
+
+use ha::{Lsn, Timeline};
+use postgres::command::rewind::{Rewound, finish_recovery};
+use postgres::replication::slots::{advance_slot, drop_slots_except, ensure_slots, slots};
+use postgres::server::remove_stale_files;
+
+use crate::common::{COPY_TIMEOUT, PgMember, each_major, wait_until};
+
+const FILL_SEGMENTS: &str = "\
+SELECT pg_logical_emit_message(true, 'test', ''), pg_switch_wal() FROM generate_series(1, 3)";
+
+async fn start_of_only_slot(member: &PgMember) -> Lsn {
+    slots(&member.session().await).await.unwrap()[0].restart.unwrap()
+}
+
+each_major!(p22_a_standbys_slots_keep_its_redo_point_within_their_limit, async |lab| {
+    let (one, two) = PgMember::pair(&lab).await;
+    let session = two.session().await;
+    ensure_slots(&session, &BTreeSet::from([one.incarnation])).await.unwrap();
+    one.checkpoint().await;
+    one.sql(FILL_SEGMENTS).await;
+    let flushed = one.flushed().await;
+    two.wait_replayed(flushed).await;
+    two.checkpoint().await;
+    advance_slot(&session, one.incarnation, flushed).await.unwrap();
+    assert_eq!(start_of_only_slot(&two).await, one.control().await.redo);
+});
+
+each_major!(p22_the_recovery_before_a_rewind_removes_no_wal, async |lab| {
+    let (mut one, mut two) = PgMember::pair(&lab).await;
+    one.override_setting("wal_keep_size = 0").await;
+    one.make_table().await;
+    one.sql(FILL_SEGMENTS).await;
+    two.wait_replayed(one.flushed().await).await;
+    two.seal().await;
+    // The standby's slot would keep the WAL from where it was last saved.
+    let session = one.session().await;
+    wait_until("the slot is dropped", async || {
+        drop_slots_except(&session, &BTreeSet::new()).await.unwrap().in_use.is_empty()
+    })
+    .await;
+    one.sql("INSERT INTO public.t VALUES (1)").await;
+    one.kill().await;
+    two.promote(Timeline(2)).await;
+    two.checkpoint().await;
+    two.admit(one.incarnation).await;
+
+    remove_stale_files(&one.layout).unwrap();
+    finish_recovery(&lab.binaries, &one.layout, COPY_TIMEOUT).await.unwrap();
+    let found = one.rewind_to(&two).await.unwrap();
+    assert!(matches!(found, Rewound::From { .. }), "{found:?}");
+    one.start_standby(Some(two.upstream())).await;
+    one.wait_replayed(two.flushed().await).await;
+    assert_eq!(one.count("t").await, 0);
+});
