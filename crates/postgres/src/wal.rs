@@ -8,6 +8,7 @@ pub mod archiver;
 pub mod damage;
 pub mod diverged_wal;
 pub mod fed_files;
+pub mod fork_segments;
 pub mod timeline_history;
 pub mod wal_files;
 

@@ -29,8 +29,6 @@ pub(crate) async fn plant_history(
 pub(crate) async fn forget_planted_history(server: &LocalServer, chosen: Timeline) -> anyhow::Result<()> {
     let planted = server.promise.get().planted;
     if !planted.is_empty() && planted.iter().all(|it| *it < chosen) {
-        let wal = server.layout.wal();
-        postgres::files::durable::run_in_order(move || planted_files::keep_segment(&wal, &planted)).await??;
         server.promise.update(|promise| promise.planted = Vec::new()).await?;
     }
     Ok(())
@@ -41,10 +39,10 @@ pub(crate) async fn remove_planted_history(server: &LocalServer) -> anyhow::Resu
     let planted = server.promise.get().planted;
     let Some(highest) = planted.iter().max() else { return Ok(()) };
     let control = server.read_control_file(&server.binaries()?).await?;
-    let settle =
-        if control.reached() <= *highest { planted_files::remove } else { planted_files::keep_segment };
-    let wal = server.layout.wal();
-    postgres::files::durable::run_in_order(move || settle(&wal, &planted)).await??;
+    if control.reached() <= *highest {
+        let wal = server.layout.wal();
+        postgres::files::durable::run_in_order(move || planted_files::remove(&wal, &planted)).await??;
+    }
     server.promise.update(|promise| promise.planted = Vec::new()).await?;
     Ok(())
 }

@@ -4,6 +4,8 @@
 //! (P7). Only the supervisor knows which processes are left. Facts that no query can show come from
 //! [`super::server_facts`].
 
+mod fork_segments;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +26,7 @@ use crate::server::receiver_watchdog::find_silent_receiver;
 use crate::server::rejecting_standby::RejectingStandby;
 use crate::server::server_facts::ReplayState;
 use crate::server::stopped_server;
+use fork_segments::ForkSegments;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// A primary with a closed gate is probed more often, because clients are waiting. The gate opens only after
@@ -78,6 +81,7 @@ async fn probe_repeatedly(server: Arc<LocalServer>, results: watch::Sender<Probe
     let mut prober = Prober::new(server.layout.clone());
     let mut processes = server.postmaster.watch_state();
     let (mut stream, mut wal, mut rejecting) = (None, OldestWal::default(), RejectingStandby::default());
+    let mut fork_segments = ForkSegments::default();
     while !results.is_closed() {
         let probed_at = clock::now();
         let state = *processes.borrow_and_update();
@@ -111,6 +115,9 @@ async fn probe_repeatedly(server: Arc<LocalServer>, results: watch::Sender<Probe
             tracing::debug!(why, "a probe has failed");
             tokio::time::sleep(PROBE_INTERVAL / 4).await;
             continue;
+        }
+        if let Postgres::Primary(primary) = &postgres {
+            fork_segments.supply_once(&server, primary.timeline);
         }
         // No client waits for the first start of a new data directory, which lasts for hours in an import.
         let is_gate_closed = matches!(&postgres, Postgres::Primary(primary) if primary.gate == Gate::Closed)

@@ -58,7 +58,7 @@ each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
 });
 
 each_major!(p11_archiving_hides_the_planted_segment_from_a_lagging_standby, async |lab| {
-    let (mut two, mut three, _, planned) = planted(&lab).await;
+    let (mut two, mut three, _, _) = planted(&lab).await;
     two.kill().await;
     two.settings.protocol.archive = ArchiveMode::Command("true".to_owned());
     // It finds the planted files at its start, and so the promotion forks from the highest one.
@@ -66,7 +66,7 @@ each_major!(p11_archiving_hides_the_planted_segment_from_a_lagging_standby, asyn
     two.promote(TARGET).await;
     admit_and_follow(&mut three, &mut two).await;
     three.wait_for_log("has already been removed").await;
-    planted_files::keep_segment(&two.layout.wal(), &planned).unwrap();
+    two.supply_fork_segments(TARGET).await;
     wait_for_target(&three, &two).await;
 });
 

@@ -6,6 +6,7 @@ use ha::{Lsn, Timeline};
 use postgres::command::rewind::{Rewound, finish_recovery};
 use postgres::replication::slots::{advance_slot, drop_slots_except, ensure_slots, slots};
 use postgres::server::remove_stale_files;
+use postgres::settings::ArchiveMode;
 
 use crate::common::{COPY_TIMEOUT, PgMember, each_major, wait_until};
 
@@ -55,4 +56,27 @@ each_major!(p22_the_recovery_before_a_rewind_removes_no_wal, async |lab| {
     one.start_standby(Some(two.upstream())).await;
     one.wait_replayed(two.flushed().await).await;
     assert_eq!(one.count("t").await, 0);
+});
+
+each_major!(p11_a_standby_follows_several_promotions_within_one_segment, async |lab| {
+    let (mut one, mut two) = PgMember::pair(&lab).await;
+    one.make_table().await;
+    two.seal().await;
+    let fork = one.flushed().await;
+    one.settings.protocol.archive = ArchiveMode::Command("true".to_owned());
+    for timeline in (2..=4).map(Timeline) {
+        one.sql("INSERT INTO public.t VALUES (1)").await;
+        one.checkpoint().await;
+        one.kill().await;
+        one.start_standby(None).await;
+        one.promote(timeline).await;
+    }
+    // Timeline 2 is left as `.partial`. Timeline 3 has no file at all, as on a member that came from a backup.
+    let third = one.layout.wal().join(one.control().await.segment.file_name(Timeline(3), fork));
+    std::fs::remove_file(third.with_extension("partial")).unwrap();
+    two.follow(&one).await;
+    two.wait_for_log("has already been removed").await;
+    one.supply_fork_segments(Timeline(4)).await;
+    two.wait_replayed(one.flushed().await).await;
+    assert_eq!(two.count("t").await, 3);
 });

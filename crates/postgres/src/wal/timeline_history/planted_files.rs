@@ -121,20 +121,6 @@ fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
     Ok(found)
 }
 
-/// Gives the planted segment its name back after the promotion. With archiving on, PostgreSQL has renamed it
-/// to `.partial`, but still needs it to stream the end of the earlier timeline.
-pub fn keep_segment(wal: &Path, planted: &[Timeline]) -> Result<(), PlantError> {
-    for (name, path) in durable::list_entries(wal, std::fs::FileType::is_file)? {
-        let Some(segment) = name.strip_suffix(".partial") else { continue };
-        if planted.iter().any(|timeline| segment.starts_with(&format!("{:08X}", timeline.0))) {
-            // Without this mark, PostgreSQL would archive the incomplete segment.
-            durable::write(&wal.join("archive_status").join(format!("{segment}.done")), b"", 0o600)?;
-            durable::rename(&path, &wal.join(segment))?;
-        }
-    }
-    Ok(())
-}
-
 /// Durably removes planted history files and segments, and ignores missing ones. This loses nothing, because
 /// no WAL record is ever written on a planted timeline.
 ///

@@ -19,6 +19,8 @@ use postgres::replication::standbys::WalsenderRow;
 use postgres::server::Observation;
 use postgres::server::replication_connection::ReplicationConnection;
 use postgres::settings::conninfo::UpstreamServer;
+use postgres::wal::fork_segments;
+use postgres::wal::timeline_history::History;
 use postgres::{Session, catalog::roles, failover::gate, failover::seal, failover::standby_mode};
 use rustix::process::Signal;
 
@@ -124,6 +126,12 @@ impl PgMember {
         seal::find_end_of_wal(&self.layout, &session, &mut connection, &reader, "pg", AllSessions, patience)
             .await
             .unwrap()
+    }
+
+    pub(crate) async fn supply_fork_segments(&self, timeline: Timeline) {
+        let wal = self.layout.wal();
+        let history = History::load(&wal, timeline).unwrap().unwrap();
+        fork_segments::supply(&wal, &history, self.control().await.segment).unwrap();
     }
 
     pub(crate) async fn promote(&self, timeline: Timeline) {
