@@ -15,6 +15,7 @@ use super::controldata::{self, ClusterState, ControlDataError};
 use super::waldump::{WalReadError, WalReader};
 use crate::command::program::{PgProgram, ProgramError};
 use crate::command::stall::Sample;
+use crate::failover::standby_mode::prepare_primary_start;
 use crate::files::binaries::Binaries;
 use crate::files::durable::{self, DurableError};
 use crate::files::durable_file::{DurableFile, DurableFileError};
@@ -71,6 +72,10 @@ pub enum RecoveryError {
 }
 
 const CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A recovery ends with checkpoints, which would remove the WAL that `pg_rewind` reads back to the last common
+/// checkpoint (P22). This is the parameter's highest value.
+const KEEP_ALL_WAL: &str = "wal_keep_size=2147483647";
 
 /// The last message that `pg_rewind --progress` prints before it modifies the directory ("the point of no
 /// return" in `pg_rewind.c`; checked on PostgreSQL 15, 17 and 18). Until then, `pg_rewind` only connects,
@@ -147,7 +152,7 @@ pub async fn rewind(
     }
 }
 
-/// Replays any WAL that a stopped standby has not replayed yet. Call this before every rewind: `pg_rewind`
+/// Replays any WAL that a stopped server has not replayed yet. Call this before every rewind: `pg_rewind`
 /// ignores unreplayed WAL, so it would miss a divergence there (P30). Fails if there is no progress for the
 /// duration `patience`.
 ///
@@ -158,23 +163,23 @@ pub async fn finish_recovery(
     patience: Duration,
 ) -> Result<(), RecoveryError> {
     let control = controldata::read(binaries, &layout.data(), CONTROL_FILE_TIMEOUT).await?;
-    if control.state != ClusterState::ShutDownInRecovery {
+    if control.state == ClusterState::ShutDown {
         return Ok(());
     }
-    if let Some(replayed) = control.minimum_recovery_end {
+    if let Some(replayed) = control.minimum_recovery_end.filter(|_| control.state.is_clean()) {
         let reader = WalReader::new(binaries, &layout.data(), control.segment);
         if end_after(&reader, replayed, patience).await? <= replayed {
             return Ok(());
         }
     }
-    let signal = layout.standby_signal();
-    durable::run_file_work_in_order(&signal.clone(), move || durable::remove(&signal)).await?;
+    prepare_primary_start(layout).await?;
     let sample = |pid| Sample::of_program(pid, patience);
     // Without `standby.signal` and with an empty stdin, the server replays all WAL, writes a checkpoint and
     // exits.
     PgProgram::new(binaries.program("postgres"))
         .arg("--single")
         .option("-D", layout.data())
+        .option("-c", KEEP_ALL_WAL)
         .arg("template1")
         .run_unless_stalled(sample, |line| tracing::debug!(line, "postgres --single"))
         .await?;
