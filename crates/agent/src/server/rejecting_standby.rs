@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ha::{Instant, Position, Standby};
 use postgres::command::controldata::ControlData;
+use postgres::command::rewind::find_missing_start;
 use postgres::command::waldump::WalReader;
 use postgres::server::rejecting_standby;
 
@@ -85,11 +86,16 @@ impl RejectingStandby {
 }
 
 /// Records where the WAL of a rewound data directory ends, so that the protocol can check whether the leader
-/// still has the WAL that follows. Records `None` if the server is streaming.
+/// still has the WAL that follows. Records `None` if the server is streaming. If the WAL with which replay
+/// begins is missing, all later files are useless, so the WAL counts as ending there.
 async fn measure_rewound_wal(server: &LocalServer, control: &ControlData, run: u64) -> anyhow::Result<()> {
     let reader = WalReader::new(&server.binaries()?, &server.layout.data(), control.segment);
     let streams = rejecting_standby::has_walreceiver(&server.layout, &server.config.cluster)?;
-    let end = if streams { None } else { reader.end_around(reached(control), WAL_READ_TIMEOUT).await? };
+    let end = match find_missing_start(&server.layout, control.segment).await? {
+        Some(start) => Some(start),
+        None if streams => None,
+        None => reader.end_around(reached(control), WAL_READ_TIMEOUT).await?,
+    };
     server.facts.update(|facts| facts.rewound_wal_end = end.filter(|_| facts.run == run));
     Ok(())
 }

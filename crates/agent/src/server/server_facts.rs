@@ -78,6 +78,9 @@ pub(crate) struct ServerFacts {
     pub(crate) prepared: BTreeSet<Incarnation>,
     /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
+    /// How much of this server's WAL each peer was known to have while this server was a standby. Their slots
+    /// keep earlier WAL only for a rewind.
+    pub(crate) peers_flushed: BTreeMap<Incarnation, Lsn>,
     /// The cluster's members at the last complete cleanup. A cleanup drops the slots and roles of removed
     /// members. A primary skips it while the cluster still has exactly these members.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
@@ -131,6 +134,7 @@ impl ServerFacts {
             provisioned: false,
             prepared: BTreeSet::new(),
             idle_slots: BTreeSet::new(),
+            peers_flushed: BTreeMap::new(),
             cleaned_up_for: None,
             floors: BTreeMap::new(),
             replay: ReplayState::Running,

@@ -24,6 +24,7 @@ use crate::files::tablespaces;
 use crate::server::rejecting_standby::end_after;
 use crate::settings::SUPERUSER;
 use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
+use crate::wal::SegmentSize;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
@@ -184,6 +185,28 @@ pub async fn finish_recovery(
         .run_unless_stalled(sample, |line| tracing::debug!(line, "postgres --single"))
         .await?;
     Ok(())
+}
+
+/// Returns the position at which a rewound directory must begin its replay, if it lacks the WAL there. That
+/// happens if the source had removed it: `pg_rewind` succeeds all the same, and deletes the target's copy (P22).
+pub async fn find_missing_start(layout: &Layout, segment: SegmentSize) -> Result<Option<Lsn>, DurableError> {
+    let wal = layout.wal();
+    let path = layout.data().join("backup_label");
+    durable::run_off_thread(&layout.data(), move || {
+        // The listing comes first, because PostgreSQL removes WAL only after it has removed the label.
+        let files = durable::list_entries(&wal, std::fs::FileType::is_file)?;
+        let label = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(DurableError::at("read", &path))?,
+        };
+        let mut present = files.iter().filter_map(|(name, _)| segment.parse_file_name(name));
+        Ok(parse_start(&label).filter(|start| !present.any(|(_, number)| number == segment.segment(*start))))
+    })
+    .await
+}
+
+fn parse_start(label: &str) -> Option<Lsn> {
+    label.strip_prefix("START WAL LOCATION: ")?.split_whitespace().next()?.parse().ok()
 }
 
 fn parse_line(line: &str) -> Option<Rewound> {

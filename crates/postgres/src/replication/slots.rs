@@ -136,13 +136,34 @@ SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
 }
 
 /// Advances the slot that this standby keeps for `member`. `to` is a position up to which `member` has
-/// flushed the leader's WAL. Never moves the slot backward, or beyond what this server has replayed.
+/// flushed the leader's WAL. Never moves the slot backward, or beyond this server's redo point: if `member`
+/// is rewound to this server, it replays from the redo point of their last common checkpoint (P22).
 pub async fn advance_slot(session: &Session, member: Incarnation, to: Lsn) -> Result<(), SqlError> {
     const ADVANCE: &str = "\
-SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, pg_last_wal_replay_lsn()))
-  FROM pg_replication_slots
+SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, redo_lsn))
+  FROM pg_replication_slots, pg_control_checkpoint()
  WHERE slot_name = $1::text::name AND NOT active AND slot_type = 'physical'
-   AND restart_lsn < least($2::text::pg_lsn, pg_last_wal_replay_lsn())";
+   AND restart_lsn < least($2::text::pg_lsn, redo_lsn)";
     let name = ha::types::application_name(member);
     session.rows("advance a slot", ADVANCE, &[&name, &to.to_string()]).await.map(|_| ())
+}
+
+/// Advances the unused slot of `member` until it keeps at most seven eighths of `max_slot_wal_keep_size`, but
+/// not beyond `flushed`. So the WAL that [`advance_slot`] keeps for a rewind does not get the slot invalidated,
+/// which would also give up the WAL that `member` needs to stream.
+pub async fn keep_slot_within_limit(
+    session: &Session,
+    member: Incarnation,
+    flushed: Lsn,
+) -> Result<(), SqlError> {
+    const ADVANCE: &str = "\
+SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, wal_end - allowed))
+  FROM pg_replication_slots,
+       (SELECT CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
+                    ELSE pg_current_wal_lsn() END AS wal_end,
+               nullif(pg_size_bytes(current_setting('max_slot_wal_keep_size')), -1) / 8 * 7 AS allowed) AS server
+ WHERE slot_name = $1::text::name AND NOT active AND slot_type = 'physical'
+   AND restart_lsn < $2::text::pg_lsn AND wal_end - restart_lsn > allowed";
+    let name = ha::types::application_name(member);
+    session.rows("advance a slot", ADVANCE, &[&name, &flushed.to_string()]).await.map(|_| ())
 }

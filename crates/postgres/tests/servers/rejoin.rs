@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use ha::{Lsn, Timeline};
-use postgres::command::rewind::{Rewound, finish_recovery};
-use postgres::replication::slots::{advance_slot, drop_slots_except, ensure_slots, slots};
+use postgres::command::rewind::{Rewound, find_missing_start, finish_recovery};
+use postgres::replication::slots::{
+    advance_slot, drop_slots_except, ensure_slots, keep_slot_within_limit, slots,
+};
 use postgres::server::remove_stale_files;
 use postgres::settings::ArchiveMode;
 
@@ -18,7 +20,7 @@ async fn start_of_only_slot(member: &PgMember) -> Lsn {
 }
 
 each_major!(p22_a_standbys_slots_keep_its_redo_point_within_their_limit, async |lab| {
-    let (one, two) = PgMember::pair(&lab).await;
+    let (one, mut two) = PgMember::pair(&lab).await;
     let session = two.session().await;
     ensure_slots(&session, &BTreeSet::from([one.incarnation])).await.unwrap();
     one.checkpoint().await;
@@ -27,7 +29,23 @@ each_major!(p22_a_standbys_slots_keep_its_redo_point_within_their_limit, async |
     two.wait_replayed(flushed).await;
     two.checkpoint().await;
     advance_slot(&session, one.incarnation, flushed).await.unwrap();
-    assert_eq!(start_of_only_slot(&two).await, one.control().await.redo);
+    let start_with = async |server: &PgMember, limit: &str| {
+        server.override_setting(&format!("max_slot_wal_keep_size = '{limit}'")).await;
+        keep_slot_within_limit(&server.session().await, one.incarnation, flushed).await.unwrap();
+        start_of_only_slot(server).await
+    };
+    let end = two.seal().await.lsn;
+    for limit in ["-1", "1TB"] {
+        assert_eq!(start_with(&two, limit).await, one.control().await.redo, "{limit}");
+    }
+    assert_eq!(start_with(&two, "8MB").await, Lsn(end.0 - (7 << 20)));
+
+    // A checkpoint under a low limit would invalidate the slot before the test has advanced it.
+    start_with(&two, "-1").await;
+    two.promote(Timeline(2)).await;
+    two.checkpoint().await;
+    two.sql(FILL_SEGMENTS).await;
+    assert_eq!(start_with(&two, "1MB").await, flushed, "the WAL that the member lacks stays");
 });
 
 each_major!(p22_the_recovery_before_a_rewind_removes_no_wal, async |lab| {
@@ -45,6 +63,7 @@ each_major!(p22_the_recovery_before_a_rewind_removes_no_wal, async |lab| {
     .await;
     one.sql("INSERT INTO public.t VALUES (1)").await;
     one.kill().await;
+    let redo = one.control().await.redo;
     two.promote(Timeline(2)).await;
     two.checkpoint().await;
     two.admit(one.incarnation).await;
@@ -53,6 +72,14 @@ each_major!(p22_the_recovery_before_a_rewind_removes_no_wal, async |lab| {
     finish_recovery(&lab.binaries, &one.layout, COPY_TIMEOUT).await.unwrap();
     let found = one.rewind_to(&two).await.unwrap();
     assert!(matches!(found, Rewound::From { .. }), "{found:?}");
+
+    let size = one.control().await.segment;
+    let first = one.layout.wal().join(size.file_name(Timeline(1), redo));
+    let aside = lab.path().join("aside");
+    std::fs::rename(&first, &aside).unwrap();
+    assert_eq!(find_missing_start(&one.layout, size).await.unwrap(), Some(redo));
+    std::fs::rename(&aside, &first).unwrap();
+    assert_eq!(find_missing_start(&one.layout, size).await.unwrap(), None);
     one.start_standby(Some(two.upstream())).await;
     one.wait_replayed(two.flushed().await).await;
     assert_eq!(one.count("t").await, 0);

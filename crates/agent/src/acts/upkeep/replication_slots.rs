@@ -11,8 +11,9 @@ use ha::Incarnation;
 use postgres::Session;
 use postgres::catalog::roles::drop_roles_except;
 use postgres::failover::promote::in_recovery;
+use postgres::failover::seal::received_and_replayed;
 use postgres::replication::slots::{
-    Dropped, advance_slot, drop_lost_slots, drop_slots_except, ensure_slots, slots,
+    Dropped, advance_slot, drop_lost_slots, drop_slots_except, ensure_slots, keep_slot_within_limit, slots,
 };
 use postgres::replication::standbys::{end_walsender, walsenders};
 use postgres::server::replication_connection::release_xmin;
@@ -27,7 +28,7 @@ const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Keeps each member's slot for as long as the member may come back. Drops the slots of removed members, and
 /// on the primary also their replication roles. A standby may become the next primary, so it creates a slot
-/// for each peer and advances the slot to the position that the peer has flushed.
+/// for each peer and advances the slot towards the position that the peer has flushed.
 pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     let session = context.server.session().await?;
     if context.config.is_passive() || crate::acts::site::is_standby_site(context) {
@@ -42,6 +43,9 @@ pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
         prepare_for_failover(context, &session).await?;
     } else {
         release_passive(context, &session).await?;
+    }
+    for (member, flushed) in context.server.facts.get().peers_flushed {
+        keep_slot_within_limit(&session, member, flushed).await?;
     }
     drop_removed_members(context, &session, is_standby).await
 }
@@ -106,9 +110,14 @@ async fn prepare_for_failover(context: &Context, session: &Session) -> anyhow::R
         peers.filter(|(member, _)| *member != own && members.contains(member))
     };
     ensure_slots(session, &others().map(|(member, _)| member).collect()).await?;
+    let (_, replayed) = received_and_replayed(session).await?;
     for (member, flushed) in others() {
-        if let Some(flushed) = flushed {
+        // Beyond the replayed position, the peer's WAL may differ from what this server writes as a primary.
+        if let Some(flushed) = flushed.min(replayed) {
             advance_slot(session, member, flushed).await?;
+            context.server.facts.update(|facts| {
+                facts.peers_flushed.insert(member, flushed);
+            });
         }
     }
     Ok(())
@@ -128,6 +137,7 @@ async fn drop_removed_members(context: &Context, session: &Session, is_standby: 
         // `prepared` lists the members whose slot and role exist. A removed member that comes back needs a
         // new slot and role.
         facts.prepared.retain(|member| present.contains(member));
+        facts.peers_flushed.retain(|member, _| present.contains(member));
         if slots.in_use.is_empty() && roles.in_use.is_empty() {
             facts.cleaned_up_for = Some(present);
         }
