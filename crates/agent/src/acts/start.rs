@@ -56,7 +56,12 @@ pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
 
 /// Like [`start_standby`], but does not wait for the server to come up.
 pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
-    let (binaries, control) = ensure_startable(context).await?;
+    let (binaries, mut control) = ensure_startable(context).await?;
+    // After a crash, replay passes the same WAL again. It needs the values that the last run needed, but the
+    // control file has only those that were replayed last (P19).
+    for (name, earlier) in context.server.facts.get().floors {
+        control.standby_floors.entry(name).and_modify(|floor| *floor = earlier.max(*floor));
+    }
     note_recorded_data(context).await?;
     remove_planted_history(&context.server).await?;
     prepare_standby_start(&context.server.layout).await?;

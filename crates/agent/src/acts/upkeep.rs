@@ -8,6 +8,7 @@ mod configure;
 pub(crate) mod inspect;
 mod passive_replay;
 pub(crate) mod passwords;
+mod paused_replay;
 mod removed_members;
 mod replication_slots;
 mod tasks;
@@ -19,6 +20,7 @@ use crate::acts::replication::{gate, logical_slots, seal};
 use crate::acts::stop;
 use crate::configuration::parameters::LoadedConfiguration;
 use crate::databases::apply::{DatabasesContext, apply_databases};
+use crate::server::server_facts::ReplayState;
 use inspect::inspect_server;
 pub(crate) use tasks::{Upkeep, UpkeepTimes};
 
@@ -139,15 +141,19 @@ fn urgent_upkeep(
                 known.secrets().is_some_and(|secrets| !context.is_compared_with(facts.run, &secrets));
             slots.or((changed && may_start(Upkeep::Passwords)).then_some(Upkeep::Passwords))
         }
-        Postgres::Standby(_)
-            if replays_alone
-                && (restart_due || facts.is_below_floors || context.site.needs_restart(facts.run)) =>
-        {
+        // This restart waits for no peer, because the member shows frozen data and cannot be promoted.
+        Postgres::Standby(_) if facts.is_below_floors => Some(Upkeep::Restart),
+        Postgres::Standby(_) if replays_alone && (restart_due || context.site.needs_restart(facts.run)) => {
             Some(Upkeep::Restart)
         }
-        Postgres::Standby(standby) if replays_alone => passive_replay::needed_task(context, view, standby)
-            .filter(|_| may_start(Upkeep::BlockedReplay) && may_start(Upkeep::PausedReplay))
-            .or(slots),
+        Postgres::Standby(_) if facts.replay == ReplayState::Paused && may_start(Upkeep::PausedReplay) => {
+            Some(Upkeep::PausedReplay)
+        }
+        Postgres::Standby(standby) if replays_alone => {
+            let is_due =
+                passive_replay::must_unblock(context, view, standby) && may_start(Upkeep::BlockedReplay);
+            is_due.then_some(Upkeep::BlockedReplay).or(slots)
+        }
         Postgres::Standby(standby) if standby.streaming => restart_due.then_some(Upkeep::Restart).or(slots),
         _ => None,
     }
@@ -168,7 +174,7 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
         // The next decision starts PostgreSQL again, in the role that the record assigns.
         Upkeep::Restart => stop::stop_postgres(context, StopMode::Fast).await,
         Upkeep::BlockedReplay => passive_replay::end_blocking_queries(context).await,
-        Upkeep::PausedReplay => passive_replay::check_pause(context).await,
+        Upkeep::PausedReplay => paused_replay::check_pause(context).await,
         Upkeep::Slots => replication_slots::maintain(context).await,
         Upkeep::Readers => gate::open_to_readers(context).await,
         Upkeep::Succession => gate::close_for_switchover(context).await,

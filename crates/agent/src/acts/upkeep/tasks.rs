@@ -69,7 +69,7 @@ tasks! {
     /// End the queries that block the replay of a reporting member.
     BlockedReplay: "unblock-replay", OnChange, Always(Duration::from_millis(500)),
         "ending the queries that block replay";
-    /// Find out why the replay of a passive member is paused.
+    /// Find out why the replay of a standby is paused.
     PausedReplay: "check-pause", Periodic, Always(secs(10)), "checking why replay is paused";
     /// Maintain the other members' replication slots.
     Slots: "slots", Periodic, InRun(secs(10)), "maintaining the replication slots";
