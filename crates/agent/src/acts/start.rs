@@ -274,6 +274,9 @@ async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
             {
                 return Ok(());
             }
+            Err(ConnectError::Timeout(_) | ConnectError::Failed(_)) if context.server.detect_lockout() => {
+                return Ok(());
+            }
             Err(ConnectError::Failed(error)) => return Err(error).context("opening the first session"),
             Err(_) => tokio::time::sleep(poll_interval(clock::now().since(began), POLL_INTERVAL)).await,
         }

@@ -8,6 +8,7 @@ use ha::{Bootstrap, Record};
 use postgres::Layout;
 use postgres::command::controldata::{self, ControlData};
 use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED, version_of};
+use postgres::server::rejecting_standby::has_locked_login;
 use postgres::server::session::ConnectError;
 use postgres::wal::SegmentSize;
 use tokio::sync::Notify;
@@ -85,9 +86,27 @@ impl LocalServer {
         self.session_pool.session(&self.layout, self.postmaster.current_state().pid()).await
     }
 
-    /// Whether the server rejects connections with "starting up" (P29).
+    /// Whether the server rejects connections with "starting up", or is a standby whose logins hang (P29).
     pub(crate) async fn rejects_connections(&self) -> bool {
-        matches!(self.session().await, Err(ConnectError::Starting(_)))
+        if self.facts.get().is_locked_out {
+            return true;
+        }
+        match self.session().await {
+            Ok(_) => false,
+            Err(ConnectError::Starting(_)) => true,
+            Err(_) => self.detect_lockout(),
+        }
+    }
+
+    /// Finds out whether this is a standby whose logins wait for a lock, and stores the answer in the facts.
+    /// This lists all processes, so call it only after a login has failed.
+    pub(crate) fn detect_lockout(&self) -> bool {
+        let has_waiter =
+            |pid: u32| has_locked_login(pid.cast_signed(), &self.config.cluster).unwrap_or(false);
+        let is_locked_out = self.postmaster.current_state().pid().is_some_and(has_waiter)
+            && self.layout.standby_signal().exists();
+        self.facts.update(|facts| facts.is_locked_out = is_locked_out);
+        is_locked_out
     }
 
     /// Returns the binaries for the data directory, or for the spec's major version if there is no data yet.

@@ -177,7 +177,7 @@ async fn probe_running_server(
     rejecting: &mut RejectingStandby,
 ) -> Postgres {
     let run = server.facts.get().run;
-    let seen = prober.observe(PROBE_TIMEOUT).await;
+    let seen = observe_unless_locked_out(server, prober).await;
     server
         .facts
         .update(|facts| facts.silent_receiver = find_silent_receiver(&seen).filter(|_| facts.run == run));
@@ -233,6 +233,19 @@ async fn probe_running_server(
             let wal_begins = wal.find(server, seen.flushed).await;
             Postgres::Primary(Box::new(ha::Primary { wal_begins, ..primary(server, &seen) }))
         }
+    }
+}
+
+/// A standby whose logins hang counts as one that rejects them (P29).
+async fn observe_unless_locked_out(server: &LocalServer, prober: &mut Prober) -> Observation {
+    let locked_out = || Observation::Starting { why: "logins wait for a lock".to_owned() };
+    // Each further attempt would leave a waiting backend behind.
+    if server.facts.get().is_locked_out && server.detect_lockout() {
+        return locked_out();
+    }
+    match prober.observe(PROBE_TIMEOUT).await {
+        Observation::Unknown { .. } if server.detect_lockout() => locked_out(),
+        seen => seen,
     }
 }
 

@@ -91,6 +91,8 @@ pub(crate) struct ServerFacts {
     pub(crate) replay: ReplayState,
     /// Replay cannot go on until PostgreSQL restarts with higher values of such parameters.
     pub(crate) is_below_floors: bool,
+    /// A lock on a system catalog keeps the agent from logging in to this standby.
+    pub(crate) is_locked_out: bool,
     /// The logical slots at the last look. `None` until then, and while the rules for logical slots do not
     /// apply. They still apply after `logicalReplication` was switched off, for as long as a slot is left.
     pub(crate) logical_slots: Option<Arc<SlotInventory>>,
@@ -139,6 +141,7 @@ impl ServerFacts {
             floors: BTreeMap::new(),
             replay: ReplayState::Running,
             is_below_floors: false,
+            is_locked_out: false,
             logical_slots: None,
             logical_mode: None,
             may_sync_slots: false,

@@ -24,6 +24,12 @@ impl Child {
         self.title.as_deref().is_some_and(|t| t == "walreceiver" || t.starts_with("walreceiver "))
     }
 
+    /// Whether the title is that of a backend whose login waits for a lock.
+    pub(crate) fn waits_at_login(&self) -> bool {
+        let title = self.title.as_deref().unwrap_or_default().trim_end();
+        title.ends_with(" authentication waiting") || title.ends_with(" startup waiting")
+    }
+
     pub(crate) fn syncs_slots(&self) -> bool {
         self.title.as_deref().is_some_and(|title| title.trim_end() == "slotsync worker")
     }

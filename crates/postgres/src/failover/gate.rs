@@ -164,6 +164,26 @@ async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> 
     }
 }
 
+/// Ends every connection without SQL, also the agent's. Call this after the postmaster has loaded the closed
+/// `pg_hba.conf`, on a standby that does not stream.
+pub async fn end_all_connections(layout: &Layout, timeout: Duration) -> Result<(), GateError> {
+    let deadline = Deadline::after(timeout);
+    let mut left = processes(layout)?;
+    loop {
+        left.retain(|pid| procfs::may_serve_a_client(*pid));
+        if left.is_empty() {
+            return Ok(());
+        }
+        if deadline.passed() {
+            return Err(GateError::Left { left, timeout });
+        }
+        for pid in &left {
+            signal(*pid, Signal::TERM).map_err(GateError::Processes)?;
+        }
+        deadline.sleep(Duration::from_millis(2)).await;
+    }
+}
+
 /// The process ids of sessions that PostgreSQL lists as logged in.
 #[derive(Default)]
 struct Sessions {

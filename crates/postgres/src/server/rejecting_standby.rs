@@ -79,6 +79,12 @@ pub fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<b
     Ok(children.iter().any(procfs::Child::looks_like_walreceiver))
 }
 
+/// Whether a login waits for a lock on a system catalog. If the primary was lost while it held that lock, only
+/// a promotion releases it. Always false with `update_process_title = off`.
+pub fn has_locked_login(postmaster: i32, cluster_name: &str) -> std::io::Result<bool> {
+    Ok(procfs::children(postmaster, cluster_name)?.iter().any(procfs::Child::waits_at_login))
+}
+
 /// Requests a promotion as `pg_ctl promote` does: writes the file `promote` and signals the postmaster.
 ///
 /// Write the file only once. PostgreSQL removes it when the promotion begins, so a second write could leave

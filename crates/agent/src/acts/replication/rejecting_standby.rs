@@ -4,7 +4,7 @@
 //! A sealed standby may report the end of its WAL only once it can no longer stream. Without SQL, the only
 //! sure way to end the stream is a restart without an upstream.
 //!
-//! Unlike a normal promotion, this one need not terminate client sessions first, because there are none.
+//! The same holds for a standby whose logins wait for a lock that its lost primary held on a system catalog.
 
 use std::time::Duration;
 
@@ -81,6 +81,8 @@ pub(super) async fn promote(
         has_processed_requests(&context.server.layout, RESPONSE_TIMEOUT).await,
         "the postmaster does not confirm the pg_hba.conf that keeps clients out"
     );
+    // A lock leaves older sessions alone, and waiting logins would go on under the open `pg_hba.conf` (P21).
+    postgres::failover::gate::end_all_connections(&context.server.layout, RESPONSE_TIMEOUT).await?;
     // Its replay cannot be watched, so read the whole backlog instead.
     let readable = run_unless_stalled(Box::pin(find_end_of_log(context)), || note_reading(context)).await??;
     ensure!(readable == end, "the WAL can no longer be read up to {end}");
@@ -120,12 +122,14 @@ fn note_reading(context: &Context) -> Sample {
 async fn promote_by_signal(context: &Context) -> anyhow::Result<()> {
     let request = PromotionRequest::write(&context.server.layout)?;
     loop {
+        request.signal()?;
         match context.server.session().await {
             Ok(session) if !in_recovery(&session).await? => return Ok(()),
             Ok(_) | Err(ConnectError::Starting(_) | ConnectError::Timeout(_)) => {}
+            // Waiting logins may have taken all connections.
+            Err(ConnectError::Failed(_)) if context.server.detect_lockout() => {}
             Err(error) => bail!("PostgreSQL has exited during its promotion: {error}"),
         }
-        request.signal()?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -23,6 +23,8 @@ use crate::server::stopped_server;
 /// If the stream takes longer than this to stop, PostgreSQL is restarted. A replay conflict can keep the
 /// stream alive (P13).
 const STREAM_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// If a login takes longer than this, the agent looks whether it waits for a lock.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
 /// How long replay may stall while the agent searches for the end of the WAL. For example, replaying the drop
 /// of a large table can be slow. After a timeout, the main loop tries again.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,7 +39,11 @@ pub(crate) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
     }
     // `measure_end_of_log` needs this connection. To save time, connect while the stream is being stopped.
     let mut connection = ReplicationConnection::new(&context.server.layout);
-    let (stopped, _) = tokio::join!(stop_stream(context), connection.identify_system(STREAM_STOP_TIMEOUT));
+    let (stopped, identity) =
+        tokio::join!(stop_stream(context), connection.identify_system(STREAM_STOP_TIMEOUT));
+    if identity.is_err() && context.server.detect_lockout() {
+        return rejecting_standby::seal(context, below).await;
+    }
     if let Err(error) = stopped {
         tracing::warn!(
             error = format!("{error:#}"),
@@ -63,7 +69,11 @@ pub(crate) async fn find_end_of_log(context: &Context) -> anyhow::Result<Positio
     if context.server.rejects_connections().await {
         return rejecting_standby::find_end_of_log(context).await;
     }
-    let end = measure_end_of_log(context, &mut ReplicationConnection::new(&context.server.layout)).await?;
+    let mut connection = ReplicationConnection::new(&context.server.layout);
+    if connection.identify_system(LOGIN_PATIENCE).await.is_err() && context.server.detect_lockout() {
+        return rejecting_standby::find_end_of_log(context).await;
+    }
+    let end = measure_end_of_log(context, &mut connection).await?;
     context.server.facts.update(|facts| facts.end = Some(end));
     Ok(end)
 }
