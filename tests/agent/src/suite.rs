@@ -8,7 +8,9 @@ use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Trial};
 use postgres::Binaries;
 
-use crate::faults::{damaged_files, disks, full_volumes, late_watches, locked_catalog, rejoin, stuck_receiver};
+use crate::faults::{
+    damaged_files, disks, full_volumes, late_watches, locked_catalog, rejoin, stuck_receiver,
+};
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,

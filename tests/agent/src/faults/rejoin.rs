@@ -68,7 +68,8 @@ async fn it_replays_past_undone_parameters(cluster: &TestCluster) -> Result<()> 
     let needed = primary.layout.wal().join(query(primary, "SELECT pg_walfile_name(pg_switch_wal())").await?);
     execute(primary, "CHECKPOINT").await?;
     for (connections, workers) in [("40", "4"), ("30", "6"), ("35", "4"), ("30", "4")] {
-        restart_with(cluster, &json!({"max_connections": connections, "max_worker_processes": workers})).await?;
+        restart_with(cluster, &json!({"max_connections": connections, "max_worker_processes": workers}))
+            .await?;
     }
     // An agent resumes replay when it begins to follow, which would hide the pause. So the WAL comes later.
     fs::set_permissions(&needed, Permissions::from_mode(0o000))?;
@@ -102,7 +103,8 @@ async fn it_is_rewound_to_a_long_checkpoint(cluster: &TestCluster) -> Result<()>
 
 async fn it_is_cloned_if_the_redo_point_is_gone(cluster: &TestCluster) -> Result<()> {
     let checkpoint = diverge_after_a_long_checkpoint(cluster).await?;
-    let advance = "SELECT pg_replication_slot_advance(slot_name, greatest(restart_lsn, $1::text::pg_lsn))::text
+    let advance =
+        "SELECT pg_replication_slot_advance(slot_name, greatest(restart_lsn, $1::text::pg_lsn))::text
                      FROM pg_replication_slots";
     let session = Session::open(&cluster.member("pg-1").layout, WAIT_TIMEOUT).await?;
     session.rows("give up the redo point", advance, &[&checkpoint]).await?;
@@ -118,7 +120,8 @@ async fn diverge_after_a_long_checkpoint(cluster: &TestCluster) -> Result<String
     cluster.change_settings(&json!({"postgres": {"parameters": parameters}}));
     cluster.start_both().await?;
     let primary = cluster.member("pg-0");
-    execute(primary, "CREATE TABLE public.pages AS SELECT repeat('x', 900) FROM generate_series(1, 400)").await?;
+    execute(primary, "CREATE TABLE public.pages AS SELECT repeat('x', 900) FROM generate_series(1, 400)")
+        .await?;
     // A spread checkpoint writes ten pages a second.
     let fill = async {
         let has_begun = "SELECT bool_or(wait_event = 'CheckpointWriteDelay') FROM pg_stat_activity";
@@ -153,7 +156,9 @@ async fn count_clones_at_return(cluster: &TestCluster) -> Result<usize> {
 
 async fn switch_over(cluster: &TestCluster, from: &str, to: &str) -> Result<()> {
     cluster.change_settings(&json!({"handoverAway": [from]}));
-    cluster.wait_for_roles("the switchover", to, Some(from)).await?;
+    until("the switchover", || cluster.status_from(to).map(drop)).await?;
+    cluster.change_settings(&json!({"handoverAway": []}));
+    cluster.wait_for_roles("the former leader follows", to, Some(from)).await?;
     wait_until_current(cluster, cluster.member(from)).await
 }
 
