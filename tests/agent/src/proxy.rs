@@ -14,6 +14,7 @@ mod pooled_rights;
 mod protocol;
 mod raw_client;
 mod reads;
+mod stale_sessions;
 mod subscriber;
 mod switchover;
 pub(crate) mod with_proxy;
@@ -40,6 +41,8 @@ const TESTS: &[(&str, Test)] = &[
     ("pooled-functions", |it| {
         Box::pin(pooled_rights::a_new_function_is_found_before_its_connection_is_shared(it))
     }),
+    ("stale-database", |it| Box::pin(stale_sessions::a_session_ends_with_its_database(it))),
+    ("stale-address", |it| Box::pin(stale_sessions::a_rejected_client_gets_no_other_connection(it))),
     ("reading-blocks", |it| Box::pin(ordinary_sessions::a_block_that_has_only_read_is_carried(it))),
     ("termination", |it| Box::pin(termination::clients_leave_by_themselves(it))),
     ("switchover", |it| Box::pin(switchover::short_transactions_see_no_error(it))),
@@ -59,6 +62,10 @@ const TESTS: &[(&str, Test)] = &[
 const LONG_TESTS: &[(&str, Test)] = &[
     ("lost-data-async", |it| Box::pin(lost_data::only_a_clean_stop_keeps_asynchronous_sessions(it))),
     ("pooled-password", |it| Box::pin(pooled_rights::old_connections_go_unless_the_password_has_changed(it))),
+    ("stale-pool", |it| Box::pin(stale_sessions::a_pool_closes_connections_despite_rejected_clients(it))),
+    ("stale-password", |it| Box::pin(stale_sessions::an_old_password_leaves_room_on_a_full_server(it))),
+    ("stale-greeting", |it| Box::pin(stale_sessions::a_greeting_follows_a_reload(it))),
+    ("stale-epoch", |it| Box::pin(protocol::guards::a_proxy_exits_when_the_epoch_has_gone_back(it))),
     ("ordinary-statements", |it| Box::pin(ordinary_sessions::large_statements_and_parameters_are_read(it))),
     ("ordinary-lastval", |it| Box::pin(ordinary_sessions::lastval_follows_its_insert(it))),
     ("ordinary-memory", |it| Box::pin(ordinary_sessions::sessions_share_the_texts_of_statements(it))),

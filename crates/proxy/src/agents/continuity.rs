@@ -48,7 +48,7 @@ fn was_forced(before: &Leader, now: &Leader) -> bool {
 #[cfg(test)]
 mod tests {
     use ha::{Epoch, Timeline};
-    use wire::proxy::Lineage;
+    use wire::proxy::{Lineage, Run};
 
     use super::*;
 
@@ -65,6 +65,18 @@ mod tests {
             routed: Vec::new(),
             lineage,
         }
+    }
+
+    #[test]
+    fn a_second_leader_of_one_epoch_may_lack_any_commit() {
+        let serving = |boot, started| Leader {
+            run: Some(Run { boot: ha::Boot(boot), started }),
+            ..leader(5, 1, Phase::Open, Lineage::default())
+        };
+        let mut last = LastServing::default();
+        last.follow(RunId(1), &serving(1, 10));
+        assert_eq!(last.follow(RunId(2), &serving(1, 20)).replicated_since, RunId(0));
+        assert_eq!(last.follow(RunId(3), &serving(2, 30)).replicated_since, RunId(3));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use api::names::ports;
@@ -18,7 +19,7 @@ use tokio_postgres::Config;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use wire::proxy::{FromAgent, Reply};
 
-use super::probes::metric;
+use super::probes::{metric, wait_for_metric};
 use crate::objects::CLUSTER;
 use crate::proxy::clients::{SqlClient, sqlstate};
 use crate::proxy::fixture::{PASSWORD, ProxiedCluster, eventually, member_host};
@@ -26,6 +27,8 @@ use crate::proxy::raw_client::{RawClient, Security, V3_0};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
+    /// The higher epoch is all that the relay claims.
+    None,
     StartTime,
     HostName,
     ServerKey,
@@ -67,6 +70,23 @@ pub(in crate::proxy) async fn only_the_announced_primary_is_used(cluster: &Proxi
     Ok(())
 }
 
+/// Without the relay, the proxy hears what it would after a restore of an older record.
+pub(in crate::proxy) async fn a_proxy_exits_when_the_epoch_has_gone_back(
+    cluster: &ProxiedCluster,
+) -> Result<()> {
+    const LONGER_THAN_ITS_PATIENCE: Duration = Duration::from_secs(12);
+    cluster.start_leader().await?;
+    let (members, relay) = start_relay(cluster, Fault::None, watch::Sender::new(0)).await?;
+    let proxy = cluster.start_proxy(0, &[&members]).await?;
+    wait_for_metric(&proxy, "members_heard", 2).await?;
+    tokio::time::sleep(LONGER_THAN_ITS_PATIENCE).await;
+    cluster.client().await.context("while the highest epoch's leader is heard")?;
+    drop(relay);
+    eventually("the proxy's exit", async || Ok(proxy.process.lock().unwrap().try_wait()?.is_some())).await?;
+    ensure!(proxy.log().contains("older record"));
+    Ok(())
+}
+
 async fn log_in_despite(
     cluster: &ProxiedCluster,
     number: u8,
@@ -74,19 +94,8 @@ async fn log_in_despite(
     code: &str,
     text: &str,
 ) -> Result<()> {
-    let agent = SocketAddr::from((cluster.member("pg-0").address, ports::PROXY_EVENTS));
-    let listener = TcpListener::bind((agent.ip(), 0)).await?;
-    let members = format!("--members={}", listener.local_addr()?);
-    let bundle = Bundle::from_pem(cluster.authority.certificate_pem())?;
-    let peer = cluster.authority.issue(&Leaf::peer(CLUSTER, vec![member_host()]), Timestamp::now())?;
-    let own = cluster.authority.issue(&Leaf::proxy(CLUSTER), Timestamp::now())?;
-    let tls = (
-        Arc::new(pki::proxy_server_config(&bundle, peer.certificate_pem(), peer.key_pem())?).into(),
-        Arc::new(pki::proxy_client_config(&bundle, own.certificate_pem(), own.key_pem())?).into(),
-    );
-    let (connections, mut tasks) = (watch::Sender::new(0), JoinSet::new());
-    tasks.spawn(relay(listener, agent, tls, fault, connections.clone()));
-
+    let connections = watch::Sender::new(0);
+    let (members, _relay) = start_relay(cluster, fault, connections.clone()).await?;
     let proxy = cluster.start_proxy(number, &[&members, "--hold-timeout-ms=2000"]).await?;
     eventually("the relay's events", async || {
         Ok(match fault {
@@ -109,6 +118,27 @@ async fn log_in_despite(
     let failures = metric(&proxy, "server_login_failures_total").await?;
     ensure!(failures <= 15 * logins.max(1), "{failures} attempts for {logins} logins within their 2 s");
     Ok(())
+}
+
+/// Returns the flag that leads a proxy to the relay, and the relay's task, which ends when it is dropped.
+async fn start_relay(
+    cluster: &ProxiedCluster,
+    fault: Fault,
+    connections: watch::Sender<usize>,
+) -> Result<(String, JoinSet<Result<()>>)> {
+    let agent = SocketAddr::from((cluster.member("pg-0").address, ports::PROXY_EVENTS));
+    let listener = TcpListener::bind((agent.ip(), 0)).await?;
+    let members = format!("--members={}", listener.local_addr()?);
+    let bundle = Bundle::from_pem(cluster.authority.certificate_pem())?;
+    let peer = cluster.authority.issue(&Leaf::peer(CLUSTER, vec![member_host()]), Timestamp::now())?;
+    let own = cluster.authority.issue(&Leaf::proxy(CLUSTER), Timestamp::now())?;
+    let tls = (
+        Arc::new(pki::proxy_server_config(&bundle, peer.certificate_pem(), peer.key_pem())?).into(),
+        Arc::new(pki::proxy_client_config(&bundle, own.certificate_pem(), own.key_pem())?).into(),
+    );
+    let mut tasks = JoinSet::new();
+    tasks.spawn(relay(listener, agent, tls, fault, connections));
+    Ok((members, tasks))
 }
 
 async fn relay(
