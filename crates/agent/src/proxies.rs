@@ -6,6 +6,7 @@
 //! [`PROXY_QUIET_TIMEOUT`]. Tested by `tests/agent/src/proxy.rs`.
 
 mod connection;
+mod hba_file;
 mod heard;
 mod major_upgrade;
 mod pending_logins;

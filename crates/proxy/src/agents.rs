@@ -6,6 +6,7 @@ mod continuity;
 mod definitions;
 mod discovery;
 mod follower;
+mod older_record;
 mod readers;
 mod subscription;
 mod target;
@@ -15,6 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use rustls_pki_types::ServerName;
 use session::{Primary, RunId};
@@ -35,6 +37,10 @@ pub(crate) use readers::Activity;
 use readers::Readers;
 pub(crate) use subscription::Link;
 pub(crate) use target::{Route, Target};
+
+/// Changes with the primary, and whenever that announces a new `pg_hba.conf`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HbaVersion(RunId, Option<u64>);
 
 pub(crate) struct Agents {
     cluster_uid: String,
@@ -174,6 +180,18 @@ impl Agents {
 
     pub(crate) fn link_to_leader(&self) -> Option<Rc<Link>> {
         self.link_to(self.target.borrow().as_ref()?)
+    }
+
+    /// `None` while the leader is not heard.
+    pub(crate) fn hba_version(&self) -> Option<HbaVersion> {
+        let target = self.target.borrow();
+        let target = target.as_ref()?;
+        self.heard.borrow().get(&target.agent).map(|(_, event)| HbaVersion(target.id, event.hba_written))
+    }
+
+    /// Whether the primary serves clients, and has done so for `time`.
+    pub(crate) fn has_been_open_for(&self, time: Duration) -> bool {
+        self.target.borrow().as_ref().is_some_and(|target| target.is_open() && target.since.elapsed() >= time)
     }
 
     /// Without a leader, the other proxies find the definition when they scan the next run.

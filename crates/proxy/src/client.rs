@@ -21,6 +21,7 @@ use crate::limits::SessionSlot;
 use crate::process::Proxy;
 use crate::relay::{Relay, Source};
 use crate::server::{Backoff, Credentials, LoggedIn, LoginError};
+use crate::sessions::DatabaseKey;
 use crate::{cancel, stream};
 use authentication::Authenticated;
 use connection::Connection;
@@ -144,7 +145,7 @@ async fn log_in(
     let _awaited_by_drain = Rc::clone(&proxy.begun_logins);
     let deadline = Instant::now() + proxy.flags.hold_timeout;
     let mut hold = Hold { proxy, deadline, backoff: Backoff::default(), obstacle: None };
-    let Authenticated { keys, facts, password, accepted } =
+    let Authenticated { keys, access, facts, password, accepted } =
         authentication::authenticate(&mut hold, connection, &startup).await?;
     if !proxy.admits_clients.get() {
         return Err(Refusal::Terminating);
@@ -152,7 +153,7 @@ async fn log_in(
     let slot = proxy.limits.admit(slot).ok_or(full)?;
     connection.send(&accepted).await?;
     startup.add_keepalives();
-    let credentials = Credentials { route: connection.route, startup, keys };
+    let credentials = Credentials { route: connection.route, startup, keys, access };
     let mut target = hold.open_target(credentials.route).await?;
     // A login trigger must run for each client, and a reset would remove what it has set.
     let pools = proxy.pools.as_ref().filter(|_| !facts.has_login_trigger);
@@ -216,7 +217,8 @@ fn begin_session(
         proxy.agents.direct(route, login.run, || Activity::Quiet).ok_or(Refusal::NoPrimary(None))?;
     let stream = connection.take_stream()?;
     let key = if let Source::Own(server) = &source { Some(&server.key) } else { None };
-    let mailbox = proxy.sessions.add((route, &startup.database), key, startup.cancel_secret_length());
+    let database = DatabaseKey { route, name: startup.database.clone(), oid: login.database_oid };
+    let mailbox = proxy.sessions.add(database, key, startup.cancel_secret_length());
     let mailbox = mailbox.ok_or(Refusal::Abandoned)?;
     let mut greeting = notices;
     for (name, value) in &login.parameters {

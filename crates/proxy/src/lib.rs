@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use clap::Parser as _;
 use tokio::runtime::{Builder, LocalOptions};
 
+mod access;
 mod agents;
 mod buffers;
 mod cancel;

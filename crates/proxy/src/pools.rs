@@ -60,7 +60,7 @@ pub(crate) struct Pool {
     waiting: Gauge,
     /// The one that was used last is at the end.
     idle: RefCell<Vec<(Instant, LoggedIn)>>,
-    /// What each server has told its last new connection.
+    /// What each server has told its last new connection, with the parameters that it has reloaded since.
     greetings: RefCell<HashMap<RunId, Login>>,
     shortages: RefCell<HashMap<RunId, Shortage>>,
 }
@@ -185,6 +185,7 @@ impl Pool {
         let _permit = connection.permit.take();
         let retires = self.is_old(&connection, now) && self.password.allow_close(now);
         if self.has_current_rights(&connection) && !retires {
+            self.update_greeting(&login);
             self.hand_out(login.run, Ok(LoggedIn { connection, login, notices: Vec::new() }), now);
         }
     }
@@ -196,6 +197,20 @@ impl Pool {
         {
             connection.permit = Some(permit);
         }
+    }
+
+    /// A connection that no session has changed has the parameters that a new one would get.
+    fn update_greeting(&self, login: &Login) {
+        if login.residue.suits(&Wish::default())
+            && let Some(greeting) = self.greetings.borrow_mut().get_mut(&login.run)
+            && greeting.parameters != login.parameters
+        {
+            greeting.parameters.clone_from(&login.parameters);
+        }
+    }
+
+    fn connections_to(&self, run: RunId) -> usize {
+        self.connections.borrow().iter().filter(|(to, it)| *to == run && it.strong_count() > 0).count()
     }
 
     fn is_old(&self, connection: &Connection, now: Instant) -> bool {
@@ -248,9 +263,7 @@ impl Pool {
         credentials: &Credentials,
     ) -> Result<LoggedIn, String> {
         let can_wait = || {
-            let has_connections =
-                self.connections.borrow().iter().any(|(to, it)| *to == run && it.strong_count() > 0);
-            has_connections && !self.shortage(run).sessions.iter().any(|claim| claim.needs_new)
+            self.connections_to(run) > 0 && !self.shortage(run).sessions.iter().any(|claim| claim.needs_new)
         };
         loop {
             while self.refused_at.get().is_some_and(|at| at.elapsed() < PAUSE_AFTER_REFUSAL) && can_wait() {

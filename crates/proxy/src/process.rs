@@ -11,6 +11,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 use wire::proxy::ProxyState;
 
+use crate::access::{self, AccessTable};
 use crate::agents::{Agents, Route};
 use crate::buffers::Buffers;
 use crate::certificates::Certificates;
@@ -30,6 +31,7 @@ pub(crate) struct Proxy {
     pub(crate) limits: Limits,
     pub(crate) certificates: Rc<Certificates>,
     pub(crate) agents: Rc<Agents>,
+    pub(crate) access: AccessTable,
     pub(crate) servers: Servers,
     /// Only in transaction mode.
     pub(crate) pools: Option<Pools>,
@@ -71,6 +73,7 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
         limits: Limits::new(&flags, &metrics),
         servers: Servers::new(Rc::clone(&agents), Rc::clone(&certificates), metrics.clone()),
         pools: flags.pool_size.map(|size| Pools::new(size.into(), &flags, &metrics)),
+        access: AccessTable::default(),
         sessions: Sessions::default(),
         buffers: Buffers::default(),
         reasons: Reasons::new(metrics.clone()),
@@ -86,6 +89,7 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
     spawn_local(http::serve(probes, registry, proxy.metrics.clone()));
     spawn_local(Rc::clone(&proxy.certificates).keep_reloading(proxy.metrics.clone()));
     spawn_local(pools::keep_sweeping(Rc::clone(&proxy)));
+    spawn_local(access::keep_checking(Rc::clone(&proxy)));
     spawn_local(announce_runs(Rc::clone(&proxy)));
     spawn_local(follow_definitions(Rc::clone(&proxy)));
     // The listeners stay open until the end, because the remaining sessions need their cancel requests.
@@ -98,6 +102,9 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
         _ = interrupt.recv() => {}
         () = sidecar::wait_for_other_cluster(&proxy.flags) => {
             anyhow::bail!("the cluster was made anew; this side-car serves it after its restart");
+        }
+        () = proxy.agents.wait_for_older_record() => {
+            anyhow::bail!("the cluster goes on from an older record, so commits may be lost; this proxy serves it after its restart");
         }
     }
     tracing::info!(sessions = proxy.limits.sessions(), "terminating");

@@ -344,10 +344,16 @@ impl Relay {
     fn attach(&mut self, run: RunId) {
         let (proxy, credentials) = (Rc::clone(&self.proxy), Rc::clone(&self.credentials));
         self.server = Server::Attaching(match self.pool.clone() {
-            None => Box::pin(async move { proxy.servers.attach(run, &credentials).await }),
+            None => Box::pin(async move {
+                credentials.access.ensure_admitted(&proxy.agents).await?;
+                proxy.servers.attach(run, &credentials).await
+            }),
             Some(pool) => {
                 let (wish, needs_new) = (self.session.wish(), self.session.needs_new_connection());
-                Box::pin(pool.attach(proxy, run, credentials, wish, needs_new))
+                Box::pin(async move {
+                    credentials.access.ensure_admitted(&proxy.agents).await?;
+                    pool.attach(proxy, run, credentials, wish, needs_new).await
+                })
             }
         });
     }

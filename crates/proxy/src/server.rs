@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use wire::proxy::Run;
 
+use crate::access::ClientAccess;
 use crate::agents::{Agents, Route, Target};
 use crate::certificates::Certificates;
 use crate::metrics::Metrics;
@@ -38,6 +39,7 @@ pub(crate) struct Credentials {
     pub(crate) route: Route,
     pub(crate) startup: Startup,
     pub(crate) keys: scram::Keys,
+    pub(crate) access: Rc<ClientAccess>,
 }
 
 pub(crate) struct Connection {

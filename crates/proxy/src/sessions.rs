@@ -20,8 +20,16 @@ type SharedDatabase = Rc<RefCell<Database>>;
 #[derive(Default)]
 pub(crate) struct Sessions {
     by_key: RefCell<HashMap<CancelKey, Rc<Mailbox>>>,
+    databases: RefCell<HashMap<DatabaseKey, SharedDatabase>>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct DatabaseKey {
     /// The scan of a standby, which may lag, must not count for the primary.
-    databases: RefCell<HashMap<(Route, String), SharedDatabase>>,
+    pub(crate) route: Route,
+    pub(crate) name: String,
+    /// The scan of a dropped database must not count for a new one of its name.
+    pub(crate) oid: Option<u32>,
 }
 
 pub(crate) enum Notice {
@@ -50,7 +58,7 @@ impl Sessions {
     /// that of no process, so that terminating it hits no other client of a pool.
     pub(crate) fn add(
         &self,
-        (route, database): (Route, &str),
+        database: DatabaseKey,
         server_key: Option<&CancelKey>,
         secret: usize,
     ) -> Option<Rc<Mailbox>> {
@@ -71,7 +79,7 @@ impl Sessions {
         }
         let mailbox = Rc::new(Mailbox {
             key: key.clone(),
-            database: Rc::clone(databases.entry((route, database.to_owned())).or_default()),
+            database: Rc::clone(databases.entry(database).or_default()),
             notices: RefCell::default(),
             waker: RefCell::new(Waker::noop().clone()),
             is_draining: Cell::new(false),
@@ -102,9 +110,11 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn outdate_route(&self, route: Route, database: &str) {
-        if let Some(database) = self.databases.borrow().get(&(route, database.to_owned())) {
-            database.borrow_mut().outdate();
+    pub(crate) fn outdate_route(&self, route: Route, name: &str) {
+        for (key, database) in self.databases.borrow().iter() {
+            if key.route == route && key.name == name {
+                database.borrow_mut().outdate();
+            }
         }
     }
 

@@ -46,6 +46,8 @@ pub type Parameters = Vec<(Vec<u8>, Vec<u8>)>;
 #[derive(Debug, Clone)]
 pub struct Login {
     pub run: RunId,
+    /// `None` if the server does not tell. Standbys and `pg_upgrade` keep it.
+    pub database_oid: Option<u32>,
     pub parameters: Parameters,
     pub residue: Residue,
     /// `synchronous_commit` is lowered from the start, as by a default of the role.
@@ -55,7 +57,7 @@ pub struct Login {
 impl Login {
     /// For a connection that no session has used.
     pub fn new(run: RunId, parameters: Parameters) -> Self {
-        Self { run, parameters, residue: Residue::default(), lowers_durability: false }
+        Self { run, database_oid: None, parameters, residue: Residue::default(), lowers_durability: false }
     }
 }
 

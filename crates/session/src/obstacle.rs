@@ -28,8 +28,12 @@ pub enum Obstacle {
     UnloggedTable(Rc<str>),
     #[error("it had commits that did not wait for a standby (synchronous_commit), and they may be lost")]
     LoweredDurability,
-    #[error("acknowledged commits may be lost, after an asynchronous failover or a forced promotion")]
+    #[error(
+        "acknowledged commits may be lost, after an asynchronous failover, a forced promotion or a restored record"
+    )]
     LostCommits,
+    #[error("its database was dropped or renamed, and another one has that name now")]
+    OtherDatabase,
     #[error("the new server refused its login: {0}")]
     Login(String),
     #[error("its state could not be restored on the new server: {0}")]
@@ -61,6 +65,7 @@ impl Obstacle {
             Self::UnloggedTable(_) => "unlogged_table",
             Self::LoweredDurability => "synchronous_commit",
             Self::LostCommits => "lost_commits",
+            Self::OtherDatabase => "other_database",
             Self::Login(_) => "login",
             Self::Restore(_) => "restore",
             Self::Prepare => "prepare",

@@ -114,6 +114,8 @@ pub struct Session {
     link: Link,
     /// The run of the last connection that had the session's state.
     last_run: RunId,
+    /// That of the database which the client has logged in to.
+    database_oid: Option<u32>,
     /// The connection, if it belongs to a pool.
     loan: Option<Loan>,
     /// See [`crate::Wish`].
@@ -164,13 +166,14 @@ pub struct Session {
 
 impl Session {
     /// The client has just got its first `ReadyForQuery`. Step the session with [`Input::Wake`] next.
-    /// A pooled session begins without a connection, and takes only the parameters of `login`.
+    /// A pooled session begins without a connection, and takes only the parameters and the database of `login`.
     pub fn new(config: Config, login: Login, primary: Primary) -> Self {
         Self {
             config,
             primary,
             link: if config.is_pooled { Link::Detached } else { Link::Attached(login.run) },
             last_run: login.run,
+            database_oid: login.database_oid,
             loan: None,
             last_pooled_write: None,
             needs_new_connection: false,
@@ -220,11 +223,7 @@ impl Session {
             Input::ClientClosed => self.is_client_closed = true,
             Input::Server(bytes) => self.receive_answers(bytes, step),
             Input::ServerClosed => self.lose_server(step),
-            Input::Attached(login) => {
-                if matches!(self.link, Link::Attaching(run) if run == login.run) {
-                    self.link = Link::Restoring(login);
-                }
-            }
+            Input::Attached(login) => self.receive_connection(login, step),
             Input::AttachRefused(reason) => {
                 self.end(&Failure::NotCarried(Obstacle::Login(reason.to_owned())), step);
             }
@@ -317,6 +316,21 @@ impl Session {
 
     fn holds(&self, rule: Rule) -> bool {
         self.config.rules.hold(rule)
+    }
+
+    fn receive_connection(&mut self, login: Login, step: &mut Step<'_>) {
+        if !matches!(self.link, Link::Attaching(run) if run == login.run) {
+            return;
+        }
+        // What the client has read, such as the OIDs of types, is untrue in another database of the same name.
+        if self.database_oid.zip(login.database_oid).is_some_and(|(own, found)| own != found) {
+            if self.config.is_pooled {
+                step.output.released = Some(login);
+                step.act(Action::Release);
+            }
+            return self.end(&Failure::NotCarried(Obstacle::OtherDatabase), step);
+        }
+        self.link = Link::Restoring(login);
     }
 
     /// Does whatever has become possible.

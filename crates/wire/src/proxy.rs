@@ -68,6 +68,9 @@ pub struct RoleEvent {
     /// `None` while the agent cannot tell, as right after its restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<Server>,
+    /// When the leader's `pg_hba.conf` was written, in microseconds since 1970. Agents before revision 5 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hba_written: Option<u64>,
 }
 
 /// The sender's PostgreSQL, as the sessions of the read Service see it.
@@ -170,7 +173,8 @@ pub struct ProxyState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Request {
-    /// Gets [`Reply::Challenge`]. The proxy sends it when it has the client's first SCRAM message.
+    /// Gets [`Reply::Challenge`]. The proxy sends it when it has the client's first SCRAM message, and also
+    /// to find out whether the client of an open session could still log in.
     BeginLogin {
         user: String,
         database: String,

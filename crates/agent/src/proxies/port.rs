@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use super::heard::{HeardProxies, ProxyKind};
 use super::queries::Queries;
 use super::vanished::{self, Backends};
-use super::{Proxies, connection};
+use super::{Proxies, connection, hba_file};
 use crate::clock;
 use crate::configuration::cluster_config::{ClusterConfig, ClusterConfigWatch};
 use crate::reporting::findings::SharedFindings;
@@ -108,6 +108,7 @@ impl ProxyPort {
             tracing::info!(port, "listening for proxies");
             let queries = Arc::new(Queries::new(self.proxies.clone(), self.cluster_config.clone()));
             tokio::spawn(Arc::clone(&queries).close_idle_sessions());
+            tokio::spawn(hba_file::announce_changes(self.proxies.clone()));
             let strangers = ConnectionLimit::new(MAX_UNAUTHENTICATED);
             let known = Arc::new(KnownLimits {
                 of_service: ConnectionLimit::new(MAX_AUTHENTICATED),

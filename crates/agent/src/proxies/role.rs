@@ -19,6 +19,8 @@ pub(super) struct Role {
     pub(super) readers: Option<Vec<SocketAddr>>,
     /// See [`Leader::routed`].
     pub(super) routed: Vec<String>,
+    /// See [`RoleEvent::hba_written`].
+    pub(super) hba_written: Option<u64>,
     pub(super) lineage: Lineage,
     pub(super) upgrade: Option<UpgradeBoundary>,
     pub(super) host: String,
@@ -103,6 +105,7 @@ impl Role {
             proxies,
             leader: self.leader(),
             server: self.server(),
+            hba_written: self.hba_written,
         })
     }
 

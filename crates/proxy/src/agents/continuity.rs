@@ -38,7 +38,14 @@ fn has_stopped_cleanly(before: &Leader, now: &Leader) -> bool {
 /// A restart in place keeps all that was flushed, even in asynchronous mode.
 fn keeps_replicated(before: &Leader, now: &Leader) -> bool {
     let is_asynchronous = before.lineage.is_asynchronous || now.lineage.is_asynchronous;
-    !was_forced(before, now) && (!is_asynchronous || before.timeline == now.timeline)
+    !was_forced(before, now)
+        && !reuses_epoch(before, now)
+        && (!is_asynchronous || before.timeline == now.timeline)
+}
+
+/// Each life of a leader has its own epoch, unless the cluster has gone back to an older record.
+fn reuses_epoch(before: &Leader, now: &Leader) -> bool {
+    now.epoch == before.epoch && now.run.map(|run| run.boot) != before.run.map(|run| run.boot)
 }
 
 fn was_forced(before: &Leader, now: &Leader) -> bool {

@@ -26,6 +26,10 @@ impl Follower {
         self.target.as_ref()
     }
 
+    pub(super) fn highest_epoch(&self) -> Option<Epoch> {
+        self.leader.map(|(epoch, _)| epoch)
+    }
+
     pub(super) fn readers(&self) -> &ReaderList {
         &self.readers
     }

@@ -1,6 +1,7 @@
 //! SCRAM with a client. The leader's agent chooses the nonce and checks the proof. The proxy checks the
 //! channel binding, which only it can know.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 use wire::proxy::{LoginFacts, Reply, Request};
 
 use super::{Connection, Hold, Refusal};
+use crate::access::{ClientAccess, ClientIdentity};
 use crate::agents::Route;
 use crate::pools::PasswordCheck;
 use crate::server::scram::{END_POINT, Keys, OK, SASL, SASL_CONTINUE, SASL_FINAL};
@@ -21,6 +23,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Authenticated {
     pub(super) keys: Keys,
+    pub(super) access: Rc<ClientAccess>,
     pub(super) facts: LoginFacts,
     pub(super) password: PasswordCheck,
     /// The messages that tell the client of its success.
@@ -53,17 +56,18 @@ pub(super) async fn authenticate(
     let first = ClientFirst::parse(&first)?;
     let binding = expected_binding(mechanism, &first, connection.end_point.as_ref().map(AsRef::as_ref))?;
 
-    let begin = Request::BeginLogin {
+    let access = hold.proxy.access.register(ClientIdentity {
         user: startup.user.clone(),
         database: startup.database.clone(),
-        client: connection.address,
+        address: connection.address,
         tls: connection.has_tls(),
-        client_first_bare: first.bare.to_owned(),
-    };
+    });
     let (link, login, server_first) = loop {
         let target = hold.open_target(Route::Write).await?;
         if let Some(link) = hold.proxy.agents.link_to(&target) {
-            match hold.attempt(&target, link.ask(begin.clone())).await.flatten() {
+            let answer =
+                hold.attempt(&target, access.begin_login(&hold.proxy.agents, &link, first.bare)).await;
+            match answer.flatten() {
                 Some((login, Reply::Challenge { server_first })) => break (link, login, server_first),
                 Some((_, Reply::Refused { sqlstate, message, hint })) => {
                     return Err(Refusal::ByAgent { sqlstate, message, hint });
@@ -86,7 +90,8 @@ pub(super) async fn authenticate(
         Some((_, Reply::Admitted { server_final, mut client_key, mut server_key, facts })) => {
             let accepted = [authentication(SASL_FINAL, &server_final), authentication(OK, "")].concat();
             let keys = Keys::take(&mut client_key, &mut server_key);
-            Ok(Authenticated { keys, facts, password: PasswordCheck::new(begin, &server_first), accepted })
+            let password = PasswordCheck::new(startup, &server_first);
+            Ok(Authenticated { keys, access, facts, password, accepted })
         }
         Some((_, Reply::Refused { sqlstate, message, hint })) => {
             Err(Refusal::ByAgent { sqlstate, message, hint })

@@ -6,17 +6,20 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
-use wire::proxy::{Reply, Request};
+use session::startup::Startup;
+use tokio::time::Instant;
+use wire::proxy::Reply;
 
-use crate::agents::Link;
+use crate::access::AccessTable;
+use crate::agents::Agents;
 
-/// How long an answer may take, and how long it then counts.
+/// How long an answer counts.
 const FRESH: Duration = Duration::from_secs(2);
 const PAUSE_AFTER_CHANGE: Duration = Duration::from_secs(60);
 
 pub(crate) struct PasswordCheck {
-    begin: Request,
+    user: String,
+    database: String,
     salt: String,
     is_wanted: Cell<bool>,
     not_before: Cell<Instant>,
@@ -31,9 +34,16 @@ fn salt_of(server_first: &str) -> &str {
 
 impl PasswordCheck {
     /// Takes the start of a login that has succeeded.
-    pub(crate) fn new(begin: Request, server_first: &str) -> Self {
-        let (salt, now) = (salt_of(server_first).to_owned(), Instant::now());
-        Self { begin, salt, is_wanted: false.into(), not_before: now.into(), allowance: (0, now).into() }
+    pub(crate) fn new(startup: &Startup, server_first: &str) -> Self {
+        let now = Instant::now();
+        Self {
+            user: startup.user.clone(),
+            database: startup.database.clone(),
+            salt: salt_of(server_first).to_owned(),
+            is_wanted: false.into(),
+            not_before: now.into(),
+            allowance: (0, now).into(),
+        }
     }
 
     /// Returns true if one connection may close now. Otherwise a check becomes due.
@@ -50,13 +60,17 @@ impl PasswordCheck {
     }
 
     /// The password can change right afterwards, so only half of the pool's `connections` may close.
-    pub(super) async fn ask(&self, leader: &Link, connections: usize) {
-        match timeout(FRESH, leader.ask(self.begin.clone())).await.ok().flatten() {
-            Some((_, Reply::Challenge { server_first })) if salt_of(&server_first) == self.salt => {
-                self.allowance.set((connections.div_ceil(2), Instant::now() + FRESH));
-            }
-            None | Some((_, Reply::Unavailable)) => {}
-            Some(_) => self.not_before.set(Instant::now() + PAUSE_AFTER_CHANGE),
+    pub(super) async fn ask(&self, agents: &Agents, clients: &AccessTable, connections: usize) {
+        let Some(client) = clients.find_admitted(&self.user, &self.database) else {
+            // No session may use the connections.
+            return self.allowance.set((connections, Instant::now() + FRESH));
+        };
+        // A refusal says nothing about the password. The next check asks for another client.
+        let Some(Reply::Challenge { server_first }) = client.check(agents).await else { return };
+        if salt_of(&server_first) == self.salt {
+            self.allowance.set((connections.div_ceil(2), Instant::now() + FRESH));
+        } else {
+            self.not_before.set(Instant::now() + PAUSE_AFTER_CHANGE);
         }
     }
 }

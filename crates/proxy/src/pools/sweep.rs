@@ -24,11 +24,11 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
         pools.by_login.borrow_mut().retain(|(route, _), pool| {
             let has_clients = Rc::strong_count(pool) > 1;
             pool.sweep(|run| proxy.agents.find(*route, run).is_some(), has_clients, is_server_full);
-            if pool.password.take_due(Instant::now())
-                && let Some(leader) = proxy.agents.link_to_leader()
-            {
-                let (pool, count) = (Rc::clone(pool), pool.connections.borrow().len());
-                spawn_local(async move { pool.password.ask(&leader, count).await });
+            if pool.password.take_due(Instant::now()) {
+                let count = pool.connections.borrow().len();
+                let pool = Rc::clone(pool);
+                let proxy = Rc::clone(&proxy);
+                spawn_local(async move { pool.password.ask(&proxy.agents, &proxy.access, count).await });
             }
             idle += pool.idle.borrow().len();
             used += pools.size - pool.permits.available_permits();
@@ -42,7 +42,6 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
 
 impl Pool {
     fn sweep(&self, is_current: impl Fn(RunId) -> bool, has_clients: bool, is_server_full: bool) {
-        self.greetings.borrow_mut().retain(|run, _| is_current(*run));
         let limit = match (is_server_full, has_clients) {
             (true, _) => SWEEP_INTERVAL,
             (false, false) => UNUSED_TIMEOUT,
@@ -51,9 +50,13 @@ impl Pool {
         let now = Instant::now();
         self.idle.borrow_mut().retain_mut(|(since, server)| {
             let is_due = since.elapsed() >= limit || self.is_old(&server.connection, now);
-            let closes = is_due && (!has_clients || self.password.allow_close(now));
+            // Sessions with an old password can go on with one connection, and new logins need the room.
+            let is_spare = is_server_full && self.connections_to(server.login.run) > 1;
+            let closes = is_due && (!has_clients || is_spare || self.password.allow_close(now));
             !closes && is_current(server.login.run) && is_usable(server)
         });
         self.connections.borrow_mut().retain(|(_, connection)| connection.strong_count() > 0);
+        // Only a connection keeps a greeting up to date.
+        self.greetings.borrow_mut().retain(|run, _| is_current(*run) && self.connections_to(*run) > 0);
     }
 }

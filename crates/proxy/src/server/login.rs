@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use rustls_pki_types::ServerName;
 use session::Login;
-use session::message::{self, Fields, error_field};
+use session::message::{self, Fields};
 use session::startup::CancelKey;
-use session::tags::{backend, field, frontend};
+use session::tags::{backend, frontend};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
@@ -23,6 +23,12 @@ const MAX_BYTES: usize = 64 * 1024;
 const START_TIME_FUNCTION: u32 = 2560;
 /// The OID of `current_setting(text)`.
 const SETTING_FUNCTION: u32 = 2077;
+/// The OID of `pg_relation_filepath(regclass)`. No function returns the database's OID, but such a path has it.
+const FILE_PATH_FUNCTION: u32 = 3034;
+/// The OID of `pg_class`, which each database has in its own directory.
+const PG_CLASS: &[u8] = b"1259";
+const QUERY_CANCELED: &[u8] = b"57014";
+const INSUFFICIENT_PRIVILEGE: &[u8] = b"42501";
 /// PostgreSQL counts microseconds from the year 2000.
 const MICROSECONDS_1970_TO_2000: i64 = 946_684_800_000_000;
 /// A tiny `statement_timeout` of the client's can cancel the call.
@@ -45,21 +51,56 @@ pub(super) async fn log_in(
     let expected: &[u8] = if target.is_standby { b"on" } else { b"off" };
     let has_role =
         server.parameters.iter().any(|(name, value)| name == b"in_hot_standby" && value == expected);
-    if !has_role || server.start_time().await? != target.run.started {
+    if !has_role {
         return Err(LoginError::OtherRun);
     }
-    let lowers_durability =
-        !session::sql::is_durable(&server.call(SETTING_FUNCTION, Some(b"synchronous_commit")).await?);
+    let calls = [
+        function_call(START_TIME_FUNCTION, None),
+        function_call(SETTING_FUNCTION, Some(b"synchronous_commit")),
+        function_call(FILE_PATH_FUNCTION, Some(PG_CLASS)),
+    ];
+    let [started, synchronous_commit, path] = server.call_all(&calls).await?;
+    let started = i64::from_be_bytes(started?.try_into().map_err(|_| LoginError::Protocol)?);
+    if started.saturating_add(MICROSECONDS_1970_TO_2000) != target.run.started {
+        return Err(LoginError::OtherRun);
+    }
+    let lowers_durability = !session::sql::is_durable(&synchronous_commit?);
+    let database_oid = path.ok().and_then(|path| database_oid_in(&path));
     let pid = Rc::new(Fields(key.bytes()).u32().ok_or(LoginError::Protocol)?.cast_signed());
     let Server { stream, parameters, notices } = server;
     let connection =
         Connection { stream, run: target.run, permit: None, opened, pid, key, address: target.server, name };
     Ok(LoggedIn {
         connection,
-        login: Login { lowers_durability, ..Login::new(target.id, parameters) },
+        login: Login { database_oid, lowers_durability, ..Login::new(target.id, parameters) },
         notices,
     })
 }
+
+/// The path ends with the database's directory and a file, in any tablespace.
+fn database_oid_in(path: &[u8]) -> Option<u32> {
+    std::str::from_utf8(path).ok()?.rsplit('/').nth(1)?.parse().ok()
+}
+
+/// Asks for a binary result. A `FunctionCall` leaves no statement behind, and depends on no setting.
+fn function_call(function: u32, argument: Option<&[u8]>) -> Vec<u8> {
+    let mut out = Vec::new();
+    message::write(&mut out, frontend::FUNCTION_CALL, |call| {
+        call.extend(function.to_be_bytes());
+        // No argument formats, and the number of arguments.
+        call.extend([0, 0, 0, u8::from(argument.is_some())]);
+        if let Some(argument) = argument {
+            call.extend(
+                u32::try_from(argument.len()).unwrap_or(u32::MAX).to_be_bytes().iter().chain(argument),
+            );
+        }
+        call.extend([0, 1]);
+    });
+    out
+}
+
+/// The error says that the role may not call the function.
+type CallResult = Result<Vec<u8>, LoginError>;
 
 struct Server {
     stream: Stream,
@@ -87,40 +128,41 @@ impl Server {
         Ok(())
     }
 
-    async fn start_time(&mut self) -> Result<i64, LoginError> {
-        let time =
-            self.call(START_TIME_FUNCTION, None).await?.try_into().map_err(|_| LoginError::Protocol)?;
-        Ok(i64::from_be_bytes(time).saturating_add(MICROSECONDS_1970_TO_2000))
-    }
-
-    /// Returns the binary result. A `FunctionCall` leaves no statement behind, and depends on no setting.
-    async fn call(&mut self, function: u32, argument: Option<&[u8]>) -> Result<Vec<u8>, LoginError> {
-        // No argument formats, and the number of arguments.
-        let mut call = [function.to_be_bytes(), [0, 0, 0, argument.is_some().into()]].concat();
-        if let Some(argument) = argument {
-            call.extend(
-                u32::try_from(argument.len()).unwrap_or(u32::MAX).to_be_bytes().iter().chain(argument),
-            );
-        }
-        call.extend([0, 1]);
+    /// Takes one round trip, because sessions wait for this after a change of primary.
+    async fn call_all<const N: usize>(
+        &mut self,
+        calls: &[Vec<u8>; N],
+    ) -> Result<[CallResult; N], LoginError> {
+        let mut results: [Option<CallResult>; N] = std::array::from_fn(|_| None);
         for _ in 0..CALL_ATTEMPTS {
-            self.send(frontend::FUNCTION_CALL, &call).await?;
-            let mut value = None;
-            loop {
-                match self.read().await {
-                    Ok((backend::FUNCTION_RESULT, result)) => value = result.get(4..).map(Vec::from),
-                    Ok((backend::READY_FOR_QUERY, _)) => break,
-                    Ok(_) => return Err(LoginError::Protocol),
-                    Err(LoginError::Refused(error))
-                        if error_field(&error, field::SQLSTATE) == Some(b"57014") => {}
-                    Err(error) => return Err(error),
-                }
+            let unanswered = calls.iter().zip(&results).filter(|(_, result)| result.is_none());
+            let messages: Vec<u8> = unanswered.flat_map(|(call, _)| call).copied().collect();
+            stream::send(&mut self.stream, &messages).await?;
+            for result in results.iter_mut().filter(|result| result.is_none()) {
+                *result = self.read_call_result().await?;
             }
-            if let Some(value) = value {
-                return Ok(value);
+            if results.iter().all(Option::is_some) {
+                return Ok(results.map(|result| result.unwrap_or(Err(LoginError::Protocol))));
             }
         }
         Err(io::Error::from(io::ErrorKind::TimedOut).into())
+    }
+
+    /// `None` if the call was cancelled.
+    async fn read_call_result(&mut self) -> Result<Option<CallResult>, LoginError> {
+        let mut result = None;
+        loop {
+            match self.read().await {
+                Ok((backend::FUNCTION_RESULT, body)) => {
+                    result = body.get(4..).map(|value| Ok(value.to_vec()))
+                }
+                Ok((backend::READY_FOR_QUERY, _)) => return Ok(result),
+                Ok(_) => return Err(LoginError::Protocol),
+                Err(error) if error.sqlstate() == Some(QUERY_CANCELED) => {}
+                Err(error) if error.sqlstate() == Some(INSUFFICIENT_PRIVILEGE) => result = Some(Err(error)),
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     async fn send(&mut self, tag: u8, body: &[u8]) -> io::Result<()> {
