@@ -12,6 +12,7 @@ mod released;
 mod roll_back;
 pub(crate) mod sites;
 mod store;
+mod users_settings;
 mod without_kubernetes;
 
 use futures::future::LocalBoxFuture;
@@ -22,7 +23,8 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 23] = [
+const TESTS: [(&str, Test); 24] = [
+    ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
     ("window-after-failover", |it| Box::pin(failover::window_keeps_its_end(it))),
@@ -71,6 +73,7 @@ pub(crate) fn trials() -> Vec<Trial> {
             "released-repositories" | "identity-for-a-restore" => {
                 format!("backup-tools major={}", released::MAJOR)
             }
+            "users-settings" => "backup-tools major=17".to_owned(),
             _ if LONG.contains(&name) => "backup-tools long".to_owned(),
             _ => "backup-tools".to_owned(),
         })

@@ -15,6 +15,7 @@ mod hba_secret;
 mod import;
 mod logical_slots;
 mod major_upgrade;
+mod parameters;
 mod passwords;
 mod pools;
 mod proxy;

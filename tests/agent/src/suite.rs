@@ -14,7 +14,7 @@ use crate::faults::{
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
-    logical_slots, major_upgrade, passwords, pools, proxy, slow, strangers, subscriptions,
+    logical_slots, major_upgrade, parameters, passwords, pools, proxy, slow, strangers, subscriptions,
 };
 
 /// A test runs its cluster in the loopback network `127.1.<NETWORK>.0/24`.
@@ -45,6 +45,8 @@ pub(crate) fn main() -> ExitCode {
             on_new_cluster("collations", collations::scenario).with_kind("major=17"),
             on_new_cluster("databases", databases::scenario),
             on_new_cluster("withdrawn-drops", databases::drops::scenario),
+            on_new_cluster("parameters-missing-library", parameters::missing_library_is_refused),
+            on_new_cluster("parameters-overridden", parameters::overridden_value_is_not_proven),
             on_new_cluster("strangers", strangers::scenario),
             on_new_cluster("authority", authority::scenario),
             on_new_cluster("hba-secret", hba_secret::scenario),

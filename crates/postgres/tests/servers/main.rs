@@ -18,6 +18,7 @@ mod logical_slots;
 mod major_upgrade;
 mod members;
 mod migration;
+mod own_sessions;
 mod paced_checkpoint;
 mod passwords;
 mod planned_stop;
