@@ -13,12 +13,15 @@ const REPORTED_AFTER: Duration = Duration::from_secs(15);
 const MAX_STEP: Duration = Duration::from_secs(2);
 const TEXT: &str = "commits wait, because too few standbys acknowledge WAL; check their pods, disks and network, \
                     and see docs/failover.md#a-standby-fails";
+const UNKNOWN_NAMES_TEXT: &str = "commits may wait, because the agent cannot put synchronous_standby_names into \
+                                  effect; see docs/reference/waiting-commits.md";
 
 #[derive(Debug, Default)]
 pub(in crate::reporting) struct CommitStall {
     acknowledged: Option<Lsn>,
     observed_at: Option<Instant>,
     lasted: Duration,
+    are_names_unknown: bool,
 }
 
 impl CommitStall {
@@ -34,9 +37,10 @@ impl CommitStall {
     }
 
     fn observe_primary(&mut self, primary: &Primary, step: Duration) {
+        self.are_names_unknown = primary.names == Names::Unknown;
         let acknowledged = match &primary.names {
-            Names::Unknown => return,
-            Names::Placeholder => None,
+            // A change of the names that fails halfway leaves the placeholder in effect.
+            Names::Unknown | Names::Placeholder => None,
             Names::Alone => Some(primary.flushed),
             Names::Quorum { members, acks } => {
                 // A standby releases no commit while it catches up or has no position (P14).
@@ -57,7 +61,8 @@ impl CommitStall {
         if self.lasted < REPORTED_AFTER {
             return other;
         }
-        let text = other.map_or_else(|| TEXT.to_owned(), |other| format!("{TEXT}; {}", other.text));
+        let stall = if self.are_names_unknown { UNKNOWN_NAMES_TEXT } else { TEXT };
+        let text = other.map_or_else(|| stall.to_owned(), |other| format!("{stall}; {}", other.text));
         Some(Problem { code: ProblemCode::CommitsWait, text: text.chars().take(MAX_CHARS).collect() })
     }
 }
@@ -95,6 +100,15 @@ mod tests {
         assert_eq!(reported_at(|_| primary(1, &[5, 5, 1000])), Some(15), "the third does not count");
         let reconnecting = |second| if second % 4 == 0 { primary(1, &[5]) } else { primary(1, &[]) };
         assert_eq!(reported_at(reconnecting), Some(15));
+    }
+
+    #[test]
+    fn standby_names_that_stay_unknown_are_a_stall() {
+        let Postgres::Primary(known) = primary(1, &[1000]) else { unreachable!() };
+        let unknown = Postgres::Primary(Box::new(Primary { names: Names::Unknown, ..*known }));
+        assert_eq!(reported_at(|_| unknown.clone()), Some(15));
+        let briefly = |second| if second % 10 == 0 { primary(1, &[1000]) } else { unknown.clone() };
+        assert_eq!(reported_at(briefly), None);
     }
 
     #[test]
