@@ -21,32 +21,27 @@ const PUBLIC_AUTHORITIES: &str = "ca-certificates.crt";
 const ENVIRONMENT: [(&str, &str); 4] =
     [("HOME", "/nonexistent"), ("LC_ALL", "C"), ("OPENSSL_CONF", "/dev/null"), ("TZ", "UTC")];
 
-/// PostgreSQL's timeouts, each with the first major version that has it unless all supported ones do.
-const TIMEOUTS: [(&str, Option<i32>); 4] = [
-    ("statement_timeout", None),
-    ("lock_timeout", None),
-    ("idle_session_timeout", None),
-    ("transaction_timeout", Some(17)),
-];
-
 /// A directory that holds pgBackRest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Installation {
     directory: PathBuf,
-    /// The major version of the PostgreSQL that pgBackRest connects to, if it is known.
-    major: Option<i32>,
+    session_options: String,
 }
 
 impl Installation {
     /// Returns `None` if the directory does not hold pgBackRest.
     pub fn at(directory: &Path) -> Option<Self> {
-        directory.join(PROGRAM).is_file().then(|| Self { directory: directory.to_owned(), major: None })
+        directory
+            .join(PROGRAM)
+            .is_file()
+            .then(|| Self { directory: directory.to_owned(), session_options: String::new() })
     }
 
-    /// Names the major version of the PostgreSQL that pgBackRest connects to.
+    /// Sets `PGOPTIONS` for pgBackRest's sessions. They must turn the user's timeouts off, because such a session
+    /// waits for a checkpoint, and is then idle while the files are copied.
     #[must_use]
-    pub fn for_major(&self, major: i32) -> Self {
-        Self { directory: self.directory.clone(), major: Some(major) }
+    pub fn with_session_options(&self, session_options: String) -> Self {
+        Self { directory: self.directory.clone(), session_options }
     }
 
     /// Runs a pgBackRest server, through which clients can read this machine's files. The argument `client`
@@ -71,15 +66,8 @@ impl Installation {
     pub(crate) fn command(&self, command: &str) -> Command {
         let mut program = Command::new(self.program());
         program.arg(command).env_clear().envs(ENVIRONMENT).stdin(Stdio::null()).kill_on_drop(true);
-        program.env("PGOPTIONS", self.session_options());
+        program.env("PGOPTIONS", &self.session_options);
         program
-    }
-
-    /// Turns the user's timeouts off in pgBackRest's sessions. Such a session waits for a checkpoint, and is
-    /// then idle while the files are copied. A server refuses a session with a setting that it does not know.
-    fn session_options(&self) -> String {
-        let known = TIMEOUTS.iter().filter(|(_, since)| self.major >= *since);
-        known.map(|(name, _)| format!("-c {name}=0")).collect::<Vec<_>>().join(" ")
     }
 
     pub(crate) fn program(&self) -> PathBuf {

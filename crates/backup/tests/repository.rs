@@ -111,7 +111,9 @@ impl BackupFixture {
         };
         let directory = self.path(&format!("{database}.pgbackrest"));
         let version = std::fs::read_to_string(self.path("one/PG_VERSION")).unwrap();
-        let pgbackrest = self.pgbackrest.for_major(version.trim().parse().unwrap());
+        let since_17 = if version.trim() >= "17" { "-c transaction_timeout=0" } else { "" };
+        let options = format!("-c statement_timeout=0 -c idle_session_timeout=0 {since_17}");
+        let pgbackrest = self.pgbackrest.with_session_options(options);
         PgBackRest::configure(&pgbackrest, &directory, repository, &server).unwrap()
     }
 

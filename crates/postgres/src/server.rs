@@ -11,6 +11,7 @@ pub mod log_line;
 pub mod orphans;
 mod prober;
 pub mod quoting;
+pub mod raw_text;
 pub mod rejecting_standby;
 pub mod replication_connection;
 pub mod session;

@@ -7,10 +7,12 @@
 pub mod conninfo;
 mod hba;
 mod initdb_choices;
+pub mod own_sessions;
 pub mod parameters;
 mod protocol;
 mod refused;
 pub mod reload;
+pub mod session_libraries;
 mod standby_names;
 mod user;
 pub mod version_differences;

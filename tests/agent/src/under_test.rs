@@ -53,8 +53,8 @@ const READ_ONLY_PROGRAMS: [&str; 4] = ["pg_config ", "pg_controldata ", "pg_wald
 const PHASE_MESSAGES: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
 /// The agent reports each SQL statement by a short description. A description with one of these prefixes
 /// marks a read-only statement. Every other statement counts as a step.
-const READ_ONLY_STATEMENTS: [&str; 9] =
-    ["ignore ", "count ", "find ", "list ", "look ", "name the probe", "observe ", "read ", "it is "];
+const READ_ONLY_STATEMENTS: [&str; 8] =
+    ["ignore ", "count ", "find ", "list ", "look ", "observe ", "read ", "it is "];
 
 fn report_step(kind: StepKind, what: &str) {
     let begins = |words: &[&str]| words.iter().any(|word| what.starts_with(word));

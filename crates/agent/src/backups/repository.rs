@@ -13,6 +13,8 @@ use backup::{
 };
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret as KubernetesSecret;
+use postgres::Major;
+use postgres::settings::own_sessions::SessionSettings;
 
 use super::directory_name::own_directory;
 use crate::backups::BackupContext;
@@ -48,7 +50,8 @@ pub(crate) async fn open(
 
 pub(super) fn installation(context: &BackupContext) -> anyhow::Result<Installation> {
     let installation = context.archiving.installation.as_ref().context("this pod has no pgBackRest")?;
-    Ok(installation.for_major(context.cluster_config.settings()?.version))
+    let major = Major(context.cluster_config.settings()?.version.try_into()?);
+    Ok(installation.with_session_options(SessionSettings::of_superuser(Some(major)).options()))
 }
 
 async fn configure(

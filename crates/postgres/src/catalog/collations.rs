@@ -8,9 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
 
 use crate::files::layout::Layout;
+use crate::server::raw_text::RawText;
 use crate::server::session::{ConnectError, Session, SqlError};
+use crate::settings::SUPERUSER;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The OID of the collation `default` in every database.
@@ -104,8 +107,8 @@ impl UsedCollation {
         };
         Ok(Self {
             database: database.to_owned(),
-            name: format!("{provider} {}", row.try_get::<_, &str>("locale")?),
-            recorded: row.try_get("recorded")?,
+            name: format!("{provider} {}", row.try_get::<_, RawText>("locale")?),
+            recorded: row.try_get::<_, Option<RawText>>("recorded")?.as_ref().map(RawText::to_string),
             actual: row.try_get("actual")?,
             order: None,
             indexes: BTreeMap::new(),
@@ -135,15 +138,16 @@ pub struct CollationSurvey {
 impl CollationSurvey {
     /// Works on a standby too. Of a database with `ALLOW_CONNECTIONS false`, only the default is read.
     pub async fn read(layout: &Layout) -> Result<Self, SurveyError> {
-        let databases = Session::open(layout, SQL_TIMEOUT)
+        let databases = Session::open_unconverted(layout, SUPERUSER.as_bytes(), SQL_TIMEOUT)
             .await?
             .rows("read the default collations", DEFAULTS, &[])
             .await?;
         let mut survey = Self::default();
         for row in databases {
-            let mut default = UsedCollation::from_row(row.try_get("datname")?, &row)?;
+            let name: RawText = row.try_get("datname")?;
+            let mut default = UsedCollation::from_row(&name.to_string(), &row)?;
             if row.try_get("datallowconn")? {
-                match read_database(layout, &mut default, &mut survey.trigram_indexes).await {
+                match read_database(layout, &name, &mut default, &mut survey.trigram_indexes).await {
                     Ok(named) => survey.used.extend(named),
                     Err(error) => survey.unread = Some((default.database.clone(), error)),
                 }
@@ -151,6 +155,16 @@ impl CollationSurvey {
             survey.used.push(default);
         }
         Ok(survey)
+    }
+
+    /// The unread database and the server's message, if later surveys will fail too.
+    pub fn refusing_database(&self) -> Option<(&str, &str)> {
+        // The database was dropped or closed during the survey.
+        const GONE: [SqlState; 2] =
+            [SqlState::UNDEFINED_DATABASE, SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE];
+        let (database, SurveyError::Connect(error)) = self.unread.as_ref()? else { return None };
+        let refusal = error.lasting_refusal().filter(|refusal| !GONE.contains(refusal.code()))?;
+        Some((database, refusal.message()))
     }
 
     /// The versions that have ordered the data. Where the catalog and this image differ, each may have ordered a
@@ -222,21 +236,23 @@ impl CollationSurvey {
 /// Adds its indexes to a database's `default` collation, and returns the other collations in use.
 async fn read_database(
     layout: &Layout,
+    name: &RawText,
     default: &mut UsedCollation,
     trigram_indexes: &mut BTreeSet<String>,
 ) -> Result<Vec<UsedCollation>, SurveyError> {
-    let session = Session::open_database(layout, &default.database, SQL_TIMEOUT).await?;
+    let session = Session::open_unconverted(layout, name.as_ref(), SQL_TIMEOUT).await?;
     if default.actual.is_none() {
         for row in session.rows("probe the sort order", UNUSUAL_ORDER, &[]).await? {
             default.order = Some(row.try_get::<_, Option<&str>>(0)?.unwrap_or(BY_CODE_POINT).to_owned());
         }
     }
     for row in session.rows("list the trigram indexes", TRIGRAM_INDEXES, &[]).await? {
-        trigram_indexes.insert(row.try_get(0)?);
+        trigram_indexes.insert(row.try_get::<_, RawText>(0)?.to_string());
     }
     let mut indexes = BTreeMap::<u32, BTreeMap<u32, String>>::new();
     for row in session.rows("read the collations of indexes", INDEXES, &[]).await? {
-        indexes.entry(row.try_get(0)?).or_default().insert(row.try_get(1)?, row.try_get(2)?);
+        let index: RawText = row.try_get(2)?;
+        indexes.entry(row.try_get(0)?).or_default().insert(row.try_get(1)?, index.to_string());
     }
     default.indexes = indexes.remove(&DEFAULT_COLLATION).unwrap_or_default();
     let of_indexes: Vec<u32> = indexes.keys().copied().collect();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::databases::lacks_preload;
 use crate::files::layout::Layout;
 use crate::server::quoting::{IdentifierError, quote_literal};
+use crate::server::raw_text::RawText;
 use crate::server::session::{ConnectError, Session, SqlError};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,11 +35,15 @@ pub async fn find_unloadable(
     if modules.is_empty() {
         return Ok(unloadable);
     }
-    let databases: Vec<String> = Session::open(layout, TIMEOUT).await?.value(WHAT, DATABASES, &[]).await?;
+    let databases: Vec<RawText> = Session::open(layout, TIMEOUT).await?.value(WHAT, DATABASES, &[]).await?;
     for database in &databases {
-        let session = Session::open_database(layout, database, TIMEOUT).await?;
-        let used: Vec<String> = session.value(WHAT, USED, &[]).await?;
-        for module in used.into_iter().filter(|module| modules.contains(module)) {
+        let session = match Session::open_unconverted(layout, database.as_ref(), TIMEOUT).await {
+            // The survey of collations reports such a database, and the user can accept that.
+            Err(error) if error.lasting_refusal().is_some() => continue,
+            other => other?,
+        };
+        let used: Vec<RawText> = session.value(WHAT, USED, &[]).await?;
+        for module in used.iter().map(RawText::to_string).filter(|module| modules.contains(module)) {
             // Such a module refuses to load later, and the operator adds its preload only after the roll-out.
             if lacks_preload(&session, &module).await? {
                 continue;

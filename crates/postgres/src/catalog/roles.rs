@@ -6,6 +6,7 @@
 //! application's role and database while the gate is closed, and may open it only after a quorum has flushed
 //! the WAL of these statements (I13). Tested by `tests/servers/roles.rs`.
 
+pub mod own_rights;
 pub mod proxied_login;
 
 use std::collections::BTreeSet;
@@ -98,6 +99,7 @@ pub async fn ensure_member_roles(
 pub async fn ensure_monitor_role(session: &Session) -> Result<bool, RolesError> {
     if role_exists(session, MONITOR_ROLE).await? {
         check_reserved_roles(session, Some(MONITOR_ROLE)).await?;
+        own_rights::restore_monitor_settings(session).await?;
         return Ok(true);
     }
     if session.value("ask whether this is a standby", "SELECT pg_is_in_recovery()", &[]).await? {
@@ -106,6 +108,7 @@ pub async fn ensure_monitor_role(session: &Session) -> Result<bool, RolesError> 
     let create =
         format!("CREATE ROLE {} LOGIN PASSWORD NULL IN ROLE pg_monitor", quote_identifier(MONITOR_ROLE)?);
     session.batch("create the role for metrics", &create).await?;
+    own_rights::restore_monitor_settings(session).await?;
     Ok(true)
 }
 

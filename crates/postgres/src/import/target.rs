@@ -17,6 +17,7 @@ use crate::server::quoting::quote_identifier;
 use crate::server::session::{ConnectError, SessionOptions, SqlError};
 use crate::settings::SUPERUSER;
 use crate::settings::conninfo::quote_pair;
+use crate::settings::own_sessions::SessionSettings;
 use crate::{Binaries, Layout, Session};
 
 /// How long a part of the import may do no work at all. A scan of a bloated table can send nothing for minutes.
@@ -25,12 +26,17 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(900);
 /// How long a backend may take to notice that its `pg_restore` has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Definitions and rows may contain secrets, so these sessions log nothing. `pg_restore` itself turns off the
-/// timeouts for statements, locks and transactions.
-const RESTORE_OPTIONS: &str = "-c synchronous_commit=off -c default_transaction_read_only=off \
-    -c default_transaction_isolation=read\\ committed -c statement_timeout=0 -c idle_session_timeout=0 \
-    -c temp_file_limit=-1 -c lc_monetary=C -c array_nulls=on -c log_min_messages=fatal \
-    -c log_min_error_statement=panic -c pg_stat_statements.track=none -c client_connection_check_interval=1000";
+/// Definitions and rows may contain secrets, so these sessions log nothing.
+const RESTORE_OPTIONS: &[(&str, &str)] = &[
+    ("synchronous_commit", "off"),
+    ("temp_file_limit", "-1"),
+    ("lc_monetary", "C"),
+    ("array_nulls", "on"),
+    ("log_min_messages", "fatal"),
+    ("log_min_error_statement", "panic"),
+    ("pg_stat_statements.track", "none"),
+    ("client_connection_check_interval", "1000"),
+];
 
 /// Partitions are analysed with their parents, unless that would read from a foreign server.
 const TO_ANALYSE: &str = "
@@ -53,9 +59,8 @@ pub(super) struct TargetDatabase<'a> {
 impl TargetDatabase<'_> {
     pub(super) async fn session(&self) -> Result<Session, ConnectError> {
         let options = SessionOptions {
-            database: self.name,
+            database: self.name.as_bytes(),
             statement_timeout: Duration::ZERO,
-            disables_transaction_timeout: self.binaries.major() >= crate::Major(17),
             ..SessionOptions::default()
         };
         Session::open_with(self.layout, PATIENCE, options).await
@@ -64,13 +69,14 @@ impl TargetDatabase<'_> {
     /// A `pg_restore` into this database that stops at the first error. What has no owner in a dump, such as an
     /// extension, goes to the cluster's superuser.
     pub(super) fn pg_restore(&self) -> PgProgram {
+        let settings = SessionSettings::for_users_sql(Some(self.binaries.major())).with_all(RESTORE_OPTIONS);
         let conninfo = [
             quote_pair("host", &self.layout.socket_directory().to_string_lossy()),
             quote_pair("port", &self.layout.port().to_string()),
             quote_pair("user", SUPERUSER),
             quote_pair("dbname", self.name),
             quote_pair("application_name", "pg_restore"),
-            quote_pair("options", RESTORE_OPTIONS),
+            quote_pair("options", &settings.options()),
         ];
         let program = PgProgram::new(self.binaries.program("pg_restore"));
         // Only with `--verbose` does it name the object that has failed.

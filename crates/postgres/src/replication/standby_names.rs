@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use ha::Names;
+use tokio_postgres::error::SqlState;
 
 use crate::command::deadline::Deadline;
 use crate::files::layout::Layout;
@@ -23,6 +24,7 @@ pub enum NamesError {
     Reload(#[from] ReloadError),
     #[error("cannot verify that synchronous_standby_names is in effect")]
     Sql(#[from] SqlError),
+    /// The previous value is still in effect.
     #[error("cannot connect for the probe")]
     Connect(#[from] ConnectError),
     #[error("no commit was seen waiting within {timeout:?}: synchronous_standby_names is not in effect")]
@@ -47,10 +49,12 @@ pub async fn apply_standby_names(
     let deadline = Deadline::after(timeout);
     let waits = |names: &Names| matches!(names, Names::Placeholder | Names::Quorum { .. });
     if waits(&settings.protocol.names) && !waits(from) {
+        // The placeholder stops all commits, so it is set only once the probe has its session.
+        let probe = open_probe(layout, deadline).await?;
         let mut first = settings.clone();
         first.protocol.names = Names::Placeholder;
         write_names(layout, session, &first, deadline).await?;
-        prove_commits_wait(layout, session, deadline.remaining()).await?;
+        watch_probe(&probe, session, deadline.remaining()).await?;
         if settings.protocol.names == Names::Placeholder {
             return Ok(());
         }
@@ -79,33 +83,45 @@ pub async fn prove_commits_wait(
     timeout: Duration,
 ) -> Result<(), NamesError> {
     let deadline = Deadline::after(timeout);
-    let options = SessionOptions {
-        synchronous_commit: "on",
-        statement_timeout: Duration::ZERO,
-        ..SessionOptions::default()
+    watch_probe(&open_probe(layout, deadline).await?, session, deadline.remaining()).await
+}
+
+async fn open_probe(layout: &Layout, deadline: Deadline) -> Result<Session, ConnectError> {
+    let open = |is_walsender| {
+        let options = SessionOptions {
+            overrides: &[("synchronous_commit", "on")],
+            statement_timeout: Duration::ZERO,
+            is_walsender,
+            ..SessionOptions::default()
+        };
+        Session::open_with(layout, deadline.remaining(), options)
     };
-    while !deadline.passed() {
-        let probe = match Session::open_with(layout, deadline.remaining(), options.clone()).await {
-            Err(ConnectError::Timeout(_)) if deadline.passed() => break,
-            other => other?,
-        };
-        let pid: i32 = probe.value("name the probe", "SELECT pg_backend_pid()", &[]).await?;
-        let commit = async {
-            let emit = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')::text";
-            // Ignore the result. A commit that returns proves nothing, whether it succeeded or failed.
-            let _ = probe.value::<String>("commit the probe", emit, &[]).await;
-        };
-        let seen = tokio::select! {
-            () = commit => false,
-            seen = is_seen_waiting(session, pid, deadline) => seen?,
-        };
-        session.rows("end the probe", "SELECT pg_terminate_backend($1)", &[&pid]).await?;
-        if seen {
-            return Ok(());
-        }
-        deadline.sleep(Duration::from_millis(10)).await;
+    match open(false).await {
+        // Clients that log in as superusers can hold the reserved connections too.
+        Err(error) if error.has_code(&SqlState::TOO_MANY_CONNECTIONS) => open(true).await,
+        other => other,
     }
-    Err(NamesError::NotInForce { timeout })
+}
+
+async fn watch_probe(probe: &Session, session: &Session, timeout: Duration) -> Result<(), NamesError> {
+    const COMMIT: &str = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')";
+    let deadline = Deadline::after(timeout);
+    let pid = probe.backend_pid().await?;
+    let keep_committing = async {
+        // A commit that returns proves nothing: the checkpointer may not have set its flag yet.
+        loop {
+            if let Err(error) = probe.batch("commit the probe", COMMIT).await {
+                return error;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let seen = tokio::select! {
+        error = keep_committing => Err(error),
+        seen = is_seen_waiting(session, pid, deadline) => seen,
+    };
+    session.rows("end the probe", "SELECT pg_terminate_backend($1)", &[&pid]).await?;
+    if seen? { Ok(()) } else { Err(NamesError::NotInForce { timeout }) }
 }
 
 async fn is_seen_waiting(session: &Session, pid: i32, deadline: Deadline) -> Result<bool, SqlError> {

@@ -26,7 +26,7 @@ pub struct CommitInspector(Session);
 impl CommitInspector {
     pub async fn open(layout: &Layout, timeout: Duration) -> Result<Self, ConnectError> {
         let options = SessionOptions {
-            synchronous_commit: "on",
+            overrides: &[("synchronous_commit", "on")],
             statement_timeout: timeout,
             ..SessionOptions::default()
         };

@@ -23,6 +23,7 @@ use crate::files::layout::Layout;
 use crate::server::quoting::quote_identifier;
 use crate::server::session::APPLICATION_NAME;
 use crate::settings::SUPERUSER;
+use crate::settings::own_sessions::SessionSettings;
 
 /// The tag of the message `CopyBothResponse`, with which a stream begins.
 const COPY_BOTH: u8 = b'W';
@@ -152,11 +153,13 @@ impl WalsenderSocket {
     async fn open(layout: &Layout) -> Result<Self, ReplicationConnectionError> {
         let stream = UnixStream::connect(layout.socket()).await?;
         let mut connection = Self { stream, buffer: BytesMut::with_capacity(1024) };
+        let options = SessionSettings::for_replication().options();
         let parameters = [
             ("user", SUPERUSER),
             ("database", "replication"),
             ("replication", "true"),
             ("application_name", APPLICATION_NAME),
+            ("options", options.as_str()),
         ];
         let mut out = BytesMut::new();
         frontend::startup_message(parameters, &mut out)?;

@@ -1,10 +1,11 @@
 //! The agent's own SQL sessions over the Unix socket.
 //!
-//! The agent logs in as the superuser by peer authentication. `search_path` starts with the catalog and has
-//! no user schema, so that users' objects cannot shadow built-in ones. By default, statements have a timeout
-//! on the client and on the server. `synchronous_commit` is `local`, because the agent's writes must not wait
-//! for standbys. Statements stay out of the log and of `pg_stat_statements`, since some contain password
-//! verifiers. Tested by `tests/servers/lifecycle.rs` and `tests/servers/session.rs`.
+//! The agent logs in as the superuser by peer authentication. Its settings are those of
+//! [`SessionSettings::of_superuser`]. By default, statements have a timeout on the client and on the server.
+//! Tested by `tests/servers/lifecycle.rs` and `tests/servers/session.rs`.
+
+mod startup;
+mod version;
 
 use std::collections::HashMap;
 use std::io;
@@ -13,20 +14,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::types::{FromSql, ToSql};
-use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Row, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Row, SimpleQueryMessage, Statement};
 
-use crate::files::binaries::{Major, version_of};
 use crate::files::layout::Layout;
 use crate::settings::SUPERUSER;
+use crate::settings::own_sessions::SessionSettings;
 use crate::steps::{self, StepKind};
+use startup::StartupSocket;
+pub(crate) use version::running_major;
 
 /// The `application_name` of the agent's connections. `synchronous_standby_names` must never match it.
 pub const APPLICATION_NAME: &str = "matriarch";
 
 /// How long a session in a user's database waits for a lock.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: &str = "2s";
+
+const UTF8: &str = "UTF8";
+/// With this `client_encoding`, the server sends text as it is stored.
+const NO_CONVERSION: &str = "SQL_ASCII";
 
 /// Why a session could not be opened. Callers infer the state of the server from the variant.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +50,23 @@ pub enum ConnectError {
     /// Another error, such as too many connections or an invalid `pg_hba.conf`.
     #[error("the server refused the session")]
     Failed(#[source] tokio_postgres::Error),
+    /// The socket cannot be used, for example because its queue is full. This proves nothing about the server.
+    #[error("cannot connect to the socket")]
+    Socket(#[source] io::Error),
+}
+
+impl ConnectError {
+    /// The server's answer, unless that is about a conflict with recovery, a lack of resources, a lock or a
+    /// shutdown.
+    pub fn lasting_refusal(&self) -> Option<&DbError> {
+        let Self::Failed(error) = self else { return None };
+        let passes = |code: &str| ["40", "53", "55P03", "57"].iter().any(|class| code.starts_with(class));
+        error.as_db_error().filter(|refusal| !passes(refusal.code().code()))
+    }
+
+    pub(crate) fn has_code(&self, code: &SqlState) -> bool {
+        matches!(self, Self::Failed(error) if error.code() == Some(code))
+    }
 }
 
 /// Why a statement got no usable answer. The statement may have taken effect anyway.
@@ -85,26 +109,25 @@ pub struct Session {
 
 #[derive(Debug, Clone)]
 pub(crate) struct SessionOptions<'a> {
-    pub(crate) database: &'a str,
-    /// The role whose rights the session has; `none` is the superuser.
-    pub(crate) role: &'static str,
-    pub(crate) synchronous_commit: &'static str,
+    pub(crate) database: &'a [u8],
+    pub(crate) encoding: &'static str,
     /// `statement_timeout`; zero means none.
     pub(crate) statement_timeout: Duration,
-    /// `lock_timeout`; zero means none.
-    pub(crate) lock_timeout: Duration,
-    pub(crate) disables_transaction_timeout: bool,
+    /// What differs from [`SessionSettings::of_superuser`].
+    pub(crate) overrides: &'a [(&'static str, &'a str)],
+    /// A walsender does not count towards `max_connections`. It runs only [`Session::batch`] and
+    /// [`Session::backend_pid`].
+    pub(crate) is_walsender: bool,
 }
 
 impl Default for SessionOptions<'_> {
     fn default() -> Self {
         Self {
-            database: SUPERUSER,
-            role: "none",
-            synchronous_commit: "local",
+            database: SUPERUSER.as_bytes(),
+            encoding: UTF8,
             statement_timeout: Duration::from_secs(60),
-            lock_timeout: Duration::ZERO,
-            disables_transaction_timeout: false,
+            overrides: &[],
+            is_walsender: false,
         }
     }
 }
@@ -123,16 +146,39 @@ impl Session {
         database: &str,
         timeout: Duration,
     ) -> Result<Self, ConnectError> {
+        match Self::open_with_encoding(layout, database.as_bytes(), UTF8, timeout).await {
+            // PostgreSQL cannot convert between `MULE_INTERNAL` and UTF-8.
+            Err(error) if error.has_code(&SqlState::FEATURE_NOT_SUPPORTED) => {
+                Self::open_unconverted(layout, database.as_bytes(), timeout).await
+            }
+            other => other,
+        }
+    }
+
+    /// Like [`Session::open_database`], for work that must succeed whatever bytes the names in a database have.
+    /// Read them as [`super::raw_text::RawText`].
+    pub(crate) async fn open_unconverted(
+        layout: &Layout,
+        database: &[u8],
+        timeout: Duration,
+    ) -> Result<Self, ConnectError> {
+        Self::open_with_encoding(layout, database, NO_CONVERSION, timeout).await
+    }
+
+    async fn open_with_encoding(
+        layout: &Layout,
+        database: &[u8],
+        encoding: &'static str,
+        timeout: Duration,
+    ) -> Result<Self, ConnectError> {
         // `RESET` would return to the database's value, so these parameters get their built-in defaults.
         const IGNORE_PARAMETERS: &str = "SELECT set_config(name, boot_val, false) FROM pg_settings
                                           WHERE source = 'database' AND context = 'user'";
-        // PostgreSQL 15 and 16 would reject `transaction_timeout` as an unknown startup option.
-        let major = version_of(&layout.data()).ok().flatten();
         let options = SessionOptions {
             database,
+            encoding,
             statement_timeout: timeout,
-            lock_timeout: LOCK_TIMEOUT,
-            disables_transaction_timeout: major.is_some_and(|major| major >= Major(17)),
+            overrides: &[("lock_timeout", LOCK_TIMEOUT)],
             ..SessionOptions::default()
         };
         let session = Self::open_with(layout, timeout, options).await?;
@@ -148,35 +194,26 @@ impl Session {
         timeout: Duration,
         options: SessionOptions<'_>,
     ) -> Result<Self, ConnectError> {
-        let mut config = Config::new();
-        config
-            .host_path(layout.socket_directory())
-            .port(layout.port())
-            .user(SUPERUSER)
-            .dbname(options.database)
-            .application_name(APPLICATION_NAME)
-            .connect_timeout(timeout)
-            // Without `pg_temp` at the end, PostgreSQL searches temporary tables and types first.
-            .options(format!(
-                "-c search_path=pg_catalog,pg_temp -c statement_timeout={} -c synchronous_commit={} \
-                 -c default_transaction_read_only=off -c standard_conforming_strings=on -c lock_timeout={} \
-                 -c row_security=off -c client_min_messages=error -c log_statement=none \
-                 -c log_min_duration_statement=-1 -c log_min_error_statement=panic \
-                 -c log_duration=off -c log_min_duration_sample=-1 -c log_transaction_sample_rate=0 \
-                 -c auto_explain.log_min_duration=-1 -c pgaudit.log=none -c pgaudit.role= \
-                 -c pg_stat_statements.track=none -c role={} -c local_preload_libraries= \
-                 -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0 \
-                 -c default_transaction_isolation=read\\ committed{}",
-                options.statement_timeout.as_millis(),
-                options.synchronous_commit,
-                options.lock_timeout.as_millis(),
-                options.role,
-                if options.disables_transaction_timeout { " -c transaction_timeout=0" } else { "" },
-            ));
-        let connected = tokio::time::timeout(timeout, config.connect(NoTls))
-            .await
-            .map_err(|_| ConnectError::Timeout(timeout))?;
-        let (client, mut connection) = connected.map_err(|error| classify_connect_error(error, timeout))?;
+        let settings = SessionSettings::of_superuser(running_major(layout))
+            .with("statement_timeout", &options.statement_timeout.as_millis().to_string())
+            .with_all(options.overrides)
+            .options();
+        let mut parameters = vec![
+            ("user", SUPERUSER.as_bytes()),
+            ("database", options.database),
+            ("application_name", APPLICATION_NAME.as_bytes()),
+            ("client_encoding", options.encoding.as_bytes()),
+            ("options", settings.as_bytes()),
+        ];
+        parameters.extend(options.is_walsender.then_some(("replication", b"database".as_slice())));
+        let connect = async {
+            let socket =
+                StartupSocket::connect(&layout.socket(), &parameters).await.map_err(classify_socket_error)?;
+            let connected = Config::new().user(SUPERUSER).connect_raw(socket, NoTls).await;
+            connected.map_err(|error| classify_connect_error(error, timeout))
+        };
+        let (client, mut connection) =
+            tokio::time::timeout(timeout, connect).await.map_err(|_| ConnectError::Timeout(timeout))??;
         let notices = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&notices);
         let driver = tokio::spawn(async move {
@@ -285,6 +322,16 @@ impl Session {
         column(what, &self.row(what, sql, parameters).await?, 0)
     }
 
+    pub(crate) async fn backend_pid(&self) -> Result<i32, SqlError> {
+        const WHAT: &str = "find the session's process";
+        let answer = self.run_with_timeout(WHAT, self.client.simple_query("SELECT pg_backend_pid()")).await?;
+        let pid = answer.iter().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.try_get(0).ok()??.parse().ok(),
+            _ => None,
+        });
+        pid.ok_or_else(|| SqlError::Answer { what: WHAT, value: format!("{answer:?}") })
+    }
+
     /// Runs statements without parameters, such as DDL. Quote names and literals with [`crate::server::quoting`].
     pub async fn batch(&self, what: &'static str, sql: &str) -> Result<(), SqlError> {
         self.run_with_timeout(what, self.client.batch_execute(sql)).await
@@ -346,6 +393,13 @@ where
 pub(crate) fn lsn_column(what: &'static str, row: &Row, index: usize) -> Result<Option<ha::Lsn>, SqlError> {
     let text: Option<String> = column(what, row, index)?;
     text.map(|t| t.parse().map_err(|_| SqlError::Answer { what, value: t })).transpose()
+}
+
+fn classify_socket_error(error: io::Error) -> ConnectError {
+    match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => ConnectError::Refused(error),
+        _ => ConnectError::Socket(error),
+    }
 }
 
 pub(crate) fn classify_connect_error(error: tokio_postgres::Error, timeout: Duration) -> ConnectError {

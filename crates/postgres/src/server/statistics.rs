@@ -37,8 +37,11 @@ pub struct Statistics(Session);
 impl Statistics {
     /// The login is the superuser's, so it also works when clients have used up `max_connections`.
     pub async fn open(layout: &Layout) -> Result<Self, ConnectError> {
-        let options =
-            SessionOptions { role: "pg_monitor", statement_timeout: TIMEOUT, ..SessionOptions::default() };
+        let options = SessionOptions {
+            overrides: &[("role", "pg_monitor")],
+            statement_timeout: TIMEOUT,
+            ..SessionOptions::default()
+        };
         Ok(Self(Session::open_with(layout, TIMEOUT, options).await?))
     }
 

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use ha::Incarnation;
 
+use super::own_sessions::SessionSettings;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
     /// The client certificate (PEM).
@@ -84,12 +86,13 @@ impl UpstreamServer {
         set("gssencmode", "disable");
         set("connect_timeout", "5");
         set("keepalives", "1");
+        let settings = SessionSettings::for_replication();
         if matches!(purpose, ConnectionPurpose::Stream | ConnectionPurpose::PassiveStream) {
             set("keepalives_idle", "2");
             set("keepalives_interval", "1");
             set("keepalives_count", "3");
             set("tcp_user_timeout", "5000");
-            set("options", "-c wal_sender_timeout=5s");
+            set("options", &settings.with("wal_sender_timeout", "5s").options());
         } else {
             set("keepalives_idle", "30");
             set("keepalives_interval", "10");
@@ -97,7 +100,7 @@ impl UpstreamServer {
             set("tcp_user_timeout", "120000");
             // `pg_basebackup` does not answer the server while it flushes to a slow disk. So it needs a
             // longer `wal_sender_timeout` than a standby does.
-            set("options", "-c wal_sender_timeout=10min");
+            set("options", &settings.with("wal_sender_timeout", "10min").options());
         }
         pairs.join(" ")
     }
@@ -130,12 +133,12 @@ mod tests {
         assert!(stream.contains("application_name='m_00000000000000ab'"));
         for purpose in [ConnectionPurpose::Stream, ConnectionPurpose::PassiveStream] {
             let stream = upstream.conninfo(Incarnation(0xAB), purpose, None);
-            assert!(stream.contains("options='-c wal_sender_timeout=5s'"), "a silent member is noticed soon");
+            assert!(stream.contains("-c wal_sender_timeout=5s'"), "a silent member is noticed soon");
         }
         let clone = upstream.conninfo(Incarnation(0xAB), ConnectionPurpose::Clone, Some("postgres"));
         assert!(
             clone.contains("application_name='c_00000000000000ab'") && clone.contains("dbname='postgres'")
         );
-        assert!(clone.contains("options='-c wal_sender_timeout=10min'"), "{clone}");
+        assert!(clone.contains("-c wal_sender_timeout=10min'"), "{clone}");
     }
 }

@@ -13,22 +13,13 @@ use crate::command::environment::server_environment;
 use crate::command::stall::{Sample, run_unless_stalled};
 use crate::files::volume::bytes_below;
 use crate::settings::SUPERUSER;
+use crate::settings::own_sessions::SessionSettings;
 use crate::{Binaries, Layout, Major};
 
 /// How long a program may stay silent. One query of `pg_dump` can take minutes in a huge catalog.
 const PATIENCE: Duration = Duration::from_secs(300);
 /// Only names a socket, but `pg_upgrade --check` wants it to differ from the port of the running server.
 const PRIVATE_PORT: u16 = 50432;
-
-/// These override what the owner of a database has set for it, and keep the dumps' passwords out of logs and
-/// statistics.
-const SESSION_OPTIONS: &str = "\
-    -c role=none -c search_path=pg_catalog,pg_temp -c default_transaction_read_only=off -c jit=off \
-    -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 \
-    -c idle_in_transaction_session_timeout=0 -c local_preload_libraries= -c client_min_messages=error \
-    -c log_statement=none -c log_min_duration_statement=-1 -c log_min_duration_sample=-1 \
-    -c log_transaction_sample_rate=0 -c log_min_error_statement=panic -c track_activities=off \
-    -c pg_stat_statements.track=none -c pgaudit.log=none";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invocation {
@@ -120,11 +111,18 @@ pub(super) fn private_options(major: Major) -> String {
 
 impl<P: NewPrograms> Converter<'_, P> {
     pub(super) fn program(&self, name: &str) -> Invocation {
-        let since_17 = if self.old.major() >= Major(17) { " -c transaction_timeout=0" } else { "" };
+        let settings = SessionSettings::of_superuser(Some(self.old.major()))
+            .with("jit", "off")
+            // The dumps contain passwords.
+            .with("track_activities", "off")
+            // A security label can be restored only while its provider is loaded.
+            .without("session_preload_libraries")
+            // The new server runs with `off`, which is faster.
+            .without("synchronous_commit");
         Invocation {
             program: name.to_owned(),
             args: Vec::new(),
-            environment: vec![("PGOPTIONS".to_owned(), format!("{SESSION_OPTIONS}{since_17}"))],
+            environment: vec![("PGOPTIONS".to_owned(), settings.options())],
             directory: self.layout.upgrade_work(),
             output: self.layout.upgrade_work().join(format!("{name}.log")),
             may_start_old_server: false,

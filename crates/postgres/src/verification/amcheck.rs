@@ -6,15 +6,17 @@
 use std::time::Duration;
 
 use crate::files::layout::Layout;
+use crate::server::raw_text::RawText;
 use crate::server::session::{ConnectError, Session, SqlError};
 
 /// This timeout is only a last resort, because callers cancel a check as soon as it stalls.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Drops and recreates `amcheck`, because an existing installation may have any schema and version.
-/// `session_replication_role = replica` keeps users' event triggers from firing.
+/// Before PostgreSQL 17, no parameter keeps all of users' event triggers from firing.
 const PREPARE: &str =
     "BEGIN READ WRITE; SET LOCAL session_replication_role = replica; SET LOCAL lock_timeout = 0;
+    UPDATE pg_event_trigger SET evtenabled = 'D' WHERE evtenabled IN ('A', 'R');
     DROP EXTENSION IF EXISTS amcheck CASCADE; CREATE EXTENSION amcheck SCHEMA pg_catalog";
 /// This query and [`INDEXES`] skip exclusively locked relations. In a restored backup, a prepared transaction
 /// may still hold such a lock, and the check would wait for it forever. Both queries ignore locks in other
@@ -47,7 +49,7 @@ pub enum AmcheckError {
 }
 
 /// Lists the databases that can be checked. The list is empty if the image lacks the extension.
-pub async fn list_databases(session: &Session) -> Result<Vec<String>, SqlError> {
+pub async fn list_databases(session: &Session) -> Result<Vec<RawText>, SqlError> {
     const QUERY: &str =
         "SELECT ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2
                          AND EXISTS (SELECT FROM pg_available_extensions WHERE name = 'amcheck'))";
@@ -63,17 +65,17 @@ pub struct Amcheck {
 }
 
 impl Amcheck {
-    pub async fn open(layout: &Layout, database: &str) -> Result<Self, AmcheckError> {
-        let session = Session::open_database(layout, database, STATEMENT_TIMEOUT).await?;
-        let process = session.value("find the session's process", "SELECT pg_backend_pid()", &[]).await?;
+    pub async fn open(layout: &Layout, database: impl AsRef<[u8]>) -> Result<Self, AmcheckError> {
+        let session = Session::open_unconverted(layout, database.as_ref(), STATEMENT_TIMEOUT).await?;
+        let process = session.backend_pid().await?;
         Ok(Self { session, process })
     }
 
     /// Checks all tables, then all indexes but those with the OIDs in `skipped`, and fails at the first corruption.
     pub async fn run(self, skipped: &[u32]) -> Result<(), AmcheckError> {
         self.session.batch("install amcheck", PREPARE).await?;
-        if let Some(damage) = self.session.value("verify the tables", TABLES, &[]).await? {
-            return Err(AmcheckError::DamagedTable(damage));
+        if let Some(damage) = self.session.value::<Option<RawText>>("verify the tables", TABLES, &[]).await? {
+            return Err(AmcheckError::DamagedTable(damage.to_string()));
         }
         self.session.rows("verify the indexes", INDEXES, &[&skipped]).await?;
         Ok(self.session.batch("remove amcheck", "ROLLBACK").await?)

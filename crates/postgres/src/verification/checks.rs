@@ -13,11 +13,8 @@ use tokio_postgres::{Client, Column, Config, NoTls};
 
 use crate::command::stall::{Sample, Stalled, run_unless_stalled};
 use crate::files::layout::Layout;
-use crate::server::session::{APPLICATION_NAME, ConnectError, classify_connect_error};
-
-/// Disables these timeouts, because values that are set on the role or database are meant for the
-/// application. Other settings, in particular `search_path`, keep the values that the application sees.
-const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0";
+use crate::server::session::{APPLICATION_NAME, ConnectError, classify_connect_error, running_major};
+use crate::settings::own_sessions::SessionSettings;
 
 /// Why a check failed or could not be run.
 #[derive(Debug, thiserror::Error)]
@@ -75,10 +72,6 @@ impl CheckSession {
         // Names are schema-qualified, because objects in the role's `search_path` could shadow them.
         const IDENTIFY: &str =
             "SELECT pg_catalog.pg_backend_pid(), pg_catalog.current_setting('is_superuser')";
-        // Not in `OPTIONS`: PostgreSQL 15 and 16 lack `transaction_timeout` and would refuse the connection.
-        const DISABLE_TRANSACTION_TIMEOUT: &str =
-            "SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
-                             WHERE name OPERATOR(pg_catalog.=) 'transaction_timeout'";
         let mut config = Config::new();
         config
             .host_path(layout.socket_directory())
@@ -86,7 +79,7 @@ impl CheckSession {
             .user(role)
             .dbname(database)
             .application_name(APPLICATION_NAME)
-            .options(OPTIONS);
+            .options(SessionSettings::for_users_sql(running_major(layout)).options());
         let failed = |error| classify_connect_error(error, timeout);
         let (client, connection) = config.connect(NoTls).await.map_err(failed)?;
         let driver = tokio::spawn(async move {
@@ -95,7 +88,6 @@ impl CheckSession {
             }
         });
         let mut session = Self { client, driver, process: 0 };
-        session.client.query(DISABLE_TRANSACTION_TIMEOUT, &[]).await.map_err(failed)?;
         let row = session.client.query_one(IDENTIFY, &[]).await.map_err(failed)?;
         session.process = row.try_get(0).map_err(failed)?;
         let is_superuser: String = row.try_get(1).map_err(failed)?;

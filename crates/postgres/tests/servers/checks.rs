@@ -91,7 +91,7 @@ each_major!(b8_an_index_in_the_wrong_order_is_found_and_no_extension_stays, asyn
     let fill =
         "CREATE TABLE public.t (x int PRIMARY KEY); INSERT INTO public.t SELECT generate_series(1, 1000)";
     session.sql(fill).await;
-    assert!(list_databases(&session).await.unwrap().contains(&"postgres".to_owned()));
+    assert!(list_databases(&session).await.unwrap().iter().any(|name| name.as_ref() == b"postgres"));
     // A database's owner can set these parameters for every session in it. `amcheck` must work despite them.
     let settings = "CREATE ROLE owner; ALTER DATABASE postgres SET role = owner;
         ALTER DATABASE postgres SET idle_in_transaction_session_timeout = 1";

@@ -1,6 +1,7 @@
 //! Tests the comparison of collation versions. Edits of the catalog stand in for data from another image.
 
 use postgres::catalog::collations::CollationSurvey;
+use postgres::catalog::modules::find_unloadable;
 use postgres::verification::amcheck::Amcheck;
 
 use crate::common::{PgMember, TestQueries, each_major};
@@ -67,7 +68,8 @@ each_major!(a_changed_collation_is_found_with_its_indexes, async |lab| {
     assert_eq!(survey().await.unportable_indexes().as_deref(), expected);
 
     one.sql("UPDATE pg_database SET datcollate = 'missing' WHERE datname = 'shop'").await;
-    assert_eq!(survey().await.unread.unwrap().0, "shop");
+    assert_eq!(survey().await.refusing_database().unwrap().0, "shop");
+    assert!(find_unloadable(&one.layout, &["pg_trgm".to_owned()].into()).await.unwrap().is_empty());
 });
 
 each_major!(an_order_without_a_version_is_probed, async |lab| {

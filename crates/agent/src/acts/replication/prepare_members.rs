@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ha::{Incarnation, MemberId};
+use postgres::catalog::roles::own_rights::restore_member_rights;
 use postgres::catalog::roles::{ensure_member_group, ensure_member_roles};
 use postgres::failover::gate::admit_members;
 use postgres::replication::slots::ensure_slots;
@@ -17,6 +18,10 @@ pub(crate) async fn prepare_members(context: &Context, members: &BTreeSet<Member
     let session = context.server.session().await?;
     ensure_member_group(&session).await?;
     ensure_member_roles(&session, &wanted).await?;
+    // A stream rarely needs this, so a user's lock must not hold it back. The upkeep of slots tries again.
+    if let Err(error) = restore_member_rights(&session).await {
+        tracing::warn!(error = telemetry::report(&error), "the members' roles may lack rights");
+    }
     ensure_slots(&session, &wanted).await?;
     context.server.facts.update(|facts| facts.prepared.extend(&wanted));
     let facts = context.server.facts.get();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use ha::{Names, Record};
 use postgres::replication::logical_slots::consumers::end_slot_holders;
-use postgres::replication::standby_names::apply_standby_names;
+use postgres::replication::standby_names::{NamesError, apply_standby_names};
 use postgres::replication::standbys::end_walsenders;
 
 use crate::acts::context::Context;
@@ -65,7 +65,13 @@ async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::
     let session = context.server.session().await?;
     context.server.facts.update(|facts| facts.names = Names::Unknown);
     let settings = context.configuration(None, names, context.server.facts.get().gate_state())?;
-    apply_standby_names(&context.server.layout, &session, &settings, from, RELOAD_TIMEOUT).await?;
+    let applied =
+        apply_standby_names(&context.server.layout, &session, &settings, from, RELOAD_TIMEOUT).await;
+    if matches!(applied, Err(NamesError::Connect(_))) {
+        // Nothing was written. Unknown names would become the placeholder with the next configuration.
+        context.server.facts.update(|facts| facts.names = from.clone());
+    }
+    applied?;
     // Each walsender picks up the new `synchronous_standby_names` at an unknown time. So terminate the
     // walsenders: their replacements start with the new value (§6).
     end_walsenders(&session).await?;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use ha::Incarnation;
 use postgres::Session;
-use postgres::catalog::roles::drop_roles_except;
+use postgres::catalog::roles::own_rights::restore_member_rights;
+use postgres::catalog::roles::{drop_roles_except, ensure_member_group};
 use postgres::failover::promote::in_recovery;
 use postgres::failover::seal::received_and_replayed;
 use postgres::replication::slots::{
@@ -47,7 +48,12 @@ pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     for (member, flushed) in context.server.facts.get().peers_flushed {
         keep_slot_within_limit(&session, member, flushed).await?;
     }
-    drop_removed_members(context, &session, is_standby).await
+    drop_removed_members(context, &session, is_standby).await?;
+    if !is_standby {
+        ensure_member_group(&session).await?;
+        restore_member_rights(&session).await?;
+    }
+    Ok(())
 }
 
 /// Drops slots that PostgreSQL has invalidated. If their members return, they get new slots and clone again.

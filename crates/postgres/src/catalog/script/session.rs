@@ -1,8 +1,8 @@
 //! Runs a user's SQL script as the superuser in one database.
 //!
 //! This session speaks the wire protocol itself, because `tokio-postgres` can log statements and notices,
-//! which may contain passwords. The script runs with the settings of its database, but `OPTIONS` overrides
-//! settings that would cancel a long statement or reveal its text. Tested by `tests/servers/script.rs`.
+//! which may contain passwords. The script runs with the settings of its database, except for
+//! those that would cancel a long statement or reveal its text. Tested by `tests/servers/script.rs`.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,15 +18,21 @@ use tokio::net::UnixStream;
 use super::{Contents, Script, Statement};
 use crate::command::stall::{Sample, Stalled, run_unless_stalled};
 use crate::files::layout::Layout;
-use crate::server::session::APPLICATION_NAME;
+use crate::server::session::{APPLICATION_NAME, running_major};
 use crate::settings::SUPERUSER;
+use crate::settings::own_sessions::SessionSettings;
 use crate::steps::{self, StepKind};
 
 /// The last four settings keep statements and their errors out of `pg_stat_statements` and the server's log.
 /// This also covers what `auto_explain` logs, and what the postmaster logs when a backend crashes.
-const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off \
-     -c standard_conforming_strings=on -c synchronous_commit=local -c log_min_messages=panic -c log_statement=none \
-     -c track_activities=off -c pg_stat_statements.track=none";
+const OPTIONS: &[(&str, &str)] = &[
+    ("standard_conforming_strings", "on"),
+    ("synchronous_commit", "local"),
+    ("log_min_messages", "panic"),
+    ("log_statement", "none"),
+    ("track_activities", "off"),
+    ("pg_stat_statements.track", "none"),
+];
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
@@ -76,12 +82,13 @@ impl ScriptSession {
     async fn connect(layout: &Layout, database: &str) -> Result<Self, RunError> {
         let stream = UnixStream::connect(layout.socket()).await?;
         let mut session = Self { stream, buffer: BytesMut::with_capacity(1024), process: 0 };
+        let options = SessionSettings::for_users_sql(running_major(layout)).with_all(OPTIONS).options();
         let parameters = [
             ("user", SUPERUSER),
             ("database", database),
             ("application_name", APPLICATION_NAME),
             ("client_encoding", "UTF8"),
-            ("options", OPTIONS),
+            ("options", options.as_str()),
         ];
         let mut message = BytesMut::new();
         frontend::startup_message(parameters, &mut message)?;

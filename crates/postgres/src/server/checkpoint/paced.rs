@@ -54,8 +54,8 @@ pub async fn paced_checkpoint(
     // The backend must notice when its client has gone. The backup ends with the session, and its warning
     // about that would only mislead.
     const PREPARE: &str = "SELECT set_config(name, wanted, false) FROM pg_settings JOIN (VALUES \
-        ('client_connection_check_interval', '200'), ('log_min_messages', 'error'), \
-        ('transaction_timeout', '0')) AS own (name, wanted) USING (name)";
+        ('client_connection_check_interval', '200'), ('log_min_messages', 'error')) \
+        AS own (name, wanted) USING (name)";
     // Before PostgreSQL 19, no other statement requests a spread checkpoint.
     const SPREAD_CHECKPOINT: &str = "SELECT pg_backup_start('paced checkpoint', fast => false)";
 

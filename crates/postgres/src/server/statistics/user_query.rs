@@ -19,15 +19,24 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 pub use self::values::{Metric, Reading};
 use super::Series;
 use crate::files::layout::Layout;
+use crate::server::session::running_major;
 use crate::settings::MONITOR_ROLE;
+use crate::settings::own_sessions::SessionSettings;
 
 const MAX_ROWS: usize = 1000;
 const MAX_ANSWER_KIB: u64 = 256;
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// The server gives up a second before the agent does, and notices when the agent has.
-const OPTIONS: &str = "-c statement_timeout=5s -c client_connection_check_interval=1s -c lock_timeout=1s \
-                       -c search_path=pg_catalog,pg_temp -c default_transaction_read_only=on \
-                       -c client_min_messages=error -c max_parallel_workers_per_gather=0 -c jit=off";
+const OPTIONS: &[(&str, &str)] = &[
+    ("statement_timeout", "5s"),
+    ("client_connection_check_interval", "1s"),
+    ("lock_timeout", "1s"),
+    ("search_path", "pg_catalog,pg_temp"),
+    ("default_transaction_read_only", "on"),
+    ("client_min_messages", "error"),
+    ("max_parallel_workers_per_gather", "0"),
+    ("jit", "off"),
+];
 /// The classes of SQLSTATE whose messages name objects and limits. Others may quote a row.
 const HARMLESS_CLASSES: [&str; 10] = ["0A", "25", "28", "3D", "3F", "40", "42", "53", "55", "57"];
 
@@ -125,8 +134,9 @@ impl UserQuery {
         let socket = UnixStream::connect(layout.socket()).await.map_err(UserQueryError::Unreachable)?;
         let (reader, writer) = socket.into_split();
         let mut reader = reader.take(*bytes_left);
+        let options = SessionSettings::for_users_sql(running_major(layout)).with_all(OPTIONS).options();
         let mut config = Config::new();
-        config.user(MONITOR_ROLE).dbname(database).application_name(MONITOR_ROLE).options(OPTIONS);
+        config.user(MONITOR_ROLE).dbname(database).application_name(MONITOR_ROLE).options(options);
         let answer = async {
             let (client, connection) =
                 config.connect_raw(tokio::io::join(&mut reader, writer), NoTls).await?;

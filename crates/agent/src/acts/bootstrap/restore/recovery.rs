@@ -130,7 +130,7 @@ async fn check_structure(context: &Context, collations: &CollationSurvey) -> any
     let databases = amcheck::list_databases(&*context.server.session().await?).await?;
     for database in &databases {
         let check = Amcheck::open(&context.server.layout, database).await?;
-        let (process, skipped) = (check.process, collations.suspect_indexes(database));
+        let (process, skipped) = (check.process, collations.suspect_indexes(&database.to_string()));
         let work = move |postmaster| ProcessWork::of_session(postmaster, process);
         let checked = run_unless_stalled(
             check.run(&skipped),

@@ -1,0 +1,23 @@
+//! Finds the major version of a server before logging in, because it decides which options the server takes.
+
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
+
+use crate::files::binaries::{Major, version_of};
+use crate::files::layout::Layout;
+
+/// The last answer, with the path and the time of its socket. Each postmaster creates a new socket.
+static LAST: Mutex<Option<((PathBuf, SystemTime), Major)>> = Mutex::new(None);
+
+/// Remembers its answer, so that a volume which begins to hang does not block the thread that opens a session.
+pub(crate) fn running_major(layout: &Layout) -> Option<Major> {
+    let last = || LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let socket = (layout.socket(), layout.socket().metadata().ok()?.modified().ok()?);
+    if let Some((_, major)) = last().as_ref().filter(|(known, _)| *known == socket) {
+        return Some(*major);
+    }
+    let major = version_of(&layout.data()).ok()??;
+    *last() = Some((socket, major));
+    Some(major)
+}
