@@ -18,11 +18,13 @@ use postgres::Layout;
 use postgres::catalog::collations::{CollationSurvey, CollationVersions};
 use postgres::files::durable;
 use postgres::files::durable_file::DurableFile;
+use postgres::settings::session_libraries::find_login_failure;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::stop;
 use crate::configuration::agent_config::AgentConfig;
+use crate::configuration::parameters::parse_user_parameters;
 
 /// What the volume remembers of the last image that served on it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -116,6 +118,12 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
         let refused = context.image_check.refusal.get_or_init(|| refuse_extensions(&pod_uid, &why));
         stop::stop_postgres(context, StopMode::Fast).await?;
         bail!("{}", refused.message);
+    }
+    let parameters = parse_user_parameters(&context.parameters.accepted_or(&context.settings()?.postgres))?;
+    if let Some(why) = find_login_failure(layout, &parameters).await? {
+        bail!(
+            "with the new image, {why}; choose an image with that library, or correct spec.postgres.parameters"
+        );
     }
     let survey =
         CollationSurvey::read(layout).await.context("the new image's collations cannot be checked")?;

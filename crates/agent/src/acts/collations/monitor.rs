@@ -70,6 +70,12 @@ async fn report_refusal(context: &Context, refused: &RefusedImage) -> anyhow::Re
     apply_status(&context.calls, FieldManager::IMAGE_STATUS, (namespace, name, uid), &status).await
 }
 
+/// Names a database that would hold the next image up, while the member still serves.
+fn describe_unreadable(survey: &CollationSurvey) -> Option<String> {
+    let (database, refusal) = survey.refusing_database()?;
+    Some(format!("the database {database} cannot be read ({refusal}), so a new image cannot be checked"))
+}
+
 /// Returns the time until the next comparison.
 async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::Result<Duration> {
     let layout = &context.server.layout;
@@ -78,7 +84,8 @@ async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::R
     let unportable = mix.zip(survey.unportable_indexes());
     let unportable =
         unportable.map(|(mix, indexes)| format!("{mix}, so these pg_trgm indexes can miss rows: {indexes}"));
-    let cause = change.as_ref().map(ToString::to_string).or(unportable);
+    let cause =
+        change.as_ref().map(ToString::to_string).or(unportable).or_else(|| describe_unreadable(&survey));
     let warning = cause.as_ref().map(|cause| format!("{cause}; follow docs/reference/collations.md"));
     if (is_complete || warning.is_some()) && warning != context.findings.get().collations {
         tracing::info!(?change, "compared the collations with the catalog");

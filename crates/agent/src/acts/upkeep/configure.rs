@@ -3,17 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::bail;
+use api::settings::PostgresSettings;
 use postgres::Session;
 use postgres::failover::promote::in_recovery;
 use postgres::settings::parameters::pending_restart;
-use postgres::settings::reload::{ReloadError, reload};
+use postgres::settings::reload::{FileErrors, ReloadError, reload};
+use postgres::settings::session_libraries::find_login_failure;
 use postgres::settings::{GateState, floors};
 
 use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
 use crate::configuration::cluster_config::ClusterConfig;
 use crate::configuration::hba_secret;
-use crate::configuration::parameters::{LoadedConfiguration, ValidationExtent};
+use crate::configuration::parameters::{LoadedConfiguration, ValidationExtent, parse_user_parameters};
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,6 +46,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
         }
         other => other?,
     }
+    Box::pin(keep_logins_working(context, &session, &wanted, before)).await?;
     // `catching_up` marks a rewound copy until it is consistent. A server that accepts connections is
     // consistent, so the mark can be removed.
     context.promise.update(|promise| promise.catching_up = None).await?;
@@ -51,10 +55,12 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let pending = pending_restart(&session).await?;
     let version: String = session.value("read the version", "SHOW server_version", &[]).await?;
     let version = version.split_whitespace().next().map(str::to_owned);
-    if pending.is_empty() {
-        context.parameters.mark_proven().await?;
-    } else {
+    // A floor hides a lower value, with which PostgreSQL may not start after a promotion.
+    let is_overridden = !context.server.facts.get().floors.is_empty();
+    if !pending.is_empty() {
         tracing::info!(?pending, "parameters wait for a restart");
+    } else if !is_overridden || context.parameters.get().proved.is_none() {
+        context.parameters.mark_proven().await?;
     }
     let run = context.server.facts.get().run;
     let user_settings = context.parameters.accepted_or(&wanted);
@@ -77,6 +83,32 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
         });
     });
     Ok(())
+}
+
+/// Goes back to earlier parameters if clients cannot log in with the loaded ones. Fails if none are better.
+async fn keep_logins_working(
+    context: &Context,
+    session: &Session,
+    wanted: &PostgresSettings,
+    before: Option<PostgresSettings>,
+) -> anyhow::Result<()> {
+    let loaded = context.parameters.accepted_or(wanted);
+    let Some(why) = try_login(context, &loaded).await? else { return Ok(()) };
+    // A start accepts parameters without trying them, so `before` can have the same mistake.
+    for earlier in [before, context.parameters.get().proved].into_iter().flatten() {
+        if try_login(context, &earlier).await?.is_none() {
+            let errors = FileErrors { messages: vec![why], in_access_rules: false };
+            context.parameters.accept(&earlier).await?;
+            context.parameters.refuse(&loaded, (&errors).into());
+            context.parameters.update(|state| state.accepted = Some(earlier));
+            return apply_configuration(context, session).await;
+        }
+    }
+    bail!("{why}; correct spec.postgres.parameters")
+}
+
+async fn try_login(context: &Context, settings: &PostgresSettings) -> anyhow::Result<Option<String>> {
+    Ok(find_login_failure(&context.server.layout, &parse_user_parameters(settings)?).await?)
 }
 
 /// Returns the minimum values of parameters such as `max_connections`. A primary has no minimums. A standby
