@@ -159,6 +159,7 @@ capabilities! {
     ExtensionImages: 4, Replaced, "use extensions from images", ["postgres.extensionImages"];
     BackupProcesses: 4, Reported, "back up with a chosen number of processes", ["backup.processes"];
     Sites: 4, Replaced, "be part of a database with two sites", ["site"];
+    OwnSessions: 5, Awaited, "keep its own sessions independent of your settings, rights and triggers", [];
     AnyHistory: 5, Awaited, "archive WAL after a restore to a time before a failover", [];
     WithdrawnDrops: 5, Awaited, "check a drop again at the last moment, and keep secrets out of debug logs", [];
     StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
