@@ -58,7 +58,7 @@ pub enum RequestState {
 pub enum RequestReason {
     /// `spec.paused` is set.
     Paused,
-    /// The operator refuses the spec, or cannot write the cluster's objects.
+    /// The operator refuses the spec or cannot write the cluster's objects, or a new pod could not start.
     Blocked,
     /// No member accepts writes, or the Lease cannot be read.
     NoLeader,
@@ -114,6 +114,8 @@ pub enum RequestReason {
     OtherSite,
     /// The state of the partner site forbids it.
     PartnerState,
+    /// The annotation has returned to an earlier value.
+    Repeated,
     /// A reason of a newer operator.
     #[serde(other)]
     Unknown,
@@ -152,6 +154,7 @@ impl RequestReason {
             | Self::DivergedWal
             | Self::OtherSite
             | Self::PartnerState
+            | Self::Repeated
             | Self::Unknown => RequestState::Refused,
         }
     }

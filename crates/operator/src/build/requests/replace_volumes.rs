@@ -27,12 +27,15 @@ use crate::{
 };
 
 mod checks;
+mod seen_values;
 mod selection;
 
 use checks::{Checked, check_ready, check_refusals, check_sizes, check_template, check_usage_known, stop};
+use seen_values::SeenValues;
 use selection::{OldVolume, Selection};
 
 const RETIRING: &str = "the old volume claims are marked as retired";
+const REPEATED: &str = "the annotation has had this value before, and each value runs only once; to replace volumes again, write a new one";
 
 #[derive(Clone, Debug, Default)]
 pub struct VolumeReplacement {
@@ -42,6 +45,7 @@ pub struct VolumeReplacement {
     pub retirements: Vec<(PersistentVolumeClaim, bool)>,
     pub needs_usage: bool,
     selection: Option<Selection>,
+    seen: SeenValues,
     /// The pools whose claims are being selected now.
     reset_pools: Vec<PoolId>,
 }
@@ -54,8 +58,14 @@ impl VolumeReplacement {
         let stored = Selection::stored_for(request, observed);
         let mut old = OldVolume::find_all(observed, cluster);
         old.retain(|volume| stored.as_ref().is_none_or(|stored| stored.includes(volume.claim)));
-        let mut result = Self { selection: stored.clone(), ..Self::default() };
-        let verdict = match judge(observed, cluster, stored.as_ref(), &old) {
+        let seen = SeenValues::up_to(request, observed);
+        let next = if seen.is_repeated() {
+            stop(Reason::Repeated, REPEATED)
+        } else {
+            judge(observed, cluster, stored.as_ref(), &old)
+        };
+        let mut result = Self { selection: stored.clone(), seen, ..Self::default() };
+        let verdict = match next {
             Ok(Next::Select) => {
                 result.selection = Some(Selection::new(request, &old));
                 result.reset_pools = old.iter().map(|volume| volume.pool.id.clone()).collect();
@@ -80,6 +90,7 @@ impl VolumeReplacement {
         mut data: BTreeMap<String, String>,
     ) -> ConfigMap {
         data.extend(self.selection.as_ref().and_then(Selection::to_entry));
+        data.extend(self.seen.to_entry());
         let mut cluster = cluster.clone();
         for pool in &self.reset_pools {
             cluster.choices.grown_sizes.remove(pool.name());
@@ -130,8 +141,8 @@ fn judge<'a>(
     for volume in &intact {
         check_refusals(observed, cluster, volume)?;
     }
-    check_sizes(observed, &intact)?;
     let renewed = selection.map(|it| renewed_members(observed, it)).unwrap_or_default();
+    check_sizes(observed, &intact, !renewed.is_empty())?;
     for pod in renewed.iter().chain(&facts.wanted_electable()) {
         check_ready(facts, pod, renewed.contains(pod))?;
     }
@@ -152,7 +163,10 @@ fn judge<'a>(
     if !old.iter().all(|volume| claims::is_retired(volume.claim)) {
         return stop(Reason::InProgress, RETIRING);
     }
-    let Some(next) = due.first() else { return stop(Reason::Completed, summary(&renewed, old)) };
+    let Some(next) = due.first() else {
+        let leftover = describe_other_class(observed, cluster, &renewed).unwrap_or_default();
+        return stop(Reason::Completed, summary(&renewed, old) + &leftover);
+    };
     check_template(observed, next)?;
     check_ready(facts, &next.pod, false)?;
     check_usage_known(observed, next)?;
@@ -202,6 +216,21 @@ fn replace(facts: &ClusterFacts, volume: &OldVolume<'_>) -> Verdict<RecloneStep>
         return Verdict::new(Reason::InProgress, message).with(RecloneStep { member, delete: None });
     }
     reclone::give_up_copy(facts, &Reclone { member, claim_uid: volume.uid.clone() }, true)
+}
+
+/// Names the members whose new volume has a class that the spec has taken back meanwhile.
+fn describe_other_class(
+    observed: &ObservedCluster,
+    cluster: &ValidatedCluster,
+    renewed: &[String],
+) -> Option<String> {
+    let differing = OldVolume::find_all(observed, cluster).into_iter();
+    let pods: Vec<String> = differing
+        .filter(|it| renewed.contains(&it.pod) && selection::has_other_class(it.claim, &it.pool))
+        .map(|it| it.pod)
+        .collect();
+    (!pods.is_empty())
+        .then(|| format!("; the spec names another class by now, so ask again to move {}", pods.join(", ")))
 }
 
 fn summary(renewed: &[String], unused: &[OldVolume<'_>]) -> String {

@@ -122,10 +122,7 @@ fn only_a_smaller_volume_waits_for_the_usage() {
 #[test]
 fn each_step_repeats_the_checks_and_a_refusal_is_final() {
     for (report, words) in [
-        (
-            json!({"usedBytes": 3 * GIB + 1}),
-            "more than 60 % of 5Gi; raise its storage.size to at least 6146Mi",
-        ),
+        (json!({"usedBytes": 15 * GIB / 4 + 1}), "% of 5Gi; raise its storage.size to at least 7682Mi"),
         (json!({"outgrown": 10 * GIB}), "has to grow"),
         (json!({"divergedWal": [{"path": "kept", "bytes": 1}]}), "DivergedWal"),
     ] {
@@ -211,4 +208,49 @@ fn a_misspelt_class_can_be_corrected_by_removing_it() {
         |class, all| claims::awaits_withdrawn_volume(&claim(Some(class), None), &template, all);
     assert!(is_withdrawn("fsat", &bound[..]));
     assert!(!is_withdrawn("standard", &bound[..]) && !is_withdrawn("standard", &bound[..0]));
+}
+
+#[test]
+fn a_request_that_has_replaced_a_volume_tolerates_some_growth() {
+    let grown = json!({"usedBytes": 3 * GIB + 1});
+    let mut model = asking(&json!([]), &smaller());
+    model.run_reporting(1, &grown);
+    model.assert_request(REQUEST, "more than 60 % of 5Gi; raise its storage.size to at least 6146Mi");
+    model.annotate(REQUEST, "2");
+    model.replace_one();
+    model.run_reporting(30, &grown);
+    model.assert_request(REQUEST, "Completed");
+}
+
+#[test]
+fn an_earlier_value_that_comes_back_replaces_nothing() {
+    let mut model = asking(&json!([]), &smaller());
+    for value in ["1", "2"] {
+        model.annotate(REQUEST, value);
+        model.run_reporting(30, &fitting());
+    }
+    model.ask_for(&json!({"size": "5Gi", "storageClass": "faster"}));
+    model.run_reporting(30, &fitting());
+    assert_eq!(model.deleted_claims.len(), 3);
+    model.assert_request(REQUEST, "Repeated");
+
+    model.cluster.annotations_mut().remove(REPLACE_VOLUMES);
+    model.step();
+    model.annotate(REQUEST, "1");
+    model.run_reporting(30, &fitting());
+    assert_eq!(model.volume("pg-0"), "5Gi faster");
+}
+
+#[test]
+fn a_class_that_is_taken_back_halfway_names_the_members_that_have_it() {
+    let mut model = asking(&json!([]), &smaller());
+    model.run_reporting(30, &fitting());
+    model.deleted_claims.clear();
+    model.lead("pg-0");
+    model.ask_for(&json!({"size": "5Gi", "storageClass": "faster"}));
+    model.annotate(REQUEST, "2");
+    model.replace_one();
+    model.edit(&json!({"storage": smaller()}));
+    model.run_reporting(10, &fitting());
+    model.assert_request(REQUEST, "to move pg-2");
 }

@@ -14,6 +14,8 @@ use crate::{
 
 /// The rest of a new volume is for the WAL that arrives during the clone, and keeps `autoGrow` from starting.
 const MAX_PERCENT_USED: u64 = 60;
+/// The limit once a volume is gone. The other members keep WAL for its clone, and that must not end the request.
+const MAX_PERCENT_USED_LATER: u64 = 75;
 /// Leaves room for what is written until the user asks again.
 const ADVISED_PERCENT_USED: u64 = 50;
 
@@ -78,7 +80,11 @@ pub(super) fn check_refusals(
 }
 
 /// Names the fullest volume that does not fit, so that the advised size suits the others too.
-pub(super) fn check_sizes(observed: &ObservedCluster, volumes: &[&OldVolume<'_>]) -> Checked {
+pub(super) fn check_sizes(
+    observed: &ObservedCluster,
+    volumes: &[&OldVolume<'_>],
+    has_begun: bool,
+) -> Checked {
     // A refusal is final, so it waits for the same reports as the request does.
     if volumes
         .iter()
@@ -86,11 +92,12 @@ pub(super) fn check_sizes(observed: &ObservedCluster, volumes: &[&OldVolume<'_>]
     {
         return Ok(());
     }
+    let limit = if has_begun { MAX_PERCENT_USED_LATER } else { MAX_PERCENT_USED };
     let fullest = volumes
         .iter()
         .filter(|it| it.shrinks())
         .filter_map(|it| Some((used_bytes(observed, &it.pod)?, &it.pod, it.pool.storage.size)))
-        .filter(|(used, _, size)| used.saturating_mul(100) > size.as_bytes().saturating_mul(MAX_PERCENT_USED))
+        .filter(|(used, _, size)| used.saturating_mul(100) > size.as_bytes().saturating_mul(limit))
         .max_by_key(|(used, ..)| *used);
     let Some((used, pod, size)) = fullest else { return Ok(()) };
     let used = used.div_ceil(1 << 20);
@@ -98,7 +105,7 @@ pub(super) fn check_sizes(observed: &ObservedCluster, volumes: &[&OldVolume<'_>]
     stop(
         Reason::TooLittleSpace,
         format!(
-            "{pod} has {used}Mi of data and WAL, which is more than {MAX_PERCENT_USED} % of {size}; raise its storage.size to at least {advised}Mi or free some space, and ask again"
+            "{pod} has {used}Mi of data and WAL, which is more than {limit} % of {size}; raise its storage.size to at least {advised}Mi or free some space, and ask again"
         ),
     )
 }

@@ -28,10 +28,9 @@ impl<'a> OldVolume<'a> {
     pub(super) fn find_all(observed: &'a ObservedCluster, cluster: &ValidatedCluster) -> Vec<Self> {
         let mut found = Vec::new();
         for pool in [&cluster.default_pool()].into_iter().chain(&cluster.pools) {
-            let class = pool.storage.storage_class.as_ref();
             for claim in observed.objects.claims_of(&cluster.name, &pool.id) {
-                let differs = claims::request(claim) > Some(pool.storage.size)
-                    || (class.is_some() && claims::storage_class(claim) != class);
+                let differs =
+                    claims::request(claim) > Some(pool.storage.size) || has_other_class(claim, pool);
                 if differs
                     && is_bound(claim)
                     && let Some((pod, uid)) = claims::pod_of(claim).zip(claim.uid())
@@ -46,6 +45,10 @@ impl<'a> OldVolume<'a> {
     pub(super) fn shrinks(&self) -> bool {
         claims::capacity(self.claim).is_none_or(|size| size > self.pool.storage.size)
     }
+}
+
+pub(super) fn has_other_class(claim: &PersistentVolumeClaim, pool: &ValidatedPool) -> bool {
+    pool.storage.storage_class.as_ref().is_some_and(|class| claims::storage_class(claim) != Some(class))
 }
 
 /// The claims that one request replaces. They are selected once, because a driver that rounds sizes up makes
