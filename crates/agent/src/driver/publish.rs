@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api::MemberSettings;
-use ha::{Announcement, Decision, Instant, ServerActionKind, View};
+use ha::{Announcement, Decision, Instant, Postgres, ServerActionKind, View};
 
 use super::{Driver, image_change};
 use crate::acts::bootstrap::import;
@@ -108,6 +108,12 @@ impl Driver {
         if let Some(shadow) = &shadow {
             self.reporter.show_shadow(&wanted.cluster.uid, shadow);
         }
+        let unsuitable_image = match &view.postgres {
+            Postgres::Unknown { why } if context.server.lacks_programs_of(wanted.version) => {
+                Some(why.as_str())
+            }
+            _ => None,
+        };
         let activity = Activity {
             of_shadow: shadow.as_ref().and_then(|shadow| shadow.problem.as_ref()),
             volume_silence: context.server.faults.probes.history().silence(now),
@@ -119,6 +125,7 @@ impl Driver {
                 .or(self.act_slot.repeated_failure(now))
                 .map(|(act, why)| (Failing::Act(act), why))
                 .or(self.crash_loop.failure(now).map(|why| (Failing::Postgres, why)))
+                .or(unsuitable_image.map(|why| (Failing::Image, why)))
                 .or(proxy_port.map(|why| (Failing::ProxyPort, why))),
         };
         let mut notes = self.reporter.describe_member(view, decision, findings, activity, now);

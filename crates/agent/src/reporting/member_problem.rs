@@ -43,6 +43,8 @@ pub(crate) enum Failing {
     Act(SlotAct),
     Postgres,
     ProxyPort,
+    /// The image has no programs for the data's major version.
+    Image,
 }
 
 /// The state of this member in one iteration of the main loop.
@@ -124,6 +126,7 @@ fn describe(seen: Symptoms<'_>) -> Option<Problem> {
         let (kind, what) = match failing {
             Failing::Act(act) => (ProblemCode::OperationFails, act.activity()),
             Failing::Postgres => (ProblemCode::PostgresExits, "PostgreSQL"),
+            Failing::Image => (ProblemCode::OperationFails, "starting PostgreSQL"),
             Failing::ProxyPort => (ProblemCode::OperationFails, "serving the session proxy"),
         };
         code = Some(kind);

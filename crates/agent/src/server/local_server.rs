@@ -154,6 +154,12 @@ impl LocalServer {
         self.installed_binaries.get().map_or(&[], Vec::as_slice)
     }
 
+    /// Whether no programs are in use, and this container has none of the major version `wanted`.
+    pub(crate) fn lacks_programs_of(&self, wanted: i32) -> bool {
+        self.known_binaries().is_none()
+            && self.installed_binaries().iter().all(|binaries| i32::from(binaries.major().0) != wanted)
+    }
+
     fn upgraded_binaries(&self, record: Option<&Record>) -> Option<&Binaries> {
         let major = Major(record?.upgraded.as_ref()?.major);
         self.installed_binaries().iter().find(|binaries| binaries.major() == major)
