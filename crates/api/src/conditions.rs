@@ -219,6 +219,10 @@ pub mod reasons {
     pub const MEMBER_PROBLEM: &str = "MemberProblem";
     /// All members serve, but a sidecar keeps a pod from being ready.
     pub const SIDE_CAR_NOT_READY: &str = "SideCarNotReady";
+    /// The members' ServiceAccount was deleted, so the API server refuses the tokens of the older pods.
+    pub const TOKEN_REFUSED: &str = "TokenRefused";
+    /// A new pod could not start, so the operator replaces no ready one.
+    pub const REPLACEMENT_BLOCKED: &str = "ReplacementBlocked";
     /// Enough standbys are streaming WAL.
     pub const QUORUM: &str = "Quorum";
     /// Too few standbys are streaming WAL.

@@ -7,11 +7,12 @@ use k8s_openapi::{
 };
 
 /// Each pair holds a substring of the API server's message, and advice for the user. The first match wins.
-const ADVICE: [(&str, &str); 9] = [
+const ADVICE: [(&str, &str); 10] = [
     (
         "security context constraint",
         "write securityContext: {} in the spec, so that OpenShift assigns the user",
     ),
+    ("no PriorityClass", "create that PriorityClass, or correct scheduling.priorityClassName"),
     ("must specify", "write what it asks for in spec.resources"),
     ("exceeded quota", "raise that ResourceQuota, or ask for less in spec.resources"),
     ("violates PodSecurity", "correct spec.podTemplate or spec.securityContext, or relabel the namespace"),

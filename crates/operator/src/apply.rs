@@ -67,7 +67,7 @@ pub use error::ApplyError;
 pub struct ApplyOutcome {
     pub changes: Changes,
     pub rotation: RotationProgress,
-    /// What was written instead of the desired members, because the API server refuses a new pod template.
+    /// What was written instead of the desired members, because the API server refuses a template or a pod.
     pub members_after_refusal: Option<DesiredMembers>,
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
     pub refusal: Option<(&'static str, String)>,
@@ -173,14 +173,16 @@ async fn apply_desired(
     }
 
     let refusal = dry_run::find_refusal(calls, &observed.objects, &desired.members).await;
-    if let Some(dry_run::Refusal { pools, why }) = refusal.map_err(|source| ApplyError::DryRun { source })? {
+    let refusal = refusal.map_err(|source| ApplyError::DryRun { source })?;
+    if let Some(dry_run::Refusal { why, .. }) = &refusal {
         let message = format!(
             "Kubernetes refuses the pods that the spec asks for, the running ones stay as they are: {why}; {}",
-            advise(&why)
+            advise(why)
         );
         results.refusal = Some((reasons::POD_TEMPLATE_REFUSED, message));
-        results.members_after_refusal = Some(desired.members_after_refusal(observed, &pools));
     }
+    results.members_after_refusal =
+        Box::pin(dry_run::revise_members(calls, observed, desired, refusal.as_ref())).await;
 
     let objects = desired.objects.as_ref()?;
     results.rotation.state.clone_from(&objects.certificates.rotation.state);

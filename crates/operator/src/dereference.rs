@@ -33,10 +33,11 @@ pub mod pool_facts;
 pub mod pool_id;
 pub mod pool_objects;
 pub mod proxy;
-mod references;
+pub mod references;
 pub mod replay;
 mod restore_source;
 pub mod template_memory;
+pub mod tokens;
 pub mod volume_faults;
 pub mod volume_note;
 
@@ -142,7 +143,9 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
     let nodes = read_nodes(calls, &pods).await;
     let stateful_sets: Vec<_> = stateful_set.iter().chain(pools.stateful_sets.values()).collect();
     let warnings = read_warnings(calls, namespace, &pods, &stateful_sets).await;
-    let references = references::read_versions(calls, namespace, spec.pod_template.as_ref()).await?;
+    let last_good = template_memory::all_last_good(templates.as_ref());
+    let references =
+        Box::pin(references::read(calls, namespace, spec.pod_template.as_ref(), &last_good)).await?;
     let has_data = matches!(&record, RecordRead::Known(it) if it.record().phase.has_data());
     let restore_source = match &spec.bootstrap.restore {
         Some(restore) if !has_data => Box::pin(restore_source::read(calls, namespace, restore)).await?,
@@ -162,6 +165,7 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         hosts,
         warnings,
         references,
+        account_created: Box::pin(tokens::read_account_creation(calls, namespace, cluster)).await?,
         record,
         stateful_set,
         pools,

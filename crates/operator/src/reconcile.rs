@@ -52,9 +52,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// - the PostgresCluster or PostgresBackup that a refused restore names,
 /// - the maintenance window or the dry run that a major upgrade waits for,
 /// - a member that did not say in time which record it knows,
+/// - the kubelet's renewal of a refused token,
 /// - the user's certificate in `spec.tls`,
 /// - a storage driver that may leave a request for a larger volume unanswered, or
-/// - the ConfigMaps and Secrets named by a pod template that was rolled back.
+/// - the ConfigMaps and Secrets named by a pod template, if one is missing or the template was rolled back.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
 /// The requeue interval of a cluster that matches its spec. These reconciliations renew certificates and
 /// catch changes that the watches missed.
@@ -130,6 +131,8 @@ fn schedule_next(
     let is_origin_refused = results.refusal.is_some() && has_unwatched_origin && !results.observed.has_data();
     let is_unwatched = is_refused_by_kubernetes
         || results.halted.is_some()
+        || results.successor_obstacle.is_some()
+        || !results.observed.facts.tokens.pods.is_empty()
         || results.observed.facts.unready_side_cars().next().is_some()
         || results.observed.facts.upgrade.is_some()
         || ask_again

@@ -27,6 +27,7 @@ mod agent_revision;
 mod backup;
 mod conditions;
 mod events;
+mod failover;
 mod first_primary;
 mod image_conditions;
 mod import;

@@ -258,9 +258,9 @@ impl FixedField {
 pub enum Phase {
     /// The first primary is being created.
     Initialising,
-    /// All members are healthy.
+    /// All members are ready, and no known fault blocks commits or a failover that the spec provides for.
     Healthy,
-    /// There is a leader, but a member is missing, commits wait or a restore was skipped.
+    /// There is a leader, but a member is missing, commits wait, a failover is blocked or a restore was skipped.
     Degraded,
     /// The leader is lost and another one is being elected.
     FailingOver,

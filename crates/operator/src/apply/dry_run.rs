@@ -3,6 +3,8 @@
 //! Admission control may accept a StatefulSet but refuse its pods. So there are two dry runs, one for the
 //! StatefulSet and one for a pod. After a refusal, the members keep the last good template (K12). This
 //! module's tests are in `tests/reconciliation/dry_run.rs`.
+//!
+//! What was accepted once may be refused later, so the successor of each working pod gets a dry run too.
 
 use std::collections::BTreeSet;
 
@@ -18,9 +20,9 @@ use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, ErrorClass, FieldManager};
 
 use crate::{
-    admission::fits_without,
-    build::DesiredMembers,
-    dereference::{facts::template_hash, objects::ObservedObjects, pool_id::PoolId},
+    admission::{advise, fits_without},
+    build::{DesiredCluster, DesiredMembers},
+    dereference::{ObservedCluster, facts::template_hash, objects::ObservedObjects, pool_id::PoolId},
 };
 
 #[derive(Debug)]
@@ -61,6 +63,50 @@ pub async fn find_refusal(
         }
     }
     Ok(refusal)
+}
+
+/// Plans again without the templates in `refusal`, and without replacing pods whose successors fail their dry run.
+/// Returns `None` if the desired members can stay as they are.
+pub async fn revise_members(
+    calls: &Calls,
+    observed: &ObservedCluster,
+    desired: &DesiredCluster,
+    refusal: Option<&Refusal>,
+) -> Option<DesiredMembers> {
+    let refused_templates = refusal.map(|it| it.pools.clone()).unwrap_or_default();
+    let mut revised = refusal.map(|it| Box::new(desired.members_after_refusal(observed, &it.pools)));
+    let mut with_refusals = None;
+    // A new plan may turn to another pool, and each round rules one pool out.
+    for _ in 0..=observed.facts.pools.len() {
+        let members = revised.as_deref().unwrap_or(&desired.members);
+        let Some((pool, why)) = Box::pin(find_refused_successor(calls, observed, members)).await else {
+            break;
+        };
+        let known = with_refusals.get_or_insert_with(|| Box::new(observed.clone()));
+        known.facts.refused_successors.insert(pool, why);
+        revised = Some(Box::new(desired.members_after_refusal(known, &refused_templates)));
+    }
+    revised.map(|members| *members)
+}
+
+async fn find_refused_successor(
+    calls: &Calls,
+    observed: &ObservedCluster,
+    members: &DesiredMembers,
+) -> Option<(PoolId, String)> {
+    for name in &members.plan.outgoing {
+        let Some((pod, member)) = observed.objects.pod(name).zip(observed.facts.member(name)) else {
+            continue;
+        };
+        let set = members.pools.get(&member.pool).map_or(&members.stateful_set, |pool| &pool.stateful_set);
+        let why = match find_pod_refusal(calls, set, pod).await {
+            Ok(None) => continue,
+            Ok(Some(why)) => format!("Kubernetes would refuse a new pod: {why}; {}", advise(&why)),
+            Err(error) => format!("the dry run of a new pod fails, and is repeated: {}", error.message()),
+        };
+        return Some((member.pool.clone(), why));
+    }
+    None
 }
 
 async fn find_set_refusal(

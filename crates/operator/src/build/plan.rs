@@ -16,6 +16,7 @@ use super::requests::reclone::RecloneStep;
 use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts, pool_id::PoolId};
 
 pub mod actions;
+mod deletion_guard;
 mod disruption;
 pub mod missing_pods;
 mod passive;
@@ -27,6 +28,7 @@ pub mod scaling;
 pub mod stop;
 pub mod targets;
 pub mod template;
+mod tokens;
 
 use actions::{HeldMember, MemberInstructions, PodDeletion, Progress};
 use disruption::Disruption;
@@ -56,6 +58,12 @@ pub struct ClusterPlan {
     /// A volume claim to delete before the pod in `delete` (K14).
     pub delete_claim: Option<ClaimDeletion>,
     pub held: Option<HeldMember>,
+    /// The working pods that the plan replaces, now or after a preparation. Their successors get a dry run.
+    pub outgoing: Vec<String>,
+    /// The members that keep their pods only because new ones could not start.
+    pub awaiting_successor: Vec<HeldMember>,
+    /// Why some member's pod could not come back, even if no step would delete it.
+    pub successor_obstacle: Option<String>,
     pub progress: Progress,
     /// Why a shadow that is held does not match the spec.
     pub postponed: Option<String>,
@@ -77,6 +85,7 @@ pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedS
     let lost = if is_steady { replacement::decide_replacement(facts) } else { ReplacementStep::None };
     let reclone = requested.reclone.as_ref().or(requested.new_volume.as_ref());
     let proposals = disruption::propose(facts, targets, &scaling.progress, &lost, requested);
+    let proposals = deletion_guard::check_steps(facts, targets, proposals);
     let chosen = proposals.first();
     let mut passive =
         if runs { passive::decide(facts, targets, reclone) } else { passive::PassivePlan::default() };
@@ -93,7 +102,8 @@ pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedS
         Some(Disruption::Reclone(step)) => lost.held().filter(|held| held.pod != step.member),
         _ => lost.held(),
     };
-    let progress = proposals.iter().chain(&passive.steps).find_map(Disruption::progress);
+    let proposed = || proposals.iter().chain(&passive.steps);
+    let progress = proposed().find_map(Disruption::progress);
     ClusterPlan {
         instructions: MemberInstructions {
             members: planned_members(facts, &scaling),
@@ -109,6 +119,11 @@ pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedS
         finished_pools: pool_changes::find_finished(facts),
         delete: deleting.and_then(Disruption::deleted_pod).cloned(),
         delete_claim: deleting.and_then(Disruption::replacement).map(|it| it.claim.clone()),
+        outgoing: steps().filter_map(|step| deletion_guard::guarded_pod(facts, step)).cloned().collect(),
+        awaiting_successor: proposed().filter_map(Disruption::awaiting_successor).cloned().collect(),
+        successor_obstacle: facts
+            .all_members()
+            .find_map(|(_, member)| deletion_guard::successor_obstacle(facts, targets, &member.pool)),
         held: held.or(passive.held),
         progress: progress.unwrap_or_else(|| pool_changes::progress(facts)),
         postponed: passive.postponed,

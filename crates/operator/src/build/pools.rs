@@ -23,6 +23,7 @@ use crate::{
         ObservedCluster,
         pool_facts::{PoolFacts, PoolState},
         pool_id::PoolId,
+        references::PodRequirement,
         template_memory::TemplateMemory,
     },
     validate::{cluster::ValidatedCluster, pool::ValidatedPool},
@@ -48,7 +49,9 @@ impl PoolTemplates {
         let kept = template::keep_last_good(&memory).filter(|_| cluster.pod_template_refusal.is_some());
         let default = kept.unwrap_or_else(|| {
             let wanted = pod::template(cluster, &cluster.default_pool());
-            template::decide_template(facts, &facts.default_pool(), wanted, &memory)
+            let pool = facts.default_pool();
+            let recovered = template::recover_memory(observed, &pool, &wanted);
+            template::decide_template(facts, &pool, wanted, recovered.as_ref().unwrap_or(&memory))
         });
         let named =
             facts.pools.iter().filter_map(|it| Some((it.id.clone(), decide_named(observed, cluster, it)?)));
@@ -93,6 +96,7 @@ impl PoolTemplates {
         let target = |active: &ActiveTemplate| Target {
             hash: active.hash.clone(),
             given_up: active.memory.given_up.as_ref().map(|given_up| given_up.hash.clone()),
+            requirements: PodRequirement::all_of(&active.template),
         };
         Targets(self.iter().map(|(id, active)| (id.clone(), target(active))).collect())
     }
@@ -172,6 +176,7 @@ fn decide_named(
         template::keep_last_good(&memory).or(in_force)
     } else {
         let wanted = pod::template(cluster, &values_of(cluster, pool));
+        let memory = template::recover_memory(observed, pool, &wanted).unwrap_or(memory);
         Some(template::decide_template(&observed.facts, pool, wanted, &memory))
     }
 }

@@ -26,8 +26,11 @@ use super::{
     major_upgrade::ObservedUpgrade,
     objects::ObservedObjects,
     obstacle::{self, PodObstacle},
+    older_messages,
     pool_facts::{self, PoolFacts},
     pool_id::PoolId,
+    references::PodRequirement,
+    tokens::RefusedTokens,
     volume_faults::VolumeFaults,
 };
 use crate::liveness;
@@ -72,6 +75,12 @@ pub struct ClusterFacts {
     /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names, and the image whose collations
     /// are accepted. When they change, the operator retries a pod template that it had rolled back.
     pub references: String,
+    pub missing_requirements: BTreeSet<PodRequirement>,
+    /// Why the dry run of a pool's next pod has failed. [`crate::apply::dry_run`] fills this in, and plans again.
+    pub refused_successors: BTreeMap<PoolId, String>,
+    pub tokens: RefusedTokens,
+    /// Whether the record is in asynchronous mode.
+    pub is_async: bool,
     pub upgrade: Option<ObservedUpgrade>,
     pub faults: VolumeFaults,
     /// Set if a member knows a newer record than the Lease holds. Says why the Lease stays, and what to do.
@@ -87,6 +96,8 @@ pub struct MemberFacts {
     pub is_held: bool,
     /// The hash of the pod's template, or `None` if `kubectl rollout restart` or the mode `async` needs a new pod.
     pub hash: Option<String>,
+    /// The hash of the pod's template, even if `hash` is `None`.
+    pub made_from: Option<String>,
     /// PostgreSQL is ready. The pod is too, unless there are `unready_side_cars`.
     pub ready: bool,
     /// A message that names the side-cars which alone keep the pod unready.
@@ -103,6 +114,8 @@ pub struct MemberFacts {
     pub unready_for: Duration,
     /// The agent reports progress in a long replay, rewind or clone.
     pub recovering: bool,
+    /// The agent reports that PostgreSQL, or an operation on it, fails again and again.
+    pub keeps_failing: bool,
     /// The scheduler found no node for the pod.
     pub unscheduled: bool,
     pub claim: Option<ClaimFacts>,
@@ -210,8 +223,12 @@ impl ClusterFacts {
             certificates: BTreeMap::new(),
             replace_after: cluster.spec.failover.replace_after.map(api::Duration::as_std),
             zones: zones(observed),
-            references: observed.references.clone()
+            references: observed.references.versions.clone()
                 + cluster.spec.update.accept_collation_change_of.as_deref().unwrap_or_default(),
+            missing_requirements: observed.references.missing.clone(),
+            refused_successors: BTreeMap::new(),
+            tokens: RefusedTokens::find(observed, now),
+            is_async: record.is_some_and(ha::Record::has_lease),
             upgrade: None,
             faults: VolumeFaults::default(),
             outdated_record: None,
@@ -461,7 +478,7 @@ fn reported_certificates(
 }
 
 /// The annotation in which `kubectl rollout restart` writes a timestamp. New pods inherit the annotation.
-const KUBECTL_RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+pub(crate) const KUBECTL_RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 /// A `kubectl rollout restart` older than this is ignored. An older operator may have left the request
 /// unanswered, and an upgrade of the operator must not restart members for a long-forgotten request.
 const MAX_RESTART_REQUEST_AGE: SignedDuration = SignedDuration::from_hours(24);
@@ -515,6 +532,7 @@ fn member_facts(
                 is_held: pools.iter().any(|it| it.id == pool && it.replay != Replay::Delayed)
                     || report.is_some_and(|member| member.replay.as_ref().is_some_and(|replay| replay.held)),
                 hash: hash.map(str::to_owned),
+                made_from: template_hash(Some(&pod.metadata)).map(str::to_owned),
                 ready: is_pod_ready || unready_side_cars.is_some(),
                 terminating: seen.terminating,
                 terminating_for,
@@ -525,6 +543,7 @@ fn member_facts(
                 age,
                 unready_for: unready_since(pod).map_or(Duration::ZERO, since),
                 recovering: report.is_some_and(|member| member.recovering),
+                keeps_failing: report.is_some_and(older_messages::keeps_failing),
                 unscheduled: is_unscheduled(pod),
                 claim: claim_facts(observed, &pool, &seen.name),
                 pool,

@@ -22,6 +22,7 @@ use super::{
     pool_id::PoolId,
     pool_objects::PoolObjects,
     proxy::{ObservedProxy, ProxySecrets},
+    references::ObservedReferences,
     template_memory::{self, TemplateMemory},
 };
 use crate::host_access::host_access;
@@ -54,8 +55,9 @@ pub struct ObservedObjects {
     pub hosts: BTreeMap<String, (VolumeHost, NodeLookup)>,
     /// The newest Kubernetes warning event for each pod that is missing or does not start, by pod name.
     pub warnings: BTreeMap<String, String>,
-    /// The resourceVersions of the ConfigMaps and Secrets that `spec.podTemplate` refers to.
-    pub references: String,
+    pub references: ObservedReferences,
+    /// When the members' ServiceAccount was created. `None` if it is missing.
+    pub account_created: Option<jiff::Timestamp>,
     /// The ConfigMap `<cluster>-template`. It stores the last good pod template for rollbacks, and the values
     /// that the operator chose for omitted spec fields (`Choices`). Members cannot write it.
     pub templates: Option<ConfigMap>,

@@ -3,7 +3,7 @@
 //! This is the only place that depends on the wording of our own messages. It also serves a new member whose
 //! leader has an older agent, because that leader copies the member's message into the status without its code.
 
-use api::{MemberStatus, RefusalCode};
+use api::{MemberStatus, ProblemCode, RefusalCode};
 use ha::{Awaited, ServerActionKind};
 
 /// The actions whose names in the log, which older agents put into their problems, mean nothing to users.
@@ -35,6 +35,13 @@ pub(crate) fn problem(member: &MemberStatus) -> Option<String> {
         Some(_) => text.clone(),
         None => text.split("; ").map(reword).collect::<Vec<_>>().join("; "),
     })
+}
+
+/// Whether a member reports a failure that repeats. Up to revision 4, an image without the right programs has no
+/// such code.
+pub(super) fn keeps_failing(member: &MemberStatus) -> bool {
+    matches!(member.problem_code, Some(ProblemCode::OperationFails | ProblemCode::PostgresExits))
+        || member.problem.as_ref().is_some_and(|text| text.contains(": correct spec.image"))
 }
 
 fn reword(part: &str) -> String {

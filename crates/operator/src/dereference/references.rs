@@ -3,17 +3,74 @@
 //! The operator rolls back a pod template whose pods fail. That template may work later, once a ConfigMap or
 //! Secret that it names is created or corrected. So the operator stores the resourceVersions of these
 //! objects, and retries the template when a version changes (K12).
+//!
+//! A running pod outlives these objects, but its successor needs them. So this module also finds the missing ones.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kubernetes::{CallError, Calls, Object};
+use k8s_openapi::api::core::v1::{ConfigMap, PodTemplateSpec, Secret};
+use kubernetes::{CallError, Calls};
 use serde_json::Value;
 
-#[derive(Debug, Default, PartialEq, Eq)]
+/// Kubernetes itself keeps this ConfigMap in every namespace.
+const ROOT_CA: &str = "kube-root-ca.crt";
+
+/// Stored versions list the objects in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reference {
+    ConfigMap(String),
+    Secret(String),
+}
+
+impl Reference {
+    fn name(&self) -> &str {
+        let (Self::ConfigMap(name) | Self::Secret(name)) = self;
+        name
+    }
+}
+
+/// An object, or a key in it, without which the kubelet does not start a pod.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PodRequirement {
+    pub object: Reference,
+    pub key: Option<String>,
+}
+
+impl PodRequirement {
+    pub fn all_of(template: &PodTemplateSpec) -> BTreeSet<Self> {
+        let mut found = ReferencedObjects::default();
+        found.collect(&serde_json::to_value(template).unwrap_or_default());
+        found.required
+    }
+}
+
+impl fmt::Display for PodRequirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(key) = &self.key {
+            write!(f, "the key {key} of ")?;
+        }
+        match &self.object {
+            Reference::ConfigMap(name) => write!(f, "the ConfigMap {name}"),
+            Reference::Secret(name) => write!(f, "the Secret {name}"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ObservedReferences {
+    /// The resourceVersions of the objects that `spec.podTemplate` names, joined into one string.
+    pub versions: String,
+    /// What `spec.podTemplate` or a last good template requires in vain.
+    pub missing: BTreeSet<PodRequirement>,
+}
+
+#[derive(Debug, Default)]
 struct ReferencedObjects {
-    config_maps: BTreeSet<String>,
-    secrets: BTreeSet<String>,
+    named: BTreeSet<Reference>,
+    required: BTreeSet<PodRequirement>,
 }
 
 impl ReferencedObjects {
@@ -24,43 +81,90 @@ impl ReferencedObjects {
             _ => return,
         };
         for (field, value) in fields {
-            let name = |of: &Value| of.get("name").or(of.get("secretName"))?.as_str().map(str::to_owned);
             match field.as_str() {
-                "configMap" | "configMapRef" | "configMapKeyRef" => self.config_maps.extend(name(value)),
-                "secret" | "secretRef" | "secretKeyRef" => self.secrets.extend(name(value)),
+                "configMap" | "configMapRef" | "configMapKeyRef" => self.add(Reference::ConfigMap, value),
+                "secret" | "secretRef" | "secretKeyRef" => self.add(Reference::Secret, value),
+                // The kubelet only warns about a missing pull secret.
                 "imagePullSecrets" => {
-                    self.secrets.extend(value.as_array().into_iter().flatten().filter_map(name));
+                    let names = value.as_array().into_iter().flatten().filter_map(name_in);
+                    self.named.extend(names.map(Reference::Secret));
                 }
                 _ => self.collect(value),
             }
         }
     }
+
+    fn add(&mut self, kind: fn(String) -> Reference, source: &Value) {
+        let Some(object) = name_in(source).map(kind) else { return };
+        if source.get("optional") != Some(&Value::Bool(true)) && object.name() != ROOT_CA {
+            let items = source.get("items").and_then(Value::as_array).into_iter().flatten();
+            let keys = items.chain([source]).filter_map(|it| it.get("key")?.as_str());
+            for key in keys.map(Some).chain([None]) {
+                self.required.insert(PodRequirement { object: object.clone(), key: key.map(str::to_owned) });
+            }
+        }
+        self.named.insert(object);
+    }
 }
 
-/// The resourceVersions of the ConfigMaps and Secrets that a pod template names, joined into one string.
-pub(super) async fn read_versions(
+fn name_in(source: &Value) -> Option<String> {
+    source.get("name").or(source.get("secretName"))?.as_str().map(str::to_owned)
+}
+
+/// Reads what `spec.podTemplate` names, and what the `earlier` templates require.
+pub(super) async fn read(
     calls: &Calls,
     namespace: &str,
     template: Option<&Value>,
-) -> Result<String, CallError> {
-    let mut names = ReferencedObjects::default();
+    earlier: &[PodTemplateSpec],
+) -> Result<ObservedReferences, CallError> {
+    let mut found = ReferencedObjects::default();
     if let Some(template) = template {
-        names.collect(template);
+        found.collect(template);
     }
-    let mut versions = Vec::new();
-    for name in &names.config_maps {
-        versions.push(read_version::<ConfigMap>(calls, namespace, name).await?);
+    let ReferencedObjects { named, mut required } = found;
+    required.extend(earlier.iter().flat_map(PodRequirement::all_of));
+    let mut wanted = named.clone();
+    wanted.extend(required.iter().map(|it| it.object.clone()));
+    let mut existing = BTreeMap::new();
+    for object in wanted {
+        existing.extend(read_outline(calls, namespace, &object).await?.map(|outline| (object, outline)));
     }
-    for name in &names.secrets {
-        versions.push(read_version::<Secret>(calls, namespace, name).await?);
-    }
-    Ok(versions.join(" "))
+    let version_of = |object: &Reference| {
+        let version = existing.get(object).and_then(|outline| outline.version.as_deref());
+        format!("{}:{}", object.name(), version.unwrap_or_default())
+    };
+    let is_missing = |PodRequirement { object, key }: &PodRequirement| {
+        existing.get(object).is_none_or(|outline| key.as_ref().is_some_and(|key| !outline.keys.contains(key)))
+    };
+    Ok(ObservedReferences {
+        versions: named.iter().map(version_of).collect::<Vec<_>>().join(" "),
+        missing: required.into_iter().filter(is_missing).collect(),
+    })
 }
 
-async fn read_version<K: Object>(calls: &Calls, namespace: &str, name: &str) -> Result<String, CallError> {
-    let object = calls.get::<K>(namespace, name).await?;
-    let version = object.and_then(|object| object.meta().resource_version.clone());
-    Ok(format!("{name}:{}", version.unwrap_or_default()))
+/// A ConfigMap or Secret without its values.
+struct ObjectOutline {
+    version: Option<String>,
+    keys: BTreeSet<String>,
+}
+
+async fn read_outline(
+    calls: &Calls,
+    namespace: &str,
+    object: &Reference,
+) -> Result<Option<ObjectOutline>, CallError> {
+    Ok(match object {
+        Reference::ConfigMap(name) => calls.get::<ConfigMap>(namespace, name).await?.map(|map| {
+            let binary = map.binary_data.unwrap_or_default().into_keys();
+            let keys = map.data.unwrap_or_default().into_keys().chain(binary).collect();
+            ObjectOutline { version: map.metadata.resource_version, keys }
+        }),
+        Reference::Secret(name) => calls.get::<Secret>(namespace, name).await?.map(|secret| ObjectOutline {
+            version: secret.metadata.resource_version,
+            keys: secret.data.unwrap_or_default().into_keys().collect(),
+        }),
+    })
 }
 
 #[cfg(test)]
@@ -85,10 +189,9 @@ mod tests {
         }});
         let mut names = ReferencedObjects::default();
         names.collect(&template);
-        assert_eq!(names.config_maps.into_iter().collect::<Vec<_>>(), ["all", "mounted", "other"]);
-        assert_eq!(
-            names.secrets.into_iter().collect::<Vec<_>>(),
-            ["keytab", "more", "one", "projected", "pull"]
-        );
+        let maps = ["all", "mounted", "other"].map(|name| Reference::ConfigMap(name.into()));
+        let secrets =
+            ["keytab", "more", "one", "projected", "pull"].map(|name| Reference::Secret(name.into()));
+        assert_eq!(Vec::from_iter(names.named), [&maps[..], &secrets[..]].concat());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::core::v1::{ConfigMap, PodTemplateSpec};
 
 use super::older_messages;
 
@@ -14,6 +14,13 @@ const GIVEN_UP_REFERENCES: &str = "bad-references";
 /// Whether this key of the ConfigMap belongs to the memory of any pool.
 pub fn is_memory_key(key: &str) -> bool {
     [LAST_GOOD, GIVEN_UP_HASH, GIVEN_UP_REASON, GIVEN_UP_REFERENCES].iter().any(|it| key.ends_with(it))
+}
+
+/// The last good templates of all pools.
+pub(super) fn all_last_good(map: Option<&ConfigMap>) -> Vec<PodTemplateSpec> {
+    let entries = map.into_iter().flat_map(|map| map.data.iter().flatten());
+    let good = entries.filter(|(key, _)| key.ends_with(LAST_GOOD));
+    good.filter_map(|(_, text)| serde_json::from_str(text).ok()).collect()
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

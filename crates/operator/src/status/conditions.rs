@@ -136,6 +136,9 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         if let Some(faulty) = volume_fault::volume_faulty(inputs) {
             return WantedCondition::new(types::DEGRADED, true, reasons::VOLUME_FAULTY, faulty.message);
         }
+        if let Some(refused) = super::failover::token_refused(inputs) {
+            return refused;
+        }
         let pods = inputs.observed.facts.all_members().map(|(pod, _)| pod);
         let troubled: Vec<String> =
             pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
@@ -147,6 +150,11 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
             );
             let message = [vec![advice], troubled].concat().join("; also ");
             return WantedCondition::new(types::DEGRADED, true, reasons::SIDE_CAR_NOT_READY, message);
+        }
+        if let Some(why) = &inputs.successor_obstacle {
+            let message =
+                [vec![format!("all members are ready, but {why}")], troubled].concat().join("; also ");
+            return WantedCondition::new(types::DEGRADED, true, reasons::REPLACEMENT_BLOCKED, message);
         }
         if troubled.is_empty() {
             return WantedCondition::new(
@@ -179,7 +187,7 @@ pub(super) fn problem(inputs: &StatusInputs<'_>, pod: &str) -> Option<String> {
     older_messages::problem(inputs.reported_members().iter().find(|member| member.name == pod)?)
 }
 
-fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
+pub(super) fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
     let (facts, record) = (&inputs.observed.facts, inputs.observed.objects.known_record());
     let Some(current) = record.and_then(ha::Record::current_electorate) else {
         return WantedCondition::unknown(

@@ -29,6 +29,8 @@ pub struct StatusInputs<'a> {
     /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
     pub held: Option<HeldMember>,
+    /// Why some member's pod could not come back.
+    pub successor_obstacle: Option<String>,
     /// Why a shadow that is held does not match the spec.
     pub postponed: Option<String>,
     /// Reason and message for the condition `SpecValid`, if the spec or an object of the cluster was refused.
@@ -65,6 +67,7 @@ impl<'a> StatusInputs<'a> {
             progress: Progress::Settled,
             halted: None,
             held: None,
+            successor_obstacle: None,
             postponed: None,
             refusal: None,
             lost_record: None,
@@ -127,6 +130,7 @@ impl<'a> StatusInputs<'a> {
             progress: major_upgrade::progress(observed, inputs.upgrade.as_ref(), planned),
             halted: members.halted.clone(),
             held: applied.changes.unconfirmed.clone().or_else(|| members.plan.held.clone()),
+            successor_obstacle: members.plan.successor_obstacle.clone(),
             postponed: members.plan.postponed.clone(),
             refusal: applied.refusal.clone().or(refused_version).or(refused_template).or(refused_mode),
             superuser: desired.cluster.superuser_over_network(),

@@ -6,7 +6,8 @@ use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, record::RecordRead};
 
 use super::{
-    conditions::problem, first_primary::first_primary, inputs::StatusInputs, restore_skipped, volume_fault,
+    conditions::problem, failover, first_primary::first_primary, inputs::StatusInputs, restore_skipped,
+    volume_fault,
 };
 use crate::build::plan::actions::Progress;
 use crate::dereference::ObservedCluster;
@@ -47,7 +48,7 @@ pub(super) fn phase(inputs: &StatusInputs<'_>) -> Phase {
 
 fn phase_while_serving(inputs: &StatusInputs<'_>) -> Phase {
     let facts = &inputs.observed.facts;
-    if inputs.commit_stall().is_some() || !facts.faults.all.is_empty() {
+    if inputs.commit_stall().is_some() || !facts.faults.all.is_empty() || failover::lacks_tokens(facts) {
         return Phase::Degraded;
     }
     match inputs.progress {
@@ -58,6 +59,7 @@ fn phase_while_serving(inputs: &StatusInputs<'_>) -> Phase {
         | Progress::Upgrading(_) => Phase::Updating,
         Progress::Settled if restore_skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
         Progress::Settled if facts.unready_side_cars().next().is_some() => Phase::Degraded,
+        Progress::Settled if failover::is_blocked(inputs) => Phase::Degraded,
         Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,
         Progress::Settled => Phase::Degraded,
     }

@@ -20,7 +20,7 @@ use crate::{
         DesiredCluster,
         certificates::rotation::ROTATED_FOR,
         logical_slots::plan_wait,
-        plan::actions::Progress,
+        plan::actions::{HeldMember, Progress},
         requests::{CREATED_WITH_CLUSTER, Verdict, promote, reclone, replace_volumes, switchover},
     },
     dereference::ObservedCluster,
@@ -39,7 +39,7 @@ pub(super) fn all(
         entry::<Switchover, _>(cluster, switchover::decide(observed, valid)),
         entry::<Reclone, _>(
             cluster,
-            reclone::decide(observed, valid).map(|it| unless_unconfirmed(it, applied)),
+            reclone::decide(observed, valid).map(|it| unless_kept(it, desired, applied)),
         ),
         entry::<Promote, _>(cluster, promote::decide(observed, valid)),
         entry::<SiteSwitchover, _>(cluster, site::requests::switchover(observed, valid)),
@@ -86,10 +86,27 @@ fn entry<R: Request, Step>(
     Some((R::NAME.to_owned(), RequestStatus::new(R::text(cluster)?, reason, &message)))
 }
 
-/// A request that would replace a volume now waits for as long as the leader does not confirm the record.
-fn unless_unconfirmed<Step>(verdict: Verdict<Step>, applied: &ApplyOutcome) -> Verdict<Step> {
+/// A request that would replace a volume now waits for as long as the leader does not confirm the record, or
+/// a new pod could not start.
+fn unless_kept(
+    verdict: Verdict<reclone::RecloneStep>,
+    desired: Option<&DesiredCluster>,
+    applied: &ApplyOutcome,
+) -> Verdict<reclone::RecloneStep> {
+    let member = verdict.step.as_ref().map(|step| &step.member);
+    if let Some(held) = awaiting_successor(desired, applied).iter().find(|it| Some(&it.pod) == member) {
+        return Verdict::new(Reason::Blocked, held.describe());
+    }
     let wait = applied.replacement_wait().filter(|_| verdict.step.is_some());
     wait.map_or(verdict, |why| Verdict::new(Reason::CopyNeeded, why))
+}
+
+fn awaiting_successor<'a>(
+    desired: Option<&'a DesiredCluster>,
+    applied: &'a ApplyOutcome,
+) -> &'a [HeldMember] {
+    let members = applied.members_after_refusal.as_ref().or(desired.map(|desired| &desired.members));
+    members.map_or(&[], |members| &members.plan.awaiting_successor)
 }
 
 fn is_done<R: Request>(cluster: &PostgresCluster) -> bool {
@@ -114,23 +131,30 @@ fn restart(
         return Verdict::new(Reason::Completed, "no pod is older than the request");
     }
     if let Some(held_up) = Verdict::held_up(desired.map(|desired| &desired.cluster)) {
-        return held_up;
+        // A rollback stays in the entry, because that keeps the request from admitting newer images.
+        let rolled_back = Restart::status(cluster).filter(|status| status.reason == Reason::RolledBack);
+        return rolled_back.map_or(held_up, Verdict::repeat);
+    }
+    if let Some(why) = desired.and_then(|desired| desired.members.halted.as_ref()) {
+        return Verdict::new(Reason::RolledBack, why);
+    }
+    if let Some(held) = awaiting_successor(desired, applied).first() {
+        return Verdict::new(Reason::Blocked, held.describe());
     }
     let Some(desired) = desired else { return Verdict::blocked() };
     if applied.members_after_refusal.is_some() || desired.cluster.pod_template_refusal.is_some() {
         return Verdict::blocked();
     }
     let members = &desired.members;
-    match (&members.halted, &members.progress) {
-        (Some(why), _) => Verdict::new(Reason::RolledBack, why),
-        (None, Progress::Rolling(what)) if plan_wait(observed, &members.plan).is_some() => {
+    match &members.progress {
+        Progress::Rolling(what) if plan_wait(observed, &members.plan).is_some() => {
             Verdict::new(Reason::SlotNotReady, what)
         }
-        (None, Progress::Rolling(what)) => Verdict::new(Reason::InProgress, what),
-        (None, Progress::Settled) if members.plan.postponed.is_some() => {
+        Progress::Rolling(what) => Verdict::new(Reason::InProgress, what),
+        Progress::Settled if members.plan.postponed.is_some() => {
             Verdict::new(Reason::CopyNeeded, members.plan.postponed.clone().unwrap_or_default())
         }
-        (None, _) => Verdict::new(
+        _ => Verdict::new(
             Reason::InProgress,
             "the pods are replaced one at a time; the conditions Progressing and Degraded have details",
         ),
@@ -144,7 +168,7 @@ fn volume_replacement(
 ) -> Option<Verdict<reclone::RecloneStep>> {
     let Some(desired) = desired else { return Some(replace_volumes::blocked(observed)) };
     let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
-    let verdict = members.volumes.verdict.clone()?;
+    let verdict = unless_kept(members.volumes.verdict.clone()?, Some(desired), applied);
     let is_queued = verdict.step.as_ref().is_some_and(|step| !observed.facts.is_passive(&step.member));
     if let Some(why) = plan_wait(observed, &members.plan).filter(|_| is_queued) {
         return Some(Verdict::new(Reason::SlotNotReady, why));
@@ -154,7 +178,7 @@ fn volume_replacement(
         Progress::Rolling(what) | Progress::Restarting(what) if is_queued => {
             Verdict::new(Reason::MemberNotReady, format!("another change goes first: {what}"))
         }
-        _ => unless_unconfirmed(verdict, applied),
+        _ => verdict,
     })
 }
 

@@ -5,7 +5,12 @@
 //! stored in the cluster's [`Choices`], so the update continues after the maintenance window closes.
 //! Upgrading the operator starts no update unless the default image changes (K12).
 
-use api::{PostgresCluster, UpdateStrategy, conditions::reasons, names::labels};
+use api::{
+    PostgresCluster, UpdateStrategy,
+    conditions::reasons,
+    names::labels,
+    requests::{Request as _, RequestReason, Restart},
+};
 use jiff::{Timestamp, Zoned};
 
 use super::{
@@ -157,6 +162,10 @@ pub fn until_next_window(windows: &[MaintenanceWindow], now: Timestamp) -> Postp
 
 /// Whether the restart annotation has a value that is not in the StatefulSet's pod template yet.
 fn is_restart_requested(observed: &ObservedCluster) -> bool {
+    // A rollback takes the value out of the template again, but that request has had its images.
+    if Restart::status(&observed.cluster).is_some_and(|status| status.reason == RequestReason::RolledBack) {
+        return false;
+    }
     let requested =
         observed.cluster.metadata.annotations.as_ref().and_then(|all| all.get(labels::RESTARTED_AT));
     let stateful_set = observed.objects.stateful_set.as_ref();

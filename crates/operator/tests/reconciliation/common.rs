@@ -13,6 +13,7 @@ use operator::{
         ObservedCluster,
         objects::{CertificateSecrets, ObservedObjects},
         pool_objects::PoolObjects,
+        references::ObservedReferences,
         template_memory::TemplateMemory,
     },
     validate::{choices::EarlierChoices, cluster::ValidatedCluster, refusal::SpecRefusal, validate_spec},
@@ -124,7 +125,8 @@ pub(crate) fn nothing() -> ObservedObjects {
         nodes: BTreeMap::new(),
         hosts: BTreeMap::new(),
         warnings: BTreeMap::new(),
-        references: String::new(),
+        references: ObservedReferences::default(),
+        account_created: Some(Timestamp::UNIX_EPOCH),
         slices: BTreeMap::new(),
         proxy: None,
     }

@@ -29,6 +29,8 @@ mod refusals;
 mod replace_volumes;
 mod roll_out;
 mod shadows;
+mod taken_back;
+mod vanished;
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 const LONG_AGO: &str = "2026-01-01T00:00:00Z";

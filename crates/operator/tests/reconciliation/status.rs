@@ -568,3 +568,17 @@ fn k12_neither_a_long_recovery_nor_a_short_pause_halts_a_roll_out() {
     assert!(!halts("2026-01-01T00:00:00Z", true), "it has been cloning for ten minutes");
     assert!(!halts("2026-01-01T00:09:58Z", false), "it was ready until two seconds ago");
 }
+
+#[test]
+fn ready_members_that_could_not_fail_over_are_not_healthy() {
+    let leader = json!({"name": "pg-0", "incarnation": "0000000000000000"});
+    let electorates = json!([{"members": [], "acks": 0, "leader": leader}]);
+    let mut alone = ObservedObjects { record: record(&led_by_pg_0(3, &electorates)), ..healthy() };
+    let unheard = reporting(&json!([{"name": "pg-1", "problemCode": "NotHeard", "problem": "silent"}]));
+    for status in [status_of(&cluster(MINIMAL), &alone), status_of(&unheard, &healthy())] {
+        assert_eq!(status.phase, Some(Phase::Degraded));
+        assert_condition(&status, "Ready", "True", "Writable");
+    }
+    alone.pods.truncate(1);
+    assert_eq!(status_of(&with_spec("  instances: 1"), &alone).phase, Some(Phase::Healthy));
+}

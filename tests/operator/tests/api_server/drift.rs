@@ -54,8 +54,8 @@ async fn wait_until_restored(
 async fn a_deleted_object_comes_back() {
     let (world, operator, _agents) = cluster_at_rest("deleted").await;
     let before = dump(&world).await;
-    let objects: [(ResourceKind, String); 16] = [
-        (world::SERVICE_ACCOUNT, names::member_role("pg")),
+    // A new ServiceAccount also brings new pods, which `roll_out/successors.rs` tests.
+    let objects: [(ResourceKind, String); 15] = [
         (world::ROLE, names::member_role("pg")),
         (world::ROLE_BINDING, names::member_role("pg")),
         (world::SECRET, names::superuser_secret("pg")),

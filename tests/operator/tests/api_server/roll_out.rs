@@ -5,6 +5,7 @@
 //!   maintenance window, and changes the agent image only when members are replaced anyway (K24).
 
 mod fleet;
+mod successors;
 
 use std::time::Duration;
 

@@ -52,3 +52,9 @@ pub struct HeldMember {
     pub pod: String,
     pub why: String,
 }
+
+impl HeldMember {
+    pub fn describe(&self) -> String {
+        format!("{} is not replaced: {}", self.pod, self.why)
+    }
+}

@@ -3,8 +3,6 @@
 //! Each source proposes a step without regard for the others. Of the proposals for the members that can lead,
 //! only the first runs, so that one of them is away at a time.
 
-use api::names;
-
 use super::{
     RequestedSteps,
     actions::{HeldMember, PodDeletion, Progress},
@@ -12,6 +10,7 @@ use super::{
     restart::{self, RestartStep},
     roll_out::{self, RollOutStep},
     targets::Targets,
+    tokens,
 };
 use crate::{
     build::requests::reclone::RecloneStep,
@@ -24,11 +23,15 @@ pub(super) enum Disruption {
     Wait(Progress),
     /// The roll-out waits, because this member's pod must not be deleted.
     Keep(HeldMember),
+    /// This member keeps its pod, because a new one could not start.
+    AwaitSuccessor(HeldMember),
     /// A member that no node takes loses its claim and its pod.
     Replace(Replacement),
     Reclone(RecloneStep),
     /// A pod that does not work with its outdated template, or with its mount, is deleted.
     Repair(PodDeletion),
+    /// A pod whose token the API server refuses is deleted.
+    RenewToken(PodDeletion),
     /// A member gets a new pod. `delete` is `None` until it may stop.
     RollOut {
         pod: String,
@@ -50,13 +53,16 @@ pub(super) fn propose(
         let waiting = is_scaling.then(|| Disruption::Wait(scaling.clone()));
         return propose_reclone(facts, requested.reclone.as_ref()).into_iter().chain(waiting).collect();
     }
+    let leader_has_token = facts.leadership.leader().is_none_or(|pod| !facts.tokens.pods.contains(pod));
     let in_order = [
         (facts.instances == 0).then(|| Disruption::Wait(scaling.clone())),
         replacement::replace_uncorrected_claim(facts).filter(|_| !is_scaling).map(Disruption::Replace),
         lost.replacement().cloned().map(Disruption::Replace),
-        propose_reclone(facts, requested.reclone.as_ref()),
+        // A leader without a token cannot let the member leave, so the reclone would hold up its own remedy.
+        propose_reclone(facts, requested.reclone.as_ref()).filter(|_| leader_has_token),
         propose_remount(facts),
-        propose_repair(facts, targets),
+        roll_out::find_broken_pod(facts, targets).map(Disruption::Repair),
+        tokens::propose(facts),
         is_scaling.then(|| Disruption::Wait(scaling.clone())),
         propose_roll_out(facts, targets),
         propose_restart(facts),
@@ -78,18 +84,11 @@ fn propose_remount(facts: &ClusterFacts) -> Option<Disruption> {
     }))
 }
 
-fn propose_repair(facts: &ClusterFacts, targets: &Targets) -> Option<Disruption> {
-    let broken = roll_out::find_broken_pod(facts, targets)?;
-    Some(keep_copy(facts, &broken.pod).unwrap_or(Disruption::Repair(broken)))
-}
-
 fn propose_roll_out(facts: &ClusterFacts, targets: &Targets) -> Option<Disruption> {
     match roll_out::decide_roll_out(facts, targets) {
         RollOutStep::Done => None,
         RollOutStep::Wait(why) => Some(Disruption::Wait(Progress::Rolling(why))),
-        RollOutStep::Replace { pod, delete } => {
-            Some(keep_copy(facts, &pod).unwrap_or(Disruption::RollOut { pod, delete }))
-        }
+        RollOutStep::Replace { pod, delete } => Some(Disruption::RollOut { pod, delete }),
     }
 }
 
@@ -101,31 +100,16 @@ fn propose_restart(facts: &ClusterFacts) -> Option<Disruption> {
     }
 }
 
-fn keep_copy(facts: &ClusterFacts, pod: &str) -> Option<Disruption> {
-    would_lose_copy(facts, pod).then(|| {
-        let claim = names::data_claim(pod);
-        let why = format!(
-            "the claim {claim} is being deleted and its copy of the data would go with the pod; make sure of another copy, then delete the pod yourself"
-        );
-        Disruption::Keep(HeldMember { pod: pod.to_owned(), why })
-    })
-}
-
-/// Whether `pod` is ready and a user has deleted its claim. Kubernetes keeps a deleted claim only as long as
-/// its pod exists, so deleting the pod would lose a good copy of the data (S6).
-pub(super) fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
-    facts
-        .member(pod)
-        .is_some_and(|member| member.ready && member.claim.as_ref().is_some_and(|claim| claim.terminating))
-}
-
 impl Disruption {
     /// Returns `None` for a repair, which is reported as part of the scaling or roll-out that waits for it.
     pub(super) fn progress(&self) -> Option<Progress> {
         Some(match self {
             Self::Repair(_) => return None,
             Self::Wait(progress) => progress.clone(),
-            Self::Keep(HeldMember { pod, why }) => Progress::Rolling(format!("{pod} is not replaced: {why}")),
+            Self::Keep(held) | Self::AwaitSuccessor(held) => Progress::Rolling(held.describe()),
+            Self::RenewToken(PodDeletion { pod, why, .. }) => {
+                Progress::Rolling(format!("{pod} is replaced: {why}"))
+            }
             Self::Replace(it) | Self::Reclone(RecloneStep { delete: Some(it), .. }) => {
                 Progress::Replacing(format!("{}: {}", it.pod.pod, it.pod.why))
             }
@@ -156,10 +140,14 @@ impl Disruption {
 
     pub(super) fn deleted_pod(&self) -> Option<&PodDeletion> {
         match self {
-            Self::Repair(deletion) => Some(deletion),
+            Self::Repair(deletion) | Self::RenewToken(deletion) => Some(deletion),
             Self::RollOut { delete, .. } => delete.as_ref(),
             _ => self.replacement().map(|replacement| &replacement.pod),
         }
+    }
+
+    pub(super) fn awaiting_successor(&self) -> Option<&HeldMember> {
+        if let Self::AwaitSuccessor(held) = self { Some(held) } else { None }
     }
 
     pub(super) fn restarting(&self) -> Option<&String> {

@@ -10,9 +10,11 @@ use api::names::labels;
 
 use super::{
     actions::{HeldMember, PodDeletion, Progress},
-    disruption::{Disruption, would_lose_copy},
+    deletion_guard,
+    disruption::Disruption,
     replacement, scaling,
     targets::Targets,
+    tokens,
 };
 use crate::build::requests::reclone::RecloneStep;
 use crate::dereference::leadership::Leadership;
@@ -39,8 +41,14 @@ pub(super) fn decide(facts: &ClusterFacts, targets: &Targets, reclone: Option<&R
     let mut steps = Vec::from_iter(lost.replacement().cloned().map(Disruption::Replace));
     for pool in facts.passive_pools() {
         let scaling = Some(scaling::scale_pool(facts, pool).progress).filter(|it| *it != Progress::Settled);
-        let step = scaling.map(Disruption::Wait).or_else(|| roll_out(facts, pool, targets));
-        steps.extend(step.or_else(|| restart(facts, pool)));
+        let in_order = [
+            scaling.map(Disruption::Wait),
+            roll_out(facts, pool, targets),
+            tokens::propose_in_pool(facts, pool),
+            restart(facts, pool),
+        ];
+        let checked = deletion_guard::check_steps(facts, targets, in_order.into_iter().flatten().collect());
+        steps.extend(checked.into_iter().next());
     }
     let reclone = reclone.filter(|step| facts.is_passive(&step.member) && step.delete.is_some());
     steps.extend(reclone.cloned().map(Disruption::Reclone));
@@ -51,7 +59,7 @@ pub(super) fn decide(facts: &ClusterFacts, targets: &Targets, reclone: Option<&R
             labels::replay_annotation(member.pool.name())
         )
     });
-    PassivePlan { steps, held: lost.held(), postponed }
+    PassivePlan { steps: deletion_guard::check_steps(facts, targets, steps), held: lost.held(), postponed }
 }
 
 /// The wanted members that have a pod, starting with the highest ordinal.
@@ -103,11 +111,6 @@ fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option
     {
         let why = facts.obstacle(&other).map(|obstacle| format!(": {}", obstacle.why())).unwrap_or_default();
         return wait(format!("{other} is not ready{why}"));
-    }
-    if would_lose_copy(facts, pod) {
-        return wait(format!(
-            "the claim of {pod} is being deleted; delete the pod yourself to give up its data"
-        ));
     }
     delete(pod, member)
 }

@@ -41,6 +41,7 @@ pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDel
             None if member.never_started => "it never started",
             None if facts.leadership.is_uninitialised() => "there is no data yet",
             None if is_stuck_without_rollback(facts, pod, member) => "it does not become ready",
+            None if is_stuck_with_abandoned_template(facts, pod, member) => "it does not become ready",
             None => return None,
         };
         Some(PodDeletion {
@@ -61,6 +62,16 @@ fn is_stuck_without_rollback(facts: &ClusterFacts, pod: &str, member: &MemberFac
     (lacks_template || facts.leadership.is_standby_site())
         && !member.recovering
         && member.unready_for > ROLL_OUT_TIMEOUT
+}
+
+/// A template that a user has undone or corrected is never rolled back, so its pods need a limit of their own.
+fn is_stuck_with_abandoned_template(facts: &ClusterFacts, pod: &str, member: &MemberFacts) -> bool {
+    let good = facts.pool_of(pod).map_or(&facts.good_hash, |pool| &pool.good_hash);
+    good.as_ref().zip(member.made_from.as_ref()).is_some_and(|(good, own)| good != own)
+        // The pods of a committed upgrade have the new version by a patch, whatever their template says.
+        && !facts.upgrade.as_ref().is_some_and(|upgrade| upgrade.stage.is_committed())
+        && !member.recovering
+        && (member.keeps_failing || member.unready_for > ROLL_OUT_TIMEOUT)
 }
 
 /// Decides the next step towards the templates in `targets`.

@@ -9,10 +9,12 @@
 
 use std::time::Duration;
 
+use api::{conditions::types, names};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
 use crate::dereference::{
-    facts::{ClusterFacts, MemberFacts, template_hash},
+    ObservedCluster,
+    facts::{ClusterFacts, KUBECTL_RESTARTED_AT, MemberFacts, template_hash},
     major_upgrade::hash_without_next,
     obstacle::PodObstacle,
     pool_facts::PoolFacts,
@@ -78,6 +80,30 @@ pub fn decide_template(
         memory: TemplateMemory { last_good, given_up: None },
         halted: None,
     }
+}
+
+/// Rebuilds a pool's memory if its ConfigMap was deleted during a halted roll-out. The StatefulSet then has the last
+/// good template. A member that forges the status can only hold a change back by this.
+pub fn recover_memory(
+    observed: &ObservedCluster,
+    pool: &PoolFacts,
+    wanted: &PodTemplateSpec,
+) -> Option<TemplateMemory> {
+    let ObservedCluster { cluster, objects, facts, .. } = observed;
+    let mut conditions = cluster.status.as_ref().filter(|_| objects.templates.is_none())?.conditions.iter();
+    let halt = conditions.find(|it| it.type_ == types::ROLL_OUT_HALTED && it.status == "True")?;
+    let mut good = objects.stateful_set_of(&pool.id)?.spec.template.clone();
+    let hash = template_hash(wanted.metadata.as_ref())?;
+    if template_hash(good.metadata.as_ref()) == Some(hash) {
+        return None;
+    }
+    good.metadata.as_mut()?.annotations.as_mut()?.remove(KUBECTL_RESTARTED_AT);
+    let given_up = (halt.observed_generation == cluster.metadata.generation).then(|| GivenUpTemplate {
+        hash: hash.to_owned(),
+        why: format!("the cause was lost with the ConfigMap {}", names::last_good_template(&facts.cluster)),
+        references: Some(facts.references.clone()),
+    });
+    Some(TemplateMemory { last_good: Some(good), given_up })
 }
 
 /// Makes the last good template active, regardless of the spec. Returns `None` if no template is good yet.

@@ -1,0 +1,53 @@
+//! Keeps a working pod whose deletion would do harm. Every step of a plan passes through here (decision 115).
+//!
+//! The guard also stops what prepares a deletion, so that no member switches over or leaves the electorate in vain.
+
+use api::names;
+
+use super::{actions::HeldMember, disruption::Disruption, targets::Targets};
+use crate::dereference::{facts::ClusterFacts, pool_id::PoolId};
+
+/// Turns each step that must not run into one that keeps the pod.
+pub(super) fn check_steps(
+    facts: &ClusterFacts,
+    targets: &Targets,
+    steps: Vec<Disruption>,
+) -> Vec<Disruption> {
+    let mut checked: Vec<_> =
+        steps.into_iter().map(|step| find_objection(facts, targets, &step).unwrap_or(step)).collect();
+    // A step that needs no new pod, such as a restart of PostgreSQL, does not wait for one.
+    checked.sort_by_key(|step| matches!(step, Disruption::AwaitSuccessor(_)));
+    checked
+}
+
+/// The pod that a step replaces now or soon, unless that pod is broken anyway.
+pub(super) fn guarded_pod<'a>(facts: &ClusterFacts, step: &'a Disruption) -> Option<&'a String> {
+    let pod = step.deleted_pod().map(|deletion| &deletion.pod).or(step.leaving())?;
+    // A pod that only lacks a token heals by itself in the end.
+    (facts.member(pod)?.ready || matches!(step, Disruption::RenewToken(_))).then_some(pod)
+}
+
+fn find_objection(facts: &ClusterFacts, targets: &Targets, step: &Disruption) -> Option<Disruption> {
+    let pod = guarded_pod(facts, step)?.clone();
+    let member = facts.member(&pod)?;
+    // Kubernetes keeps a deleted claim only as long as its pod exists (S6). A reclone is meant to give it up.
+    if member.claim.as_ref().is_some_and(|claim| claim.terminating) && !matches!(step, Disruption::Reclone(_))
+    {
+        let claim = names::data_claim(&pod);
+        let why = format!(
+            "the claim {claim} is being deleted and its copy of the data would go with the pod; make sure of another copy, then delete the pod yourself"
+        );
+        return Some(Disruption::Keep(HeldMember { pod, why }));
+    }
+    let why = successor_obstacle(facts, targets, &member.pool)?;
+    Some(Disruption::AwaitSuccessor(HeldMember { pod, why }))
+}
+
+/// Says why a new pod of this pool could not start, if that is known.
+pub(super) fn successor_obstacle(facts: &ClusterFacts, targets: &Targets, pool: &PoolId) -> Option<String> {
+    let missing = targets.0.get(pool)?.requirements.intersection(&facts.missing_requirements).next();
+    let missing = missing.map(|what| {
+        format!("a new pod could not start, because {what} is missing; create it, or make it optional or remove it in spec.podTemplate")
+    });
+    missing.or_else(|| facts.refused_successors.get(pool).cloned())
+}

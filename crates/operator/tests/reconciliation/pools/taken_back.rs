@@ -1,0 +1,90 @@
+//! Tests changes of the pods that a user or the operator takes back.
+
+use operator::validate::image_update::{ImageUpdate, allowed_update};
+use serde_json::{Value, json};
+
+use super::{LONG_AGO, Model, NOW, crashing};
+use crate::common::parse;
+
+pub(super) fn unready_since(time: &str) -> Value {
+    let container = json!({"name": "postgres", "image": "", "imageID": "", "ready": false, "restartCount": 0,
+        "state": {"running": {"startedAt": time}}});
+    json!({"phase": "Running", "containerStatuses": [container]})
+}
+
+impl Model {
+    fn replace_first_pod(&mut self) {
+        self.step();
+        self.step();
+        assert_eq!(std::mem::take(&mut self.deleted), ["pg-2"]);
+    }
+
+    fn roll_back(&mut self) {
+        self.replace_first_pod();
+        self.break_pod("pg-2", crashing());
+        self.step();
+        self.broken.clear();
+        self.settle();
+        self.assert_condition("RollOutHalted", "True", "pg-2");
+        self.deleted.clear();
+    }
+}
+
+#[test]
+fn an_unready_pod_of_an_undone_change_is_replaced_unless_it_may_still_come_up() {
+    let of_released_agent = "it is unknown what PostgreSQL does: the image has PostgreSQL 15, but the data is of PostgreSQL 17: correct spec.image";
+    for (since, mut report, is_replaced) in [
+        (NOW, json!({"problemCode": "NotReady", "problem": "busy with cloning"}), false),
+        (NOW, json!({"problemCode": "OperationFails"}), true),
+        (NOW, json!({"problemCode": "PostgresExits"}), true),
+        (NOW, json!({"problemCode": "NotReady", "problem": of_released_agent}), true),
+        (LONG_AGO, json!({}), true),
+        (LONG_AGO, json!({"recovering": true}), false),
+    ] {
+        report["name"] = json!("pg-2");
+        for correction in [None, Some("registry.test/right:17")] {
+            let mut model = Model::with_pools(&json!([]));
+            model.edit(&json!({"image": "registry.test/wrong:17"}));
+            model.replace_first_pod();
+            model.break_pod("pg-2", unready_since(since));
+            model.edit(&json!({"image": correction}));
+            model.cluster.status.as_mut().unwrap().members = vec![parse(report.clone())];
+            model.step();
+            assert_eq!(model.deleted == ["pg-2"], is_replaced, "{since} {report} {correction:?}");
+        }
+    }
+}
+
+#[test]
+fn an_unready_pod_with_the_last_good_template_still_holds_a_roll_out_up() {
+    let mut model = Model::with_pools(&json!([]));
+    model.break_pod("pg-2", unready_since(LONG_AGO));
+    model.annotate("restarted-at", "now");
+    model.settle();
+    assert!(model.deleted.is_empty(), "{:?}", model.deleted);
+}
+
+#[test]
+fn a_roll_out_stays_halted_when_the_stored_templates_are_deleted() {
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"image": "registry.test/wrong:17"}));
+    model.roll_back();
+    model.objects.templates = None;
+    model.settle();
+    assert!(model.deleted.is_empty(), "{:?}", model.deleted);
+    model.assert_condition("RollOutHalted", "True", "pg-template");
+
+    model.annotate("restarted-at", "again");
+    model.roll_back();
+}
+
+#[test]
+fn a_restart_that_was_rolled_back_admits_no_later_images() {
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"update": {"strategy": "manual"}}));
+    model.annotate("restarted-at", "1");
+    model.roll_back();
+    assert!(matches!(allowed_update(&model.observe()), ImageUpdate::Postponed(_)));
+    model.annotate("restarted-at", "2");
+    assert_eq!(allowed_update(&model.observe()), ImageUpdate::All);
+}
