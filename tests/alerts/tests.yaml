@@ -47,6 +47,19 @@ tests:
       - expr: *firing
         eval_time: 1m
         exp_samples: [{labels: '{alertname="MatriarchCommitsWait"}', value: 1}]
+  - name: MatriarchTokenRefused
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_agent_identity_refused{namespace="a",postgres_cluster="pg",pod="pg-0"}', values: 1x60}
+      - {series: 'matriarch_agent_identity_refused{namespace="a",postgres_cluster="pg",pod="pg-1"}', values: 0x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m30s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MatriarchTokenRefused"}', value: 1}]
   - name: MatriarchVolumeFaulty
     interval: 1m
     input_series:

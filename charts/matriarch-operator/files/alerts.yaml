@@ -26,6 +26,14 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} has too few standbys, so commits wait or have no second copy"
           runbook_url: docs/alerts.md#matriarchnoquorum
+      - alert: MatriarchTokenRefused
+        expr: >-
+          max by (namespace, postgres_cluster, pod) (matriarch_agent_identity_refused) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The API server refuses the token of {{ $labels.namespace }}/{{ $labels.pod }}, so it cannot become the primary"
+          runbook_url: docs/alerts.md#matriarchtokenrefused
       - alert: MatriarchDegraded
         expr: >-
           max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Degraded", status="True"})
