@@ -40,3 +40,18 @@ pub(crate) fn write_private(directory: &Path, name: &str, text: &str) -> Result<
     write().map_err(|source| Error::Write { path: path.clone(), source })?;
     Ok(path)
 }
+
+/// Adds a passphrase to the file `passphrases`, which only users read. After a Secret was replaced by mistake,
+/// that file may have the last copy of the key that opens the backups.
+pub(crate) fn keep_passphrase(directory: &Path, passphrase: &Secret) -> Result<(), Error> {
+    const NAME: &str = "passphrases";
+    let path = directory.join(NAME);
+    let known = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(|source| Error::Write { path, source })?,
+    };
+    if known.lines().any(|line| line == passphrase.0) {
+        return Ok(());
+    }
+    write_private(directory, NAME, &format!("{known}{}\n", passphrase.0)).map(drop)
+}

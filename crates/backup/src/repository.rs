@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::error_text::summarise;
 use crate::info::{Info, InfoOutput};
 use crate::installation::Installation;
-use crate::private_files::write_private;
+use crate::private_files::{keep_passphrase, write_private};
 
 /// The timeout for queries and small files. It leaves time for pgBackRest's own timeouts and retries.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -83,6 +83,7 @@ impl PgBackRest {
             Some(certificates) => write_private(directory, "authority.crt", certificates)?,
         };
         let text = render(repository, server, &authorities, directory)?;
+        keep_passphrase(directory, &repository.passphrase)?;
         let configuration = write_private(directory, "pgbackrest.conf", &text)?;
         Ok(Self {
             installation: installation.clone(),

@@ -428,3 +428,32 @@ async fn a_wrong_style_or_protocol_names_the_field_to_correct() {
         }
     }
 }
+
+#[test]
+fn another_passphrase_does_not_overwrite_the_copy_of_the_first() {
+    let directory = tempfile::tempdir().unwrap();
+    let home = directory.path();
+    std::fs::write(home.join("pgbackrest"), "").unwrap();
+    let server = Server { data: home.into(), socket: home.into(), port: 5432, processes: 1, standby: None };
+    for passphrase in ["first", "first", "mistake", "first"] {
+        let store = Store::S3(S3 {
+            bucket: "backups".to_owned(),
+            endpoint: "localhost".to_owned(),
+            region: "eu".to_owned(),
+            path_style: true,
+            login: S3Login::Keys { key: Secret::new("key"), key_secret: Secret::new("secret") },
+        });
+        let passphrase = Secret::new(passphrase);
+        let config = RepositoryConfig {
+            store,
+            path: "/pg".to_owned(),
+            passphrase,
+            authority: None,
+            plain_http: false,
+        };
+        PgBackRest::configure(&Installation::at(home).unwrap(), home, &config, &server).unwrap();
+    }
+    let copies = home.join("passphrases");
+    assert_eq!(std::fs::read_to_string(&copies).unwrap(), "first\nmistake\n");
+    assert_eq!(std::fs::metadata(&copies).unwrap().permissions().mode() & 0o777, 0o600);
+}
