@@ -163,6 +163,7 @@ capabilities! {
     AnyHistory: 5, Awaited, "archive WAL after a restore to a time before a failover", [];
     WithdrawnDrops: 5, Awaited, "check a drop again at the last moment, and keep secrets out of debug logs", [];
     StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
+    VanishedSecrets: 5, Awaited, "keep former backup keys, and change parameters while `hbaSecret` is missing", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -2,6 +2,7 @@
 //! key. The file `pgdata/pg_hba.conf` must hold only the placeholder `$(key)`. The test fails if:
 //! - PostgreSQL misses a change of the Secret;
 //! - a missing key removes the `hba` lines that are in use, or keeps a new member from becoming a standby;
+//! - a vanished key holds back a changed parameter;
 //! - a member reconfigures its server endlessly;
 //! - a password is in a member's log or on its data volume.
 
@@ -34,6 +35,19 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     objects::put_secret(&cluster.api, SECRET, &[("first-key", "hunter-2")]);
     wait_for_password(cluster, "pg-0", "hunter-2").await?;
     anyhow::ensure!(query(cluster, "pg-0", loaded).await? != before, "PostgreSQL did not reload");
+
+    // Parameters do not depend on the Secret.
+    objects::put_secret(&cluster.api, SECRET, &[("other-key", "hunter-0")]);
+    let is_reported = || reports_refusal(cluster, "pg-0", "has no key first-key");
+    until("the vanished key in the status", is_reported).await?;
+    cluster.change_settings(&json!({"postgres": {"parameters": {"work_mem": "7MB"}}}));
+    let deadline = std::time::Instant::now() + LONG_TIMEOUT;
+    while query(cluster, "pg-0", "SHOW work_mem").await? != "7MB" {
+        anyhow::ensure!(std::time::Instant::now() < deadline, "the changed parameter is held back");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    until("the vanished key still in the status", is_reported).await?;
+    wait_for_password(cluster, "pg-0", "hunter-2").await?;
 
     // While a key is missing, the leader keeps its old `hba` lines. A new member has no old lines, but still
     // becomes a standby.

@@ -154,10 +154,29 @@ impl Parameters {
         extent: ValidationExtent,
     ) -> anyhow::Result<bool> {
         let missing = self.write_hba_options(wanted, cluster_config).await?;
-        if let Some(refusal) = SettingsRefusal::of(RefusalCode::HbaSecret, &missing) {
-            self.refuse(wanted, refusal);
+        let Some(refusal) = SettingsRefusal::of(RefusalCode::HbaSecret, &missing) else {
+            return self.validate_and_accept(wanted, binaries, layout, extent).await;
+        };
+        // Unchanged lines keep their last values, so the Secret need not hold back other changes.
+        let state = self.get();
+        let changes_other_parts = state.proved.is_some()
+            && state
+                .accepted
+                .is_some_and(|it| it != *wanted && changed_part(&it, wanted) == RefusalCode::Parameters);
+        if changes_other_parts && !self.validate_and_accept(wanted, binaries, layout, extent).await? {
             return Ok(false);
         }
+        self.refuse(wanted, refusal);
+        Ok(changes_other_parts)
+    }
+
+    async fn validate_and_accept(
+        &self,
+        wanted: &PostgresSettings,
+        binaries: &Binaries,
+        layout: &Layout,
+        extent: ValidationExtent,
+    ) -> anyhow::Result<bool> {
         let state = self.get();
         if state.accepted.as_ref() == Some(wanted) {
             self.update(|state| state.refused = None);
