@@ -13,6 +13,7 @@ mod foreign;
 mod leaf;
 pub mod names;
 mod rotation;
+mod subject;
 mod tls;
 mod validity;
 
@@ -26,6 +27,7 @@ pub use leaf::{
     IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE, PROXY_USAGE, SIDECAR_USAGE, shorten_common_name,
 };
 pub use rotation::{RotationState, RotationStep, next_rotation_step};
+pub use subject::CertifiedNames;
 pub use tls::{
     TlsError, is_sidecar, keys_match, peer_client_config, peer_server_config, proxy_client_config,
     proxy_server_config,
