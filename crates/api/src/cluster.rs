@@ -277,7 +277,7 @@ pub struct PostgresClusterSpec {
     #[schemars(schema_with = "crate::schema::preserved")]
     pub pod_template: Option<serde_json::Value>,
 
-    /// Stops the operator from changing the cluster. Elections continue.
+    /// Stops the operator from changing the cluster. Elections and renewals of certificates continue.
     #[serde(default)]
     pub paused: bool,
 

@@ -81,7 +81,7 @@ pub mod types {
     pub const PROXY_READY: &str = "ProxyReady";
     /// True while a session proxy or a sidecar is so old that it can report a lost transaction as committed; Unknown while the leader has not reported their revisions.
     pub const PROXY_OUTDATED: &str = "ProxyOutdated";
-    /// True unless a certificate is missing or expired, or the certificate from `spec.tls` cannot be used.
+    /// True unless a certificate is missing, expired or overdue for renewal, or the certificate from `spec.tls` cannot be used.
     pub const CERTIFICATES_VALID: &str = "CertificatesValid";
 }
 
@@ -209,6 +209,12 @@ pub mod reasons {
     pub const STOPPED: &str = "Stopped";
     /// The certificate that `spec.tls` names cannot be used.
     pub const CERTIFICATE_REFUSED: &str = "CertificateRefused";
+    /// A certificate was not renewed in time, and expires soon.
+    pub const RENEWAL_OVERDUE: &str = "RenewalOverdue";
+    /// The Secret of a password or of the certificate authority was missing, and has new values.
+    pub const SECRET_REPLACED: &str = "SecretReplaced";
+    /// The Secret with the key of the backups is gone.
+    pub const BACKUP_KEY_LOST: &str = "BackupKeyLost";
     /// `spec.paused` is set.
     pub const PAUSED: &str = "Paused";
     /// All members are healthy.

@@ -103,7 +103,7 @@ impl DesiredCluster {
 }
 
 /// Returns `None` if the spec is invalid. The operator then applies nothing from the spec, but it still
-/// empties stale EndpointSlices and reports the cluster's status.
+/// empties stale EndpointSlices, renews certificates and reports the cluster's status.
 pub fn build(
     observed: &ObservedCluster,
     validation: &Validation,

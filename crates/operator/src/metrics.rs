@@ -1,5 +1,6 @@
 //! The metrics of the operator. To keep their cardinality low, only the status of clusters has their names.
 
+mod certificates;
 mod clusters;
 
 use std::time::Duration;
@@ -14,8 +15,8 @@ use prometheus_client::metrics::{
 };
 use telemetry::metrics::MetricsRegistry;
 
-use self::clusters::ClusterGauge;
-use crate::watches::Root;
+use self::{certificates::ExpiryGauge, clusters::ClusterGauge};
+use crate::{build::certificates::stored::StoredCertificates, watches::Root};
 
 /// Creates the histograms of durations, whose last bucket is the timeout of a hung reconciliation.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +38,7 @@ pub struct ReconcileMetrics {
     refused: Gauge,
     conditions: ClusterGauge,
     phases: ClusterGauge,
+    expiries: ExpiryGauge,
     restore_drills: Family<Vec<(&'static str, &'static str)>, Counter>,
 }
 
@@ -63,6 +65,10 @@ impl ReconcileMetrics {
                 "cluster_phase",
                 "1 for the phase of a cluster, by namespace, postgres_cluster and phase",
             ),
+            expiries: all.gauge(
+                "certificate_expiry_timestamp_seconds",
+                "when a certificate expires, by namespace, postgres_cluster and certificate",
+            ),
             leading: all.gauge("leading", "1 while this replica leads"),
         };
         (metrics, all)
@@ -71,12 +77,18 @@ impl ReconcileMetrics {
     pub fn export_clusters(&self, cache: &Store<Root>) {
         self.conditions.add(cache.clone(), clusters::conditions);
         self.phases.add(cache.clone(), clusters::phase);
+        self.expiries.add(cache.clone());
+    }
+
+    pub fn export_certificates(&self, cluster: &api::PostgresCluster, certificates: &StoredCertificates) {
+        self.expiries.set(cluster.metadata.uid.clone().unwrap_or_default(), certificates.expiries());
     }
 
     /// The caches of stopped controllers would export old states, and later each series twice.
     pub fn forget_clusters(&self) {
         self.conditions.clear();
         self.phases.clear();
+        self.expiries.clear();
     }
 
     pub fn count_reconciliation(&self) {

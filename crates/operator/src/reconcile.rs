@@ -17,7 +17,7 @@ use kube::{
 };
 
 use crate::{
-    apply::{ApplyOutcome, apply},
+    apply::{ApplyOutcome, apply, renew_certificates},
     build::{build, certificates::rotation::RotationProgress, plan::actions::Progress},
     dereference::{
         dereference,
@@ -54,6 +54,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// - a member that did not say in time which record it knows,
 /// - the kubelet's renewal of a refused token,
 /// - the user's certificate in `spec.tls`,
+/// - the user's copy of a lost backup key,
 /// - a storage driver that may leave a request for a larger volume unanswered, or
 /// - the ConfigMaps and Secrets named by a pod template, if one is missing or the template was rolled back.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
@@ -92,6 +93,7 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
         leader_answers,
         ..StatusInputs::new(&observed, &validation, desired.as_ref(), &applied, lost_record)
     };
+    context.metrics.export_certificates(cluster, &results.certificates);
     report_status(calls, &context.events, &results, &applied).await.map_err(Error::Status)?;
 
     schedule_next(&results, applied, ask_again)
@@ -103,7 +105,9 @@ fn schedule_next(
     applied: ApplyOutcome,
     ask_again: bool,
 ) -> Result<Action, Error> {
-    if let Some(error) = applied.error {
+    let has_begun_change =
+        applied.rotation != RotationProgress::default() || !applied.changes.removed_selectors.is_empty();
+    if let Some(error) = applied.into_error() {
         return Err(Error::Apply(error));
     }
     if results.lost_record.is_some() {
@@ -112,8 +116,7 @@ fn schedule_next(
     let replay =
         replay::find_refusals(&results.observed.cluster, &results.observed.objects, results.observed.now);
     let is_changing = results.progress != Progress::Settled
-        || applied.rotation != RotationProgress::default()
-        || !applied.changes.removed_selectors.is_empty()
+        || has_begun_change
         || results.leader_answers.is_some()
         || results.observed.facts.outdated_record.is_some()
         || results.observed.facts.faults.all.iter().any(|it| it.fault == api::VolumeFault::IoError)
@@ -137,6 +140,7 @@ fn schedule_next(
         || results.observed.facts.upgrade.is_some()
         || ask_again
         || names_certificate
+        || results.is_backup_key_lost
         || is_origin_refused
         || results.has_outgrown_member();
     let pause = match (is_changing, is_unwatched) {
@@ -167,7 +171,24 @@ async fn reconcile_in_slot(object: &Root, context: &ReconcileContext) -> Result<
     }
     let Ok(_permit) = context.reconcile_slots.acquire().await else { return Ok(Action::await_change()) };
     let Some(cluster) = read().await? else { return Ok(Action::await_change()) };
-    with_timeout(reconcile_cluster(&cluster, context)).await
+    let result = with_timeout(reconcile_cluster(&cluster, context)).await;
+    let has_ended_early = matches!(result, Err(Error::Dereference(_) | Error::Delete(_) | Error::Timeout(_)));
+    if has_ended_early && cluster.metadata.deletion_timestamp.is_none() {
+        Box::pin(renew_after_failure(&cluster, context)).await;
+    }
+    result
+}
+
+/// Certificates must not expire because some other object cannot be read.
+async fn renew_after_failure(cluster: &PostgresCluster, context: &ReconcileContext) {
+    let mut certificates = None;
+    let renewal = renew_certificates(context.calls(), cluster, jiff::Timestamp::now(), &mut certificates);
+    if let Err(error) = Box::pin(renewal).await {
+        tracing::warn!(cluster = cluster.name_any(), error = error.message(), "cannot renew certificates");
+    }
+    if let Some(certificates) = certificates {
+        context.metrics.export_certificates(cluster, &certificates);
+    }
 }
 
 impl Reconciler for ReconcileContext {

@@ -25,6 +25,8 @@ use crate::{
 
 mod agent_revision;
 mod backup;
+mod backup_key;
+mod certificates;
 mod conditions;
 mod events;
 mod failover;

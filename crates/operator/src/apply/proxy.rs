@@ -16,7 +16,7 @@ use kubernetes::{
 };
 use serde_json::json;
 
-use super::{Changes, applier::Applier, apply_route, common_metadata, error::ApplyError};
+use super::{Changes, applier::Applier, common_metadata, error::ApplyError, services::apply_route};
 use crate::{
     build::{certificates::proxy::ProxyCertificates, proxy::DesiredProxy, routes, secrets::names_proxy},
     dereference::{
@@ -30,25 +30,14 @@ use crate::{
     writes::patch_metadata,
 };
 
-/// Notes an error in `changes` instead of returning it, so that the members are still managed.
 pub(super) async fn apply_or_remove(
     applier: &Applier,
     cluster: &ValidatedCluster,
     observed: &ObservedObjects,
     desired: Option<(&DesiredProxy, &ProxyCertificates)>,
     changes: &mut Changes,
-) {
-    changes.default_proxy_removed = desired.is_none() && observed.app.as_ref().is_some_and(names_proxy);
-    changes.proxy_error = write(applier, cluster, observed, desired, changes).await.err();
-}
-
-async fn write(
-    applier: &Applier,
-    cluster: &ValidatedCluster,
-    observed: &ObservedObjects,
-    desired: Option<(&DesiredProxy, &ProxyCertificates)>,
-    changes: &mut Changes,
 ) -> Result<(), ApplyError> {
+    changes.default_proxy_removed = desired.is_none() && observed.app.as_ref().is_some_and(names_proxy);
     let Some(there) = &observed.proxy else { return Ok(()) };
     let calls = applier.calls();
     let Some((proxy, ProxyCertificates { client, server, sidecar })) = desired else {

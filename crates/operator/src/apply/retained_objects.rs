@@ -42,7 +42,7 @@ pub(super) async fn annotate(
     Ok(())
 }
 
-async fn add_annotations<K: Object>(
+pub(super) async fn add_annotations<K: Object>(
     calls: &Calls,
     object: &K,
     wanted: &BTreeMap<String, String>,

@@ -26,7 +26,9 @@ use crate::{dereference::objects::CertificateSecrets, digest, validate::cluster:
 mod error;
 pub mod foreign_certificate;
 pub mod proxy;
+pub mod renewal;
 pub mod rotation;
+pub mod stored;
 
 pub use error::CertificateError;
 use proxy::ProxyCertificates;
@@ -100,6 +102,21 @@ pub fn build(
     })
 }
 
+/// The members' certificates as they are, so that a damaged authority holds back nothing else. `None` if one is
+/// missing, because no member could start then.
+pub(super) fn keep(existing: &CertificateSecrets) -> Option<Certificates> {
+    let server = existing.server.clone()?;
+    Some(Certificates {
+        bundle: text(&server, "ca.crt")? + &text(&server, api::tls_keys::ROOTS).unwrap_or_default(),
+        authority: existing.authority.clone()?,
+        server,
+        peer: existing.peer.clone()?,
+        client: existing.client.clone()?,
+        proxy: None,
+        rotation: RotationProgress::default(),
+    })
+}
+
 fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     let (write, read) = (cluster.write_service(), cluster.read_service());
     let reporting =
@@ -141,6 +158,8 @@ fn authority_secret(
     let published_at = authorities.published_at.map(|at| (PUBLISHED_AT.to_owned(), at.to_string()));
     metadata.annotations.get_or_insert_default().extend(rotated_for.into_iter().chain(published_at));
     if let Some(there) = there {
+        let earlier = rotation::earlier_requests(there, authorities.rotated_for.as_deref());
+        metadata.annotations.get_or_insert_default().extend(earlier);
         metadata.resource_version.clone_from(&there.metadata.resource_version);
     }
     Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() }

@@ -34,6 +34,8 @@ pub struct DesiredObjects {
     pub superuser: Secret,
     pub app: Secret,
     pub certificates: Certificates,
+    /// Why no certificate can be issued. `certificates` then has the existing Secrets, which must not be written.
+    pub certificate_fault: Option<String>,
     pub headless: Service,
     pub write: Service,
     pub read: Service,
@@ -59,8 +61,17 @@ pub fn build_objects(
     operator_pods: &OperatorPods,
 ) -> Result<DesiredObjects, CertificateError> {
     let ObservedCluster { objects: existing, facts, now, .. } = observed;
-    let mut certificates = certificates::build(cluster, &existing.certificates, &facts.certificates, *now)?;
-    foreign_certificate::substitute(&mut certificates, cluster, existing, *now);
+    let (certificates, certificate_fault) =
+        match certificates::build(cluster, &existing.certificates, &facts.certificates, *now) {
+            Ok(mut certificates) => {
+                foreign_certificate::substitute(&mut certificates, cluster, existing, *now);
+                (certificates, None)
+            }
+            Err(error) => {
+                let fault = telemetry::report(&error);
+                (certificates::keep(&existing.certificates).ok_or(error)?, Some(fault))
+            }
+        };
     let mut role = rbac::role(cluster, &plan.role_pods(facts));
     if facts.leadership.is_uninitialised() || existing.is_new_cluster() {
         rbac::allow_init_sql(&mut role, cluster);
@@ -75,6 +86,7 @@ pub fn build_objects(
         superuser: secrets::superuser(cluster, existing.superuser.as_ref()),
         app: secrets::app(cluster, existing.app.as_ref(), &certificates.bundle, existing.proxy.as_ref()),
         certificates,
+        certificate_fault,
         headless: services::headless(cluster),
         write: services::write(cluster),
         read: services::read(cluster),

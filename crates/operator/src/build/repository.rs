@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use api::{
-    Size,
+    PostgresCluster, Size,
     names::{self, labels, paths, ports},
 };
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::{
         apps::v1::{StatefulSet, StatefulSetSpec},
@@ -20,6 +20,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
+use kube::ResourceExt as _;
 use pki::{Authority, AuthorityError, Leaf, needs_renewal};
 
 use super::{
@@ -34,6 +35,8 @@ use crate::{dereference::ObservedCluster, digest::short_digest, validate::cluste
 const CLAIM_TEMPLATE: &str = "backups";
 /// The server and its clients present the same certificate, which has this common name.
 const COMMON_NAME: &str = "repository";
+/// A renewal replaces the pod, which would end a running backup. So the renewal waits, but at most this long.
+const MAX_WAIT_FOR_BACKUP: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 #[derive(Clone, Debug)]
 pub struct VolumeRepository {
@@ -54,12 +57,18 @@ pub fn build(
     let volume = cluster.spec.backup.as_ref().and_then(api::Backup::own_volume);
     let Some(api::Volume { size: Some(size), storage_class, .. }) = volume.cloned() else { return Ok(None) };
     let name = names::repository(&cluster.name);
-    let certificate = certificate(cluster, observed.objects.named_secrets.get(&name), observed.now)?;
+    let mut certificate = Secret {
+        metadata: metadata::owned(cluster, name.clone()),
+        type_: Some("kubernetes.io/tls".to_owned()),
+        data: observed.objects.named_secrets.get(&name).and_then(|there| there.data.clone()),
+        ..Secret::default()
+    };
+    renew_certificate(&observed.cluster, &mut certificate, observed.now)?;
     let selector = BTreeMap::from([(labels::REPOSITORY.to_owned(), cluster.name.clone())]);
     let annotations = [
         // The server reads its certificate only at startup. A renewal changes this digest, and the changed
         // annotation makes Kubernetes replace the pod.
-        (labels::TEMPLATE_HASH.to_owned(), short_digest(&text(&certificate, "tls.crt").unwrap_or_default())),
+        (labels::TEMPLATE_HASH.to_owned(), certificate_digest(&certificate)),
         (EVICTABLE_VOLUMES.0.to_owned(), EVICTABLE_VOLUMES.1.join(",")),
     ];
     let of_pod = ObjectMeta {
@@ -98,30 +107,41 @@ pub fn claim_template(size: Size, storage_class: Option<String>) -> PersistentVo
     }
 }
 
+pub(crate) fn certificate_digest(secret: &Secret) -> String {
+    short_digest(&text(secret, "tls.crt").unwrap_or_default())
+}
+
+/// Puts a new certificate into `secret` if one is due.
+///
 /// Other clusters read this Secret, including the private key, to restore from the volume. The key must not
 /// give them access to this cluster's agents or PostgreSQL. So the certificate comes from a separate
 /// authority, which the agents and PostgreSQL do not trust.
-fn certificate(
-    cluster: &ValidatedCluster,
-    there: Option<&Secret>,
+pub(super) fn renew_certificate(
+    cluster: &PostgresCluster,
+    secret: &mut Secret,
     now: Timestamp,
-) -> Result<Secret, AuthorityError> {
-    let name = names::repository(&cluster.name);
-    let is_fresh = |secret: &&Secret| text(secret, "tls.crt").is_some_and(|pem| !needs_renewal(&pem, now));
-    let data = if let Some(kept) = there.filter(is_fresh) {
-        kept.data.clone()
-    } else {
-        let authority = Authority::create(&cluster.name, now)?;
-        let issued = authority
-            .issue(&Leaf::peer(COMMON_NAME, vec![names::service_host(&name, &cluster.namespace)]), now)?;
-        Some(bytes([
-            ("ca.crt", authority.certificate_pem().to_owned()),
-            ("tls.crt", issued.certificate_pem().to_owned()),
-            ("tls.key", issued.key_pem().to_owned()),
-        ]))
-    };
-    let type_ = Some("kubernetes.io/tls".to_owned());
-    Ok(Secret { metadata: metadata::owned(cluster, name), type_, data, ..Secret::default() })
+) -> Result<(), AuthorityError> {
+    let wait = if is_backup_running(cluster) { MAX_WAIT_FOR_BACKUP } else { SignedDuration::ZERO };
+    let due_by = now.saturating_sub(wait).unwrap_or(now);
+    if text(secret, "tls.crt").is_some_and(|pem| !needs_renewal(&pem, due_by)) {
+        return Ok(());
+    }
+    let name = cluster.name_any();
+    let host = names::service_host(&names::repository(&name), &cluster.namespace().unwrap_or_default());
+    let authority = Authority::create(&name, now)?;
+    let issued = authority.issue(&Leaf::peer(COMMON_NAME, vec![host]), now)?;
+    secret.data = Some(bytes([
+        ("ca.crt", authority.certificate_pem().to_owned()),
+        ("tls.crt", issued.certificate_pem().to_owned()),
+        ("tls.key", issued.key_pem().to_owned()),
+    ]));
+    Ok(())
+}
+
+/// A backup to any repository counts, because a refused spec does not say reliably which one is the volume.
+fn is_backup_running(cluster: &PostgresCluster) -> bool {
+    let report = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    report.is_some_and(|report| report.repositories.iter().any(|it| it.running.is_some()))
 }
 
 fn server_pod(cluster: &ValidatedCluster) -> PodSpec {

@@ -44,7 +44,7 @@ pub(super) fn phase(cluster: &PostgresCluster) -> Vec<Vec<(&'static str, String)
 }
 
 /// The temporary cluster of a restore drill is left out, because its original reports on the drill.
-fn is_exported(cluster: &PostgresCluster) -> bool {
+pub(super) fn is_exported(cluster: &PostgresCluster) -> bool {
     let is_cluster = |kind: &str| kind == <PostgresCluster as kube::Resource>::kind(&());
     !cluster.owner_references().iter().any(|owner| is_cluster(&owner.kind))
 }

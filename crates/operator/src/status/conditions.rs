@@ -5,7 +5,6 @@ use api::{
     conditions::{reasons, types},
     parameters::hba,
 };
-use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, nodes::NodeLookup};
 
 use super::{
@@ -15,9 +14,8 @@ use super::{
 };
 use crate::{
     build::{
-        certificates::foreign_certificate,
         plan::actions::Progress,
-        secrets::{stray_characters, template, text},
+        secrets::{stray_characters, template},
     },
     dereference::{ObservedCluster, claims, older_messages, pool_id::PoolId},
     liveness,
@@ -32,7 +30,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
         quorum(inputs),
         spec_valid(inputs),
         pending_restart(inputs),
-        certificates(inputs),
+        super::certificates::certificates_valid(inputs),
         diverged(inputs),
         image_conditions::image_outdated(inputs),
     ];
@@ -82,6 +80,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
             }
         }
     }
+    super::backup_key::amend(inputs, &mut all);
     all.extend(super::summary::summarise(inputs, &all));
     all
 }
@@ -106,7 +105,7 @@ fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
     let ignored = inputs.ignored_fields();
     let (status, reason, message) = match &inputs.progress {
         _ if cluster.spec.paused => {
-            (false, reasons::PAUSED, "spec.paused is set: the operator changes nothing in this cluster")
+            (false, reasons::PAUSED, "spec.paused is set: the operator only renews certificates")
         }
         Progress::Settled if inputs.observed.facts.outdated_record.is_some() => {
             (false, reasons::RECORD_OUTDATED, "no pod is replaced while the record is outdated; see Ready")
@@ -418,44 +417,4 @@ fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
         kept.join(", ")
     );
     WantedCondition::new(types::DIVERGED_MEMBER, true, reasons::DIVERGED_WAL_KEPT, message)
-}
-
-fn certificates(inputs: &StatusInputs<'_>) -> WantedCondition {
-    let ObservedCluster { cluster, objects, now, .. } = inputs.observed;
-    let observed = &objects.certificates;
-    let [server, peer, client] = match &inputs.certificates {
-        Some(written) => [&written.server, &written.peer, &written.client].map(Some),
-        None => [&observed.server, &observed.peer, &observed.client].map(Option::as_ref),
-    };
-    if let Some(tls) = &cluster.spec.tls
-        && let Some(why) = foreign_certificate::find_refusal(&cluster.name_any(), tls, server, objects, *now)
-    {
-        return WantedCondition::new(types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED, why);
-    }
-    let leaves = [("server", server), ("peer", peer), ("client", client)];
-    let expired: Vec<&str> = leaves
-        .iter()
-        .filter(|(_, secret)| {
-            let pem = secret.and_then(|secret| text(secret, "tls.crt"));
-            let validity = pem.and_then(|pem| pki::validity(&pem).ok());
-            validity.is_none_or(|validity| validity.not_after <= inputs.observed.now)
-        })
-        .map(|(name, _)| *name)
-        .collect();
-    if let Some(rotation) = inputs.rotation.as_ref().filter(|_| expired.is_empty()) {
-        return WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::ROTATING, rotation.clone());
-    }
-    if expired.is_empty() {
-        let but = foreign_certificate::find_uncovered_hosts(
-            server,
-            objects.app.as_ref(),
-            &cluster.spec.services.dns_names,
-        )
-        .map(|why| format!(", but {why}"));
-        let message = format!("all certificates are valid{}", but.unwrap_or_default());
-        WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::VALID, message)
-    } else {
-        let message = format!("missing or expired: {}", expired.join(", "));
-        WantedCondition::new(types::CERTIFICATES_VALID, false, reasons::OBJECT_REFUSED, message)
-    }
 }

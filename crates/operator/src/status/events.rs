@@ -38,6 +38,12 @@ pub(super) async fn send_events(
             .publish(cluster, Severity::Warning, reasons::DEFAULT_PROXY_REMOVED, "RemoveProxy", &note)
             .await;
     }
+    for secret in &applied.changes.replaced_secrets {
+        let note = format!(
+            "the Secret {secret} was missing, so it was made anew with another password or key; clients must read their Secrets again; if that was a mistake, write your copy of the former values into it"
+        );
+        events.publish(cluster, Severity::Warning, reasons::SECRET_REPLACED, "Create", &note).await;
+    }
     for service in removed_selectors {
         tracing::warn!(cluster = %cluster.name_any(), service, "removed the selector of a Service");
         let note = format!(
@@ -73,6 +79,7 @@ pub(super) async fn send_events(
         (types::IMPORT_SOURCE_CHANGED, "Unknown"),
         (types::PASSWORD_SUSPICIOUS, "True"),
         (types::CERTIFICATES_VALID, "False"),
+        (types::BACKUP_HEALTHY, "False"),
     ] {
         let of = |status: &PostgresClusterStatus| {
             status.conditions.iter().find(|condition| condition.type_ == type_).cloned()
@@ -86,10 +93,10 @@ pub(super) async fn send_events(
         });
         // Do not warn twice, and do not warn about a new cluster that is not ready yet.
         let is_repeated = type_ == types::READY && now.reason == reasons::RESTORE_SKIPPED;
-        let is_being_issued =
-            type_ == types::CERTIFICATES_VALID && now.reason != reasons::CERTIFICATE_REFUSED;
+        let is_being_issued = type_ == types::CERTIFICATES_VALID && now.reason == reasons::OBJECT_REFUSED;
+        let is_leaders_report = type_ == types::BACKUP_HEALTHY && now.reason != reasons::BACKUP_KEY_LOST;
         let is_planned = [reasons::INITIALISING, reasons::UPGRADING].contains(&now.reason.as_str());
-        if known || is_repeated || is_being_issued || is_planned {
+        if known || is_repeated || is_being_issued || is_leaders_report || is_planned {
             continue;
         }
         tracing::warn!(cluster = %cluster.name_any(), condition = type_, reason = now.reason, message = now.message, "condition");

@@ -13,7 +13,7 @@ use crate::{
     apply::{ApplyError, ApplyOutcome},
     build::{
         DesiredCluster,
-        certificates::Certificates,
+        certificates::stored::StoredCertificates,
         plan::actions::{HeldMember, Progress},
     },
     dereference::{ObservedCluster, choices::Choices, facts::MemberFacts},
@@ -43,8 +43,9 @@ pub struct StatusInputs<'a> {
     /// Reason and message for the condition `SuperuserOverNetwork`. Set if the superuser can log in over the
     /// network although the spec does not ask for that.
     pub superuser: Option<(&'static str, String)>,
-    /// The certificates that this reconciliation wrote. They are newer than the observed ones.
-    pub certificates: Option<Box<Certificates>>,
+    /// The certificates after this reconciliation's writes. They may be newer than the observed ones.
+    pub certificates: Box<StoredCertificates>,
+    pub is_backup_key_lost: bool,
     /// Describes the current step of a rotation of the certificate authority.
     pub rotation: Option<String>,
     /// Why an object of the session proxy cannot be written.
@@ -74,7 +75,8 @@ impl<'a> StatusInputs<'a> {
             leader_answers: None,
             image: ImageReport::default(),
             superuser: None,
-            certificates: None,
+            certificates: Box::new(StoredCertificates::of_observed(observed)),
+            is_backup_key_lost: false,
             rotation: None,
             proxy_problem: None,
             resize_obstacle: None,
@@ -101,10 +103,15 @@ impl<'a> StatusInputs<'a> {
                 Some(desired) if desired.cluster.spec.paused => {
                     Some("spec.paused is set; remove it".to_owned())
                 }
-                Some(_) => applied.error.as_ref().filter(|it| !it.is_conflict()).map(ApplyError::message),
+                Some(_) => applied.resize_error().map(ApplyError::message),
             },
             requests: super::requests::all(observed, desired, applied),
             upgrade: major_upgrade::describe(observed, desired, applied),
+            certificates: applied
+                .certificates
+                .clone()
+                .unwrap_or_else(|| Box::new(StoredCertificates::of_observed(observed))),
+            is_backup_key_lost: applied.is_backup_key_lost,
             ..Self::of_observed(observed)
         };
         let refuse = |refusal: &SpecRefusal| match refusal {
@@ -124,7 +131,6 @@ impl<'a> StatusInputs<'a> {
             (Progress::Replacing(_), Some(why)) => Progress::Replacing(why),
             (planned, _) => planned.clone(),
         };
-        let written = desired.objects.as_ref().ok().filter(|_| applied.written.certificates);
         Self {
             choices: Some(desired.cluster.choices.clone()),
             progress: major_upgrade::progress(observed, inputs.upgrade.as_ref(), planned),
@@ -134,7 +140,6 @@ impl<'a> StatusInputs<'a> {
             postponed: members.plan.postponed.clone(),
             refusal: applied.refusal.clone().or(refused_version).or(refused_template).or(refused_mode),
             superuser: desired.cluster.superuser_over_network(),
-            certificates: written.map(|objects| Box::new(objects.certificates.clone())),
             rotation: applied.rotation.state.clone(),
             proxy_problem: applied.proxy_problem.clone(),
             is_login_assumed: validation.is_login_assumed && !desired.cluster.spec.paused,

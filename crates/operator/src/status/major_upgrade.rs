@@ -75,7 +75,7 @@ pub(super) fn describe(
             (Step::Converting, format!("the upgrade was given up, and PostgreSQL {from} starts again"))
         }
         (Stage::Starting, _) => {
-            let error = applied.error.as_ref().filter(|it| !it.is_conflict()).map(ApplyError::message);
+            let error = applied.error().filter(|it| !it.is_conflict()).map(ApplyError::message);
             let error = error.filter(|_| !observed.unpatched_pods(target).is_empty());
             let but =
                 error.map(|why| format!(", but the operator {why}; run: {command}")).unwrap_or_default();

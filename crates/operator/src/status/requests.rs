@@ -18,7 +18,7 @@ use crate::{
     apply::ApplyOutcome,
     build::{
         DesiredCluster,
-        certificates::rotation::ROTATED_FOR,
+        certificates::rotation::has_begun,
         logical_slots::plan_wait,
         plan::actions::{HeldMember, Progress},
         requests::{CREATED_WITH_CLUSTER, Verdict, promote, reclone, replace_volumes, switchover},
@@ -56,7 +56,13 @@ pub(super) fn all(
     for (name, status) in &mut entries {
         let is_in_settings = [Switchover::NAME, Promote::NAME, SiteSwitchover::NAME, SitePromote::NAME]
             .contains(&name.as_str());
-        let is_blocked = if is_in_settings { applied.are_settings_blocked() } else { applied.is_blocked() };
+        let is_blocked = if is_in_settings {
+            applied.are_settings_blocked()
+        } else if name == RotateCa::NAME {
+            applied.is_rotation_blocked()
+        } else {
+            applied.is_blocked()
+        };
         if is_blocked && status.state == RequestState::Running {
             *status = RequestStatus::new(&status.value, reason, &message);
         }
@@ -188,7 +194,10 @@ fn rotation(
     applied: &ApplyOutcome,
     request: &RotateCa,
 ) -> Verdict<()> {
-    let done = Verdict::new(Reason::Completed, "the certificate authority is newer than the request");
+    let done = Verdict::new(
+        Reason::Completed,
+        "the certificate authority is newer than the first request with this value",
+    );
     if is_done::<RotateCa>(&observed.cluster) {
         return done;
     }
@@ -196,10 +205,9 @@ fn rotation(
         return held_up;
     }
     let authority = observed.objects.certificates.authority.as_ref();
-    let has_begun = authority.and_then(|secret| secret.annotations().get(ROTATED_FOR)) == Some(&request.0);
     match &applied.rotation.state {
         Some(state) => Verdict::new(Reason::InProgress, state),
-        None if has_begun && !applied.is_blocked() => done,
+        None if has_begun(authority, &request.0) && !applied.is_rotation_blocked() => done,
         None => Verdict::new(Reason::InProgress, "a new certificate authority is about to be made"),
     }
 }

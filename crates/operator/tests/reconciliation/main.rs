@@ -27,6 +27,7 @@ mod pod_template;
 mod pools;
 mod proxy;
 mod released;
+mod renewal;
 mod requests;
 mod restore;
 mod rotation;

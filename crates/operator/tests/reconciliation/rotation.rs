@@ -400,3 +400,18 @@ fn k10_proxies_have_time_to_read_a_new_authority_and_then_their_new_certificates
     world.reconcile();
     assert_eq!(trusted(&of_proxy(&world, "ca.crt")), [world.signer()].into());
 }
+
+#[test]
+fn an_earlier_request_that_is_put_back_begins_no_rotation() {
+    let mut world = RotationSimulation::new();
+    for (request, rotates) in [("in git", true), ("by hand", true), ("in git", false), ("new", true)] {
+        let before = world.signer();
+        world.request_rotation(request);
+        for _ in 0..8 {
+            world.reconcile();
+            world.now += SignedDuration::from_hours(1);
+            world.reload_all();
+        }
+        assert_eq!(world.signer() != before, rotates, "{request}");
+    }
+}

@@ -59,6 +59,29 @@ pub fn substitute(
     }
 }
 
+/// Copies `offered` into `secret` if it has all the names of the user's certificate there, and the same roots
+/// vouch for it. Any other change needs an accepted spec, because clients and proxies must learn of it.
+pub(super) fn copy_renewal(secret: &mut Secret, offered: &Secret, now: Timestamp) {
+    let old = text(secret, "tls.crt").unwrap_or_default();
+    let Some(new) = text(secret, ROOTS).and_then(|roots| verify(offered, roots, now).ok()) else { return };
+    let names = pki::CertifiedNames::of(&old).zip(pki::CertifiedNames::of(&new.certificate));
+    let keeps_names = names.is_some_and(|(old, new)| old.hosts.iter().all(|host| new.hosts.contains(host)));
+    let is_no_worse =
+        pki::find_libpq_fault(&new.certificate).is_none() || pki::find_libpq_fault(&old).is_some();
+    let end = |pem: &str| pki::validity(pem).ok().map(|validity| validity.not_after);
+    if keeps_names && is_no_worse && end(&new.certificate) > end(&old) {
+        secret
+            .data
+            .get_or_insert_default()
+            .extend(bytes([("tls.crt", new.certificate), ("tls.key", new.key)]));
+    }
+}
+
+/// Whether the copy of the user's certificate in `secret` may stay in use.
+pub(super) fn is_usable(secret: &Secret, now: Timestamp) -> bool {
+    text(secret, ROOTS).is_some_and(|roots| verify(secret, roots, now).is_ok())
+}
+
 /// Says why the certificate of `spec.tls` cannot be used, and what to do. The members read `server`.
 pub fn find_refusal(
     cluster: &str,
@@ -68,8 +91,9 @@ pub fn find_refusal(
     now: Timestamp,
 ) -> Option<String> {
     let is_in_use = server.is_some_and(|secret| text(secret, ROOTS).is_some());
-    let waits =
-        || (!is_in_use).then(|| "the certificate is used once all members have the present agent".to_owned());
+    let waits = || {
+        (!is_in_use).then(|| "the certificate is used once all members have the present agent, while the spec is accepted and not paused".to_owned())
+    };
     let why = match read(tls, observed, now) {
         Ok(taken) => find_libpq_fault(tls, &taken).or_else(waits)?,
         Err(why) => why,

@@ -21,7 +21,8 @@ use pki::{
 
 use super::{error::CertificateError, proxy};
 use crate::{
-    build::secrets::text, dereference::objects::CertificateSecrets, validate::cluster::ValidatedCluster,
+    build::secrets::text, dereference::objects::CertificateSecrets, digest::short_digest,
+    validate::cluster::ValidatedCluster,
 };
 
 /// How long clients get to read a new bundle. The operator has to wait a fixed time, because clients cannot
@@ -35,7 +36,12 @@ pub(super) const PUBLISHED_AT: &str = "matriarch.dev/published-at";
 
 /// An annotation on the authority's Secret. A user requests a rotation by setting `matriarch.dev/rotate-ca`.
 /// The last handled value is stored here, so that each request causes only one rotation.
-pub(crate) const ROTATED_FOR: &str = "matriarch.dev/rotated-for";
+pub(super) const ROTATED_FOR: &str = "matriarch.dev/rotated-for";
+
+/// An annotation with the digests of the values before [`ROTATED_FOR`]. A GitOps tool may put one of them back
+/// after a request by hand.
+const ROTATED_BEFORE: &str = "matriarch.dev/rotated-before";
+const REMEMBERED_REQUESTS: usize = 64;
 
 /// The entries of the authority's Secret that hold the current certificate and private key.
 pub(super) const CURRENT: (&str, &str) = ("ca.crt", "ca.key");
@@ -116,7 +122,8 @@ pub(super) fn rotate(
     if !silent.is_empty() || proxies_until.is_some() {
         in_use.extend(&trusts);
     }
-    let is_requested = cluster.rotate_ca.is_some() && cluster.rotate_ca != rotated_for;
+    let is_requested = cluster.rotate_ca != rotated_for
+        && cluster.rotate_ca.as_ref().is_some_and(|request| !has_begun(stored, request));
     let step = next_rotation_step(&RotationState {
         current: current.fingerprint(),
         renewal_due: is_requested || needs_renewal(current.certificate_pem(), now),
@@ -198,6 +205,24 @@ pub(super) fn rotate(
         }
     }
     Ok(authorities)
+}
+
+/// Whether the authority's Secret says that a rotation has begun for this value of `rotate-ca`.
+pub(crate) fn has_begun(authority: Option<&Secret>, request: &str) -> bool {
+    let read = |name| annotation(authority?, name);
+    let digest = short_digest(request);
+    read(ROTATED_FOR).as_deref() == Some(request)
+        || read(ROTATED_BEFORE).is_some_and(|all| all.split_whitespace().any(|it| it == digest))
+}
+
+/// The annotation [`ROTATED_BEFORE`] for the Secret that replaces `there` and is `rotated_for` a request.
+pub(super) fn earlier_requests(there: &Secret, rotated_for: Option<&str>) -> Option<(String, String)> {
+    let replaced = annotation(there, ROTATED_FOR).filter(|last| Some(last.as_str()) != rotated_for);
+    let replaced = replaced.map(|request| short_digest(&request));
+    let before = annotation(there, ROTATED_BEFORE).unwrap_or_default();
+    let all: Vec<&str> =
+        replaced.as_deref().into_iter().chain(before.split_whitespace()).take(REMEMBERED_REQUESTS).collect();
+    (!all.is_empty()).then(|| (ROTATED_BEFORE.to_owned(), all.join(" ")))
 }
 
 fn replacing(proxies_until: Option<Timestamp>) -> String {

@@ -1,0 +1,19 @@
+//! Reports a lost key of the backups in the condition `BackupHealthy`.
+
+use api::conditions::{reasons, types};
+use kubernetes::conditions::WantedCondition;
+
+use super::inputs::StatusInputs;
+
+/// The loss replaces the leader's report, which stays healthy for as long as the leader uses its own copy.
+pub(super) fn amend(inputs: &StatusInputs<'_>, conditions: &mut Vec<WantedCondition>) {
+    if !inputs.is_backup_key_lost {
+        return;
+    }
+    let secret = api::names::backup_key_secret(&inputs.observed.facts.cluster);
+    let message = format!(
+        "the Secret {secret} is gone; backups wait, because no other key opens the existing ones; put your copy back: kubectl create secret generic {secret} --from-file=passphrase=FILE; without a copy, read the key from the primary's pod before that pod is replaced, see docs/backup.md#a-lost-key; to begin anew, give each repository another prefix and create the Secret with a new passphrase, which gives up all existing backups"
+    );
+    conditions.retain(|condition| condition.type_ != types::BACKUP_HEALTHY);
+    conditions.push(WantedCondition::new(types::BACKUP_HEALTHY, false, reasons::BACKUP_KEY_LOST, message));
+}
