@@ -246,6 +246,21 @@ tests:
       - expr: *firing
         eval_time: 5m
         exp_samples: [{labels: '{alertname="MatriarchCertificatesInvalid"}', value: 1}]
+  - name: MatriarchCertificateExpiresSoon
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_operator_certificate_expiry_timestamp_seconds{namespace="a",postgres_cluster="pg",certificate="peer"}', values: 1728000x60}
+      - {series: 'matriarch_operator_certificate_expiry_timestamp_seconds{namespace="b",postgres_cluster="pg",certificate="peer"}', values: 1900800x60}
+      - {series: 'matriarch_operator_certificate_expiry_timestamp_seconds{namespace="b",postgres_cluster="pg",certificate="user"}', values: 86400x60}
+      - {series: 'matriarch_operator_cluster_condition{namespace="c",postgres_cluster="pg",type="CertificatesValid",status="False",reason="RenewalOverdue"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 870s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="MatriarchCertificateExpiresSoon"}', value: 2}]
   - name: a long import fires nothing
     interval: 1m
     input_series:

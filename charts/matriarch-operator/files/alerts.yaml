@@ -146,12 +146,21 @@ groups:
           runbook_url: docs/alerts.md#matriarchrestoredrillfailed
       - alert: MatriarchCertificatesInvalid
         expr: >-
-          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="CertificatesValid", status="False"})
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="CertificatesValid", status="False", reason!="RenewalOverdue"})
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "A certificate of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} is missing, expired or unusable"
           runbook_url: docs/alerts.md#matriarchcertificatesinvalid
+      - alert: MatriarchCertificateExpiresSoon
+        expr: >-
+          min by (namespace, postgres_cluster) (matriarch_operator_certificate_expiry_timestamp_seconds{certificate!="user"}) - time() < 21 * 86400
+          or max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="CertificatesValid", reason="RenewalOverdue"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.namespace }}/{{ $labels.postgres_cluster }} was not renewed in time"
+          runbook_url: docs/alerts.md#matriarchcertificateexpiressoon
       - alert: MatriarchProxyNotReady
         expr: >-
           max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="ProxyReady", status="False", reason!~"Draining|Importing|Stopped"})
