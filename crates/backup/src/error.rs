@@ -40,7 +40,7 @@ pub enum Error {
     #[error(
         "{file} and its copy are missing from this cluster's directory, and the backups there cannot be restored \
          without them. Put the file back from a version or a copy of the bucket; or begin a new directory by setting \
-         another prefix; or delete the directory's contents, and a full backup follows"
+         another prefix; or delete the directory's contents, which destroys those backups for good, and a full backup follows"
     )]
     InfoMissing { file: String },
     /// The backup is not in the target timeline's history, for example after a forced promotion.

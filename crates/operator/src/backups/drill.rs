@@ -66,7 +66,7 @@ pub(super) async fn continue_drill(
                     plan::state_of(temporary, pod.as_ref())
                 }
                 (None, Some(_)) => DrillState::blocked(format!(
-                    "the drill needs the name {name}, and there is a PostgresCluster of that name already: delete or rename it"
+                    "the drill needs the name {name}, and there is a PostgresCluster of that name already: do without drills, or delete that cluster, which destroys its data if its deletionPolicy is Delete"
                 )),
                 (None, None) => create_temporary(context, cluster, &name).await?,
             };
@@ -89,7 +89,7 @@ async fn create_temporary(
     let claims = calls.list::<PersistentVolumeClaim>(&namespace, &cluster_selector(name)).await?;
     if !claims.is_empty() || calls.get::<Lease>(&namespace, &names::lease(name)).await?.is_some() {
         return Ok(DrillState::blocked(format!(
-            "volumes or the Lease of a former PostgresCluster {name} are left, which a drill must not touch: delete them, or create that cluster again"
+            "volumes or the Lease of a former PostgresCluster {name} are left, which a drill must not touch: create that cluster again, or delete them, which destroys its data"
         )));
     }
     let choices = names::last_good_template(&cluster.name_any());

@@ -7,8 +7,7 @@ use crate::dereference::ObservedCluster;
 
 const MOST_NAMED: usize = 5;
 
-pub(crate) const HOW_TO_GET_READY: &str =
-    "a standby gets a slot only while its consumer advances, so start the consumer or drop the slot";
+pub(crate) const HOW_TO_GET_READY: &str = "a standby gets a slot only while its consumer advances, so start the consumer or drop the slot, which loses the changes that it has not delivered";
 
 /// The slots, if the current leader has reported them.
 pub(crate) fn of_current_leader(observed: &ObservedCluster) -> Option<&[LogicalSlotStatus]> {

@@ -23,7 +23,7 @@ fn find_mistake(observed: &ObservedCluster) -> Option<String> {
         ));
     }
     if is_standby && spec.update.major.is_some() {
-        return Some("update.major: a standby site cannot be upgraded; remove the field, upgrade the active site, and then create this site anew with that version".to_owned());
+        return Some("update.major: a standby site cannot be upgraded; remove the field, upgrade the active site, and then create this site anew with that version, which destroys its copy of the data".to_owned());
     }
     let stores: Vec<_> = spec.backup.iter().flat_map(api::Backup::site_stores).collect();
     if stores.is_empty() {

@@ -38,7 +38,7 @@ pub(super) fn protected(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     };
     if let Some(names) = name_slots(slots.iter().filter(|slot| slot.near_limit)) {
         let message = format!(
-            "half of max_slot_wal_keep_size or more is kept for {names}, and a slot is lost beyond that limit; let the consumer catch up, or drop the slot"
+            "half of max_slot_wal_keep_size or more is kept for {names}, and a slot is lost beyond that limit; let the consumer catch up, or drop the slot, which loses the changes that it has not delivered"
         );
         return no(reasons::SLOT_NEAR_LIMIT, message);
     }
@@ -77,6 +77,6 @@ pub(super) fn find_remaining(cluster: &PostgresCluster) -> Option<String> {
     let mode =
         if cluster.spec.durability.mode == DurabilityMode::Async { ", and the mode quorum" } else { "" };
     Some(format!(
-        "logicalReplication stays in effect{mode}, because PostgreSQL needs it for {names}; drop each slot with pg_drop_replication_slot, or enable it again"
+        "logicalReplication stays in effect{mode}, because PostgreSQL needs it for {names}; drop each slot with pg_drop_replication_slot, which loses the changes that it has not delivered, or enable it again"
     ))
 }

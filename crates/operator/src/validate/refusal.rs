@@ -103,11 +103,11 @@ pub enum SpecRefusal {
     )]
     ExcludedExtensions { major: i32 },
     #[error(
-        "bootstrap.import: was removed before the import had ended, which could give an empty database, so the import goes on; put the field back, or delete the cluster and create it anew to begin empty"
+        "bootstrap.import: was removed before the import had ended, which could give an empty database, so the import goes on; put the field back, or delete the cluster and create it anew to begin empty, which gives up what is copied"
     )]
     ImportRemoved,
     #[error(
-        "spec.storage.storageClass: the volume of {claim} was made in the class {class} already; write {class}, or delete this cluster with its claims and create it anew"
+        "spec.storage.storageClass: the volume of {claim} was made in the class {class} already; write {class}, or delete this cluster with its claims and create it anew, which destroys all data on them"
     )]
     StorageClass { claim: String, class: String },
     #[error("services: {name} would be two Services; choose another name")]

@@ -29,7 +29,7 @@ pub(super) fn reword<R: Request>(reason: RequestReason) -> Option<&'static str> 
             "the member's volume claim was replaced meanwhile; repeat the command to delete the current one"
         }
         RequestReason::TooFewMembers if R::NAME == Reclone::NAME => {
-            "without that member, too few standbys would have a copy of the data; raise spec.instances and repeat the command, or delete its claim and its pod yourself"
+            "without that member, too few standbys would have a copy of the data; raise spec.instances and repeat the command, or delete its claim and its pod yourself, which destroys that copy of the data"
         }
         _ => return None,
     })

@@ -40,14 +40,14 @@ pub enum DataObstacle {
     Room { free: u64 },
     #[error("the new image cannot create a directory like the data's: {0}; use an image with its locale")]
     Initdb(String),
-    #[error("pg_upgrade --check objects: {0}; change or drop what it names")]
+    #[error("pg_upgrade --check objects: {0}; change what it names, or drop that with its data")]
     Check(String),
     #[error("the new version does not run with the cluster's settings: {0}; correct spec.postgres")]
     Settings(String),
     #[error("the new version refuses the parameters of the pool {pool}: {why}; correct them in spec.pools")]
     PoolParameters { pool: String, why: String },
     #[error(
-        "{what} cannot be carried over to the new version: {why}; change or drop that object, or use an image \
+        "{what} cannot be carried over to the new version: {why}; change that object, drop it with its data, or use an image \
          with the same extensions and the latest minor version"
     )]
     Restore { what: String, why: String },
@@ -62,12 +62,12 @@ pub enum DataObstacle {
     #[error(transparent)]
     UntrustedCode(UntrustedCode),
     #[error(
-        "an upgrade from PostgreSQL 15 or 16 would lose the position of the {0}: drop it, and create it again afterwards"
+        "an upgrade from PostgreSQL 15 or 16 would lose the position of the {0}: drop it, and create it again afterwards, which loses the changes in between"
     )]
     LogicalReplication(String),
     #[error(
         "the consumer of the slot {0:?} has not confirmed the present position within 5 s: let it catch up \
-         and confirm more often, or drop the slot"
+         and confirm more often, or drop the slot, which loses the changes that it has not delivered"
     )]
     SlotBehind(String),
 }

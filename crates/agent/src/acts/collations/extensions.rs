@@ -45,7 +45,7 @@ pub(super) async fn find_lost_module(server: &LocalServer) -> anyhow::Result<Opt
     Ok(find_unloadable(&server.layout, &expected).await?.pop_first().map(|(module, why)| {
         format!(
             "an installed extension needs the module {module}, which does not load: {why}; correct the image or its \
-             libraryPaths, or drop the extension first"
+             libraryPaths, or drop the extension first, which destroys its data"
         )
     }))
 }

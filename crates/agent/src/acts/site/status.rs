@@ -121,7 +121,7 @@ fn compare(active: &SiteReport, standby: &SiteReport) -> Finding {
     for (name, ours) in &one.profile {
         if let Some((_, theirs)) = other.profile.iter().find(|(of, theirs)| of == name && theirs != ours) {
             let message = format!(
-                "{name} is {ours:?} at {writer} and {theirs:?} at {reader}; make them equal; for another version, delete {reader} with its volumes and its Lease, and create it anew"
+                "{name} is {ours:?} at {writer} and {theirs:?} at {reader}; make them equal; for another version, delete {reader} with its volumes and its Lease, and create it anew, which destroys that copy of the data"
             );
             return (SiteState::ProfilesDiffer, message);
         }

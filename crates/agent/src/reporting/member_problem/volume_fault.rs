@@ -75,10 +75,14 @@ fn repair(view: &View, size_field: &str) -> String {
     } else if view.role == Role::Shadow {
         format!("run `{reclone}` when you can do without its older state")
     } else if view.promise.page_damage.is_some_and(|damage| damage.clone_failed) {
-        format!("cloning it anew has failed and is not repeated; see its log, then run `{reclone}`")
+        format!(
+            "cloning it anew has failed and is not repeated; see its log, then run `{reclone}`, which deletes its volume"
+        )
     } else if view.volume.has_room || !matches!(view.postgres, Postgres::Standby(_)) {
         "it is cloned anew when the leader is intact and commits can do without it".to_owned()
     } else {
-        format!("its volume has no room for a second copy; raise {size_field}, or run `{reclone}`")
+        format!(
+            "its volume has no room for a second copy; raise {size_field}, or run `{reclone}`, which deletes its volume"
+        )
     }
 }

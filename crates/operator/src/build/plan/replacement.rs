@@ -85,7 +85,7 @@ pub(super) fn decide_among(facts: &ClusterFacts, pods: Vec<String>) -> Replaceme
         if claim.terminating {
             let claim = names::data_claim(&pod);
             let why = format!(
-                "the claim {claim} is still being deleted; remove its finalizers, then the member is cloned anew"
+                "the claim {claim} is still being deleted; remove its finalizers, which destroys that copy of the data, then the member is cloned anew"
             );
             return ReplacementStep::Held { pod, why, leave: false };
         }
@@ -173,7 +173,7 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
         Leadership::Led { pod, .. } => pod,
         Leadership::StandbySite => {
             return Some((
-                "the operator deletes no data at a standby site; delete its claim and its pod yourself"
+                "the operator deletes no data at a standby site; delete its claim and its pod yourself, which destroys that copy of the data"
                     .to_owned(),
                 false,
             ));
@@ -205,7 +205,7 @@ pub(crate) fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(Stri
     (good < needed && !facts.is_passive(pod)).then(|| {
         let claim = names::data_claim(pod);
         let why = format!(
-            "only the leader surely has a copy of all data ({good} of {needed} standbys are ready); delete the claim {claim} yourself if it is not needed"
+            "only the leader surely has a copy of all data ({good} of {needed} standbys are ready); delete the claim {claim} yourself if it is not needed, which destroys that copy of the data"
         );
         (why, false)
     })

@@ -84,7 +84,7 @@ fn judge(
     let lacking = lacking_members(facts);
     if valid.is_some() && lacking > 0 && !facts.is_passive(member) {
         let message = format!(
-            "without {member}, too few standbys would have a copy of the data; raise spec.instances to {}, then {ASK_AGAIN}; or delete the claim {name} and the pod yourself",
+            "without {member}, too few standbys would have a copy of the data; raise spec.instances to {}, then {ASK_AGAIN}; or delete the claim {name} and the pod yourself, which destroys that copy of the data",
             facts.instances as usize + lacking
         );
         return Verdict::new(Reason::TooFewMembers, message);

@@ -243,5 +243,8 @@ fn summary(renewed: &[String], unused: &[OldVolume<'_>]) -> String {
         return result;
     }
     let names: Vec<String> = unused.iter().map(|it| api::names::data_claim(&it.pod)).collect();
-    format!("{result}; before you add members, delete the old claims of removed ones: {}", names.join(", "))
+    format!(
+        "{result}; before you add members, delete the old claims of removed ones, which destroys their copies of the data: {}",
+        names.join(", ")
+    )
 }

@@ -102,7 +102,7 @@ fn remedy_for_unknown_name(message: &str) -> Option<&'static str> {
     let remedy = if message.contains("SQL function ") {
         "A restore has an empty search_path: on the source, give that function one with ALTER FUNCTION … SET search_path"
     } else {
-        "That object needs one which is excluded, or which this version lacks. Correct or drop it on the source, or \
+        "That object needs one which is excluded, or which this version lacks. Correct it on the source, drop it there with its data, or \
          change excludeSchemas or excludeExtensions"
     };
     (message.contains("from TOC entry") && message.contains("does not exist")).then_some(remedy)
