@@ -22,6 +22,14 @@ pub(crate) fn samples(folder: &str) -> Vec<PathBuf> {
     found
 }
 
+/// The files in `folder` and its subfolders, of every released version.
+pub(crate) fn files_below(folder: &str) -> Vec<PathBuf> {
+    fn files(path: PathBuf) -> Vec<PathBuf> {
+        if path.is_dir() { entries(&path).into_iter().flat_map(files).collect() } else { vec![path] }
+    }
+    samples(folder).into_iter().flat_map(files).collect()
+}
+
 fn entries(folder: &Path) -> Vec<PathBuf> {
     let listed = folder.read_dir().unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut found: Vec<_> = listed.map(|entry| entry.expect("a listed file").path()).collect();

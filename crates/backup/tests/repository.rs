@@ -457,3 +457,26 @@ fn another_passphrase_does_not_overwrite_the_copy_of_the_first() {
     assert_eq!(std::fs::read_to_string(&copies).unwrap(), "first\nmistake\n");
     assert_eq!(std::fs::metadata(&copies).unwrap().permissions().mode() & 0o777, 0o600);
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL: cargo xtask test postgres"]
+async fn the_files_of_released_sites_are_found_and_their_signatures_hold() {
+    let fixture = BackupFixture::start();
+    let sample = PathBuf::from(std::env::var_os("MATRIARCH_RELEASED").unwrap()).join("v5/sites");
+    assert!(
+        Command::new("cp").arg("-r").arg(sample).arg(fixture.path("s3/backups")).status().unwrap().success()
+    );
+    let repository = RepositoryConfig {
+        path: "/sites".to_owned(),
+        passphrase: Secret::new("key-only-for-trials"),
+        ..fixture.repository(SECRETS[0])
+    };
+    let root = fixture.configure("reader", &repository);
+    assert_eq!(root.list_groups().await.unwrap(), ["shop"]);
+    let mut names = Vec::new();
+    for file in root.list_site_files("shop").await.unwrap() {
+        assert!(root.read_site_file("shop", &file).await.unwrap().is_some(), "{file:?}");
+        names.push(file.name);
+    }
+    assert_eq!(names, ["00001-begun", "00001-ended", "status", "00002-begun", "status"]);
+}

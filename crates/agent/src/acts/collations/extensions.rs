@@ -60,3 +60,16 @@ pub(super) async fn note_modules(server: &LocalServer) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{assert_kept, samples, text};
+
+    #[test]
+    fn released_notes_are_read() {
+        for sample in samples("modules") {
+            assert_kept::<ModuleNote>(&sample, &text(&sample));
+        }
+    }
+}

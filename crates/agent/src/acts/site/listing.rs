@@ -198,3 +198,26 @@ impl Exchange<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{assert_kept, files_below, read};
+
+    #[test]
+    fn released_notices_and_reports_are_read() {
+        let mut samples = files_below("sites");
+        samples.retain(|file| file.extension().is_some_and(|it| it == "json"));
+        assert!(!samples.is_empty());
+        for sample in samples {
+            let signed: serde_json::Value = read(&sample);
+            let content = signed["content"].as_str().unwrap();
+            let name = sample.file_stem().unwrap().to_str().unwrap();
+            if name == STATUS {
+                assert_kept::<report::SiteReport>(&sample, content);
+            } else {
+                assert_eq!(file_name(&assert_kept(&sample, content)), name);
+            }
+        }
+    }
+}

@@ -65,6 +65,17 @@ fn is_archived(end: &WindowEnd, wal: &OwnWal, last: Option<u64>) -> bool {
 mod tests {
     use super::*;
     use crate::backups::fixtures::{SEGMENT, name, wal};
+    use crate::samples::{assert_kept, files_below, text};
+
+    #[test]
+    fn released_ends_are_read() {
+        let mut samples = files_below("volumes");
+        samples.retain(|file| file.ends_with("window-ends.json"));
+        assert!(!samples.is_empty());
+        for sample in samples {
+            assert_kept::<std::collections::BTreeMap<String, WindowEnd>>(&sample, &text(&sample));
+        }
+    }
 
     #[test]
     fn an_end_holds_only_within_the_leaders_history_and_archive() {
