@@ -98,7 +98,7 @@ fn neither_a_grown_size_nor_a_removed_member_keeps_the_volumes_large() {
     model.run_reporting(10, &json!({"outgrown": 10 * GIB}));
     model.ask_for(&smaller());
     model.run_reporting(30, &fitting());
-    model.assert_request(REQUEST, "removed ones: pgdata-pg-3");
+    model.assert_request(REQUEST, "their copies of the data: pgdata-pg-3");
     model.cluster.annotations_mut().remove(REPLACE_VOLUMES);
     model.run_reporting(5, &fitting());
     assert_eq!([model.volume("pg-0"), model.volume("pg-3")], ["5Gi fast", "10Gi default retired"]);
