@@ -8,7 +8,6 @@ use operator::build::secrets::text;
 use pki::{Authority, Leaf};
 use serde_json::{Value, json};
 
-use crate::backups::report;
 use crate::fixtures::{settled_cluster, spec_with_instances};
 use crate::wait;
 use crate::world::{BUDGET, CLUSTER, OperatorWorld, SECRET, STATEFUL_SET};
@@ -133,7 +132,8 @@ async fn a_foreign_budget_holds_back_no_member() {
 async fn the_renewal_of_a_repository_waits_some_days_for_a_backup() {
     let (world, operator, _agents) = settled_cluster("busy-repository", full_spec(), 500).await;
     let running = json!({"name": "local", "running": {"type": "full"}});
-    report(&world, &json!({"clusterUid": "u", "repositories": [running]})).await;
+    let report = json!({"backup": {"clusterUid": "u", "repositories": [running]}});
+    world.merge_status(&CLUSTER, "pg", &report).await.unwrap();
     // This edit shows that no reconciliation with an older status is under way.
     world.edit("pg", json!({"deletionPolicy": "Delete"})).await;
     world.wait_until_healthy("pg").await;

@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use crate::adoption::wait_for_warning;
-use crate::backups::report;
 use crate::fixtures::{settled_cluster, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
@@ -45,7 +44,8 @@ async fn a_lost_backup_key_is_reported_and_can_be_put_back() {
 
     let copy = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": KEY}, "data": saved});
     world.create_object(&SECRET, copy).await;
-    report(&world, &json!({"clusterUid": "u", "repositories": [{"name": "main", "backups": []}]})).await;
+    let report = json!({"backup": {"clusterUid": "u", "repositories": [{"name": "main", "backups": []}]}});
+    world.merge_status(&CLUSTER, "pg", &report).await.unwrap();
     world.wait_for_condition("pg", "BackupHealthy", "False", &["FirstBackup"]).await;
     assert_eq!(world.get(&SECRET, KEY).await.unwrap()["data"], saved);
 }
@@ -57,7 +57,8 @@ async fn a_backup_key_that_an_older_operator_made_is_not_replaced() {
     operator.kill();
     let no_note = json!({"metadata": {"annotations": {"matriarch.dev/backup-key": null}}});
     world.merge(&CLAIM, &api::names::data_claim("pg-0"), &no_note).await;
-    report(&world, &json!({"clusterUid": "u", "repositories": [{"name": "main", "backups": []}]})).await;
+    let report = json!({"backup": {"clusterUid": "u", "repositories": [{"name": "main", "backups": []}]}});
+    world.merge_status(&CLUSTER, "pg", &report).await.unwrap();
     world.delete(&SECRET, KEY).await;
     let _operator = TestOperator::start(&world).await;
     wait_for_loss(&world).await;
