@@ -84,6 +84,10 @@ pub struct MemberSettings {
     /// runs in the same namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<Original>,
+    /// Whether agents write the fields that revision 5 has added to `status.backup` and `status.restored`. An older
+    /// operator does not ask for that, and with its definitions the API server would refuse the whole write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub report_backup_doubts: bool,
     /// If set, the first primary copies this server, unless `restore` finds backups. It stays when the cluster
     /// has data, but members may then no longer read its Secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]

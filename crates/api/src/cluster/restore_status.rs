@@ -104,6 +104,13 @@ pub struct LastStop {
 }
 
 impl crate::PostgresCluster {
+    /// Whether a stop may have left WAL unarchived. A failed stop still counts after the next start, so that a
+    /// restore that waits for that WAL goes on waiting.
+    pub fn may_have_stopped_unarchived(&self) -> bool {
+        let stop = self.status.as_ref().and_then(|status| status.last_stop.as_ref());
+        self.spec.instances == 0 || stop.is_some_and(|stop| !stop.unarchived_in.is_empty())
+    }
+
     /// The report on the stop, if the cluster is stopped and has had no primary since that report.
     pub fn current_stop(&self) -> Option<&LastStop> {
         let status = self.status.as_ref().filter(|_| self.spec.instances == 0)?;

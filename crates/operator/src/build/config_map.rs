@@ -96,6 +96,7 @@ pub fn member_settings(
         restarted_at: spec.bootstrap.import.as_ref().and(cluster.restarted_at.clone()),
         upgrade: None,
         paused: spec.paused,
+        report_backup_doubts: spec.backup.is_some(),
         promote: instructions.promote.clone(),
         switchover: instructions.switchover.clone(),
         proxy: cluster.has_proxy.then(|| ProxySettings {

@@ -46,7 +46,8 @@ fn find_in_any_state(observed: &ObservedCluster) -> Option<(&PostgresCluster, Ti
         return None;
     }
     let target = restore.target.clone().unwrap_or_default();
-    if target.immediate || target.timeline.is_some() {
+    let stopped_on = original.status.as_ref()?.timeline.filter(|_| original.may_have_stopped_unarchived());
+    if target.immediate || target.timeline.is_some_and(|timeline| Some(i64::from(timeline)) != stopped_on) {
         return None;
     }
     let time = target.time.map(|time| time.0).or_else(|| last_edit(&observed.cluster))?;

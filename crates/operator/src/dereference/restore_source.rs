@@ -4,7 +4,8 @@ use api::{PostgresBackup, PostgresCluster, Restore};
 use kubernetes::{CallError, Calls};
 
 /// Returns the cluster that `restore` names. A restore to a time may also name it by its directory in the
-/// repository: only that cluster knows whether it has commits before the time that are not archived.
+/// repository: only that cluster knows whether it has commits before the time that are not archived. Any
+/// restore finds a stopped cluster in that way, whose archive will not catch up by itself.
 pub(super) async fn read(
     calls: &Calls,
     namespace: &str,
@@ -14,10 +15,11 @@ pub(super) async fn read(
         return Ok(calls.get(namespace, name).await?.map(Box::new));
     }
     let has_time = restore.target.as_ref().is_some_and(|target| target.time.is_some());
-    let Some(directory) = restore.cluster_uid.as_ref().filter(|_| has_time) else { return Ok(None) };
+    let Some(directory) = restore.cluster_uid.as_ref() else { return Ok(None) };
     let writes_there = |cluster: &PostgresCluster| {
         let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
         backup.is_some_and(|backup| backup.cluster_uid == *directory)
+            && (has_time || cluster.may_have_stopped_unarchived())
     };
     Ok(calls.list::<PostgresCluster>(namespace, "").await?.into_iter().find(writes_there).map(Box::new))
 }

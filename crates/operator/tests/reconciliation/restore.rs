@@ -52,7 +52,7 @@ fn stopped(epoch: u8, report: &Value) -> PostgresCluster {
         json!({"covers": "2026-01-01T00:01:00Z", "lsn": "0/800000", "segment": "000000010000000000000001"});
     PostgresCluster {
         status: parse(json!({
-            "instances": 0, "epoch": epoch, "backup": {"clusterUid": "first", "repositories": [report]},
+            "instances": 0, "epoch": epoch, "timeline": 2, "backup": {"clusterUid": "first", "repositories": [report]},
             "lastStop": {"epoch": 3, "walEnd": end, "unarchivedIn": ["main"]},
         })),
         ..with_spec(
@@ -77,6 +77,16 @@ fn a_stopped_original_tells_where_its_wal_ends_or_what_it_last_reported() {
             (ran_again.stopped, ran_again.position, ran_again.problem.is_some()),
             (true, None, is_problem)
         );
+    }
+}
+
+#[test]
+fn a_stop_matters_for_its_own_timeline_also_after_the_next_start() {
+    for (timeline, instances, matters) in [(2, 0, true), (2, 1, true), (1, 0, false)] {
+        let mut source = stopped(3, &json!({"name": "main"}));
+        source.spec.instances = instances;
+        let restore = format!("{{repository: main, clusterUid: first, target: {{timeline: {timeline}}}}}");
+        assert_eq!(describe_source(&restore, source).is_some(), matters, "{timeline} {instances}");
     }
 }
 

@@ -155,6 +155,9 @@ async fn restore_and_verify(
     };
     directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = %end.lsn, end = ?restored.end, "restored");
+    if !context.settings()?.report_backup_doubts {
+        restored = end::for_older_operator(restored);
+    }
     Ok(Some(Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored }))
 }
 

@@ -47,11 +47,10 @@ pub(super) fn judge(
     }
     if let Some(evidence) = find_missing_wal(plan, info, end, original) {
         let commit = end.last_commit.map(|time| format!(", whose last commit was at {time}"));
-        let timeline = plan.target.timeline.map(|timeline| format!(", timeline: {timeline}"));
         bail!(
-            "{evidence}, so only the data up to {lsn} can be restored{}; if the missing WAL cannot be brought back, set bootstrap.restore.target to {{lsn: {lsn}{}}}",
+            "{evidence}, so only the data up to {lsn} can be restored{}; if the missing WAL cannot be brought back, set bootstrap.restore.target to {}",
             commit.unwrap_or_default(),
-            timeline.unwrap_or_default(),
+            plan.advised_target(end.lsn),
             lsn = end.lsn
         );
     }
@@ -66,6 +65,23 @@ pub(super) fn judge(
     }
     let known = end.last_commit.map(jiff::Timestamp::as_second).max(Some(plan.backup.timestamp.stop));
     Ok(restored(RestoreEnd::BeforeTarget, known.map(|known| (target - known).max(1))))
+}
+
+/// Removes the doubts for which an operator before revision 5 has no fields. Without `end`, that operator does
+/// not call the restore complete.
+pub(super) fn for_older_operator(restored: Restored) -> Restored {
+    let mut known = Restored {
+        abandoned_timelines: Vec::new(),
+        later_timeline: None,
+        unconfirmed_by: None,
+        ..restored.clone()
+    };
+    if known == restored {
+        return restored;
+    }
+    tracing::warn!(?restored, "the restored data may lack writes, which this operator cannot report");
+    known.end = known.end.filter(|end| *end == RestoreEnd::BeforeTarget);
+    known
 }
 
 /// The segment at which the replay has ended, if the original was lost while it pushed that and later ones.
@@ -255,5 +271,14 @@ mod tests {
         let target = RestoreTarget { timeline: Some(4), ..RestoreTarget::default() };
         let refused = verdict(target, &ended(GAP, true), None).unwrap_err();
         assert!(refused.ends_with("to {lsn: 0/7000100, timeline: 4}"), "{refused}");
+    }
+
+    #[test]
+    fn an_older_operator_gets_neither_new_fields_nor_a_false_success() {
+        let plan = plan(RestoreTarget::default()).unwrap();
+        let told = |report| for_older_operator(judge(&plan, &info(), &ended(END, true), &report).unwrap());
+        let doubtful = told(OriginalReport::Silent { name: "pg".to_owned() });
+        assert_eq!((doubtful.end, doubtful.unconfirmed_by), (None, None));
+        assert_eq!(told(OriginalReport::Nothing).end, Some(RestoreEnd::EndOfArchive));
     }
 }

@@ -90,6 +90,14 @@ impl RestorePlan {
         segment.is_some_and(|(history, (_, number))| history.segment_name(number, size) != file)
     }
 
+    /// The YAML of a target that ends this restore at `lsn`.
+    pub(super) fn advised_target(&self, lsn: Lsn) -> String {
+        match self.target.timeline {
+            Some(timeline) => format!("{{lsn: {lsn}, timeline: {timeline}}}"),
+            None => format!("{{lsn: {lsn}}}"),
+        }
+    }
+
     pub(super) fn has_target(&self) -> bool {
         let RestoreTarget { time, lsn, xid, name, immediate, .. } = &self.target;
         time.is_some() || lsn.is_some() || xid.is_some() || name.is_some() || *immediate

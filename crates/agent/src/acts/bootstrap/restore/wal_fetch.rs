@@ -176,8 +176,10 @@ impl<'a> WalFetcher<'a> {
 
     fn note_wait(&self, original: &api::settings::Original, start: Lsn) {
         let waits = format!("{} has not archived its WAL from {start} on yet", original.name);
-        let instead =
-            format!("to restore without that WAL, set bootstrap.restore.target to {{lsn: {start}}}");
+        let instead = format!(
+            "to restore without that WAL, set bootstrap.restore.target to {}",
+            self.plan.advised_target(start)
+        );
         let (why, tolerated) = match &original.problem {
             _ if original.stopped => (
                 format!(
