@@ -57,12 +57,15 @@ pub fn build(
     let volume = cluster.spec.backup.as_ref().and_then(api::Backup::own_volume);
     let Some(api::Volume { size: Some(size), storage_class, .. }) = volume.cloned() else { return Ok(None) };
     let name = names::repository(&cluster.name);
+    let there = observed.objects.named_secrets.get(&name);
     let mut certificate = Secret {
         metadata: metadata::owned(cluster, name.clone()),
         type_: Some("kubernetes.io/tls".to_owned()),
-        data: observed.objects.named_secrets.get(&name).and_then(|there| there.data.clone()),
+        data: there.and_then(|there| there.data.clone()),
         ..Secret::default()
     };
+    // Without this precondition, the data that was read could overwrite a certificate that was stored since.
+    certificate.metadata.resource_version = there.and_then(|there| there.metadata.resource_version.clone());
     renew_certificate(&observed.cluster, &mut certificate, observed.now)?;
     let selector = BTreeMap::from([(labels::REPOSITORY.to_owned(), cluster.name.clone())]);
     let annotations = [
