@@ -185,9 +185,14 @@ impl<'a> RequestedNames<'a> {
         if first.uid() == resource.uid() {
             return Ok(());
         }
+        let effect = if first.namespace() == namespace {
+            "and the other keeps"
+        } else {
+            "but first set its deletionPolicy to Retain, because Delete can destroy"
+        };
         let (other, kind) = (format!("{}/{}", first.namespace(), first.object_name()), kind.name());
         refused(format!(
-            "{other} requests the {kind} {name:?} already; delete one of the two, and the other keeps the {kind}"
+            "{other} requests the {kind} {name:?} already; delete one of the two, {effect} the {kind}"
         ))
     }
 }

@@ -129,3 +129,15 @@ async fn a_resource_stays_until_its_drop_is_withdrawn() {
     server.reconcile().await;
     server.assert_released();
 }
+
+#[tokio::test]
+async fn a_duplicate_is_promised_the_object_only_within_one_namespace() {
+    for (namespace, advice) in [("team-a", "the other keeps"), ("team-b", "Delete can destroy")] {
+        let server = shared(AgentRevision(1));
+        server.declare("team-a", OLD);
+        server.declare(namespace, NEW);
+        server.reconcile().await;
+        let message = server.ready(NEW[1]).1;
+        assert!(message.contains(advice), "{message}");
+    }
+}
