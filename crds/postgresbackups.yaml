@@ -112,6 +112,9 @@ spec:
               backup:
                 description: Details of the backup. Set once the backup is complete.
                 properties:
+                  abandoned:
+                    description: Whether the backup ends in WAL that a failover has abandoned. Restoring it needs `target.timeline`.
+                    type: boolean
                   damaged:
                     description: Whether pages of the database had wrong checksums.
                     type: boolean

@@ -1208,7 +1208,7 @@ spec:
                 type: object
               paused:
                 default: false
-                description: Stops the operator from changing the cluster. Elections continue.
+                description: Stops the operator from changing the cluster. Elections and renewals of certificates continue.
                 type: boolean
               podTemplate:
                 description: A pod template that is merged over the generated one. It can add or replace values, not remove them.
@@ -3985,6 +3985,9 @@ spec:
                           items:
                             description: A backup in a repository.
                             properties:
+                              abandoned:
+                                description: Whether the backup ends in WAL that a failover has abandoned. Restoring it needs `target.timeline`.
+                                type: boolean
                               damaged:
                                 description: Whether pages of the database had wrong checksums.
                                 type: boolean
@@ -4595,6 +4598,47 @@ spec:
                 - member
                 - podUid
                 type: object
+              lastStop:
+                description: |-
+                  With backups: what was archived when the primary last stopped without a successor. Written by its agent,
+                  from revision 5 on.
+                properties:
+                  epoch:
+                    description: The value of `status.epoch` at the stop. If that is higher now, the cluster has run again.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  unarchivedIn:
+                    description: The repositories that lack some of that log.
+                    items:
+                      maxLength: 63
+                      type: string
+                    maxItems: 4
+                    type: array
+                  walEnd:
+                    description: Where the commits end in the write-ahead log.
+                    properties:
+                      covers:
+                        description: Every commit up to this time lies before `lsn`.
+                        format: date-time
+                        type: string
+                      lsn:
+                        description: The position at which the write-ahead log ended, such as `16/B374D848`.
+                        maxLength: 17
+                        type: string
+                      segment:
+                        description: File name of the segment that the switch completed.
+                        maxLength: 24
+                        type: string
+                    required:
+                    - covers
+                    - lsn
+                    - segment
+                    type: object
+                required:
+                - epoch
+                - walEnd
+                type: object
               logicalSlots:
                 description: |-
                   With `spec.logicalReplication`: the logical slots, those that need attention first. Written by the leader's
@@ -4959,6 +5003,15 @@ spec:
                   Where recovery ended, if the cluster was restored from a backup. Written once, by the member that ran
                   the restore.
                 properties:
+                  abandonedTimelines:
+                    description: |-
+                      Timelines with archived WAL that a failover abandoned. They may have commits from before the target time,
+                      which the data lacks. At most ten.
+                    items:
+                      format: int64
+                      type: integer
+                    maxItems: 10
+                    type: array
                   clusterUid:
                     description: The directory in the repository that was restored.
                     maxLength: 63
@@ -4982,6 +5035,12 @@ spec:
                     description: A directory in which a cluster of this name went on after `clusterUid`. The data lacks its writes.
                     maxLength: 63
                     type: string
+                  laterTimeline:
+                    description: |-
+                      A timeline on which the original went on, and of which no WAL is archived. The data has WAL that the
+                      original abandoned for it.
+                    format: int64
+                    type: integer
                   lsn:
                     description: The position in the write-ahead log, such as `16/B374D848`.
                     maxLength: 17
@@ -4994,6 +5053,10 @@ spec:
                     description: 'If `end` is `BeforeTarget`: by how many seconds the data ends before the target time.'
                     format: int64
                     type: integer
+                  unconfirmedBy:
+                    description: Name of the original, if it has not told where its WAL ends. It may have more than its archive.
+                    maxLength: 63
+                    type: string
                   unusableDatabases:
                     description: Databases that accept no connections, because `DROP DATABASE` had begun at this position. At most ten.
                     items:
