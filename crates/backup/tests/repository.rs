@@ -471,6 +471,7 @@ async fn the_files_of_released_sites_are_found_and_their_signatures_hold() {
         passphrase: Secret::new("key-only-for-trials"),
         ..fixture.repository(SECRETS[0])
     };
+    fixture.initdb("reader");
     let root = fixture.configure("reader", &repository);
     assert_eq!(root.list_groups().await.unwrap(), ["shop"]);
     let mut names = Vec::new();
