@@ -471,8 +471,8 @@ async fn the_files_of_released_sites_are_found_and_their_signatures_hold() {
         passphrase: Secret::new("key-only-for-trials"),
         ..fixture.repository(SECRETS[0])
     };
-    fixture.initdb("reader");
-    let root = fixture.configure("reader", &repository);
+    fixture.initdb("one");
+    let root = fixture.configure("one", &repository);
     assert_eq!(root.list_groups().await.unwrap(), ["shop"]);
     let mut names = Vec::new();
     for file in root.list_site_files("shop").await.unwrap() {
