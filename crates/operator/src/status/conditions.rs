@@ -74,8 +74,12 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
         // No member runs, so the conditions that depend on the members' last reports are out of date.
         let message = "spec.instances is 0, so no member runs; the data is kept, and a higher number starts the cluster";
         let of_members = [types::READY, types::DEGRADED, types::QUORUM_AVAILABLE, types::BACKUP_HEALTHY];
+        // WAL that the stop left unarchived stays so.
+        let lacks_wal =
+            inputs.observed.cluster.current_stop().is_some_and(|stop| !stop.unarchived_in.is_empty());
+        let is_outdated = |it: &WantedCondition| !(lacks_wal && it.reason == reasons::BACKUP_FAILS);
         for type_ in of_members {
-            if let Some(condition) = all.iter_mut().find(|it| it.type_ == type_) {
+            if let Some(condition) = all.iter_mut().find(|it| it.type_ == type_ && is_outdated(it)) {
                 *condition = WantedCondition::new(type_, false, reasons::STOPPED, message);
             }
         }
