@@ -170,7 +170,7 @@ pub async fn apply(
         }
         (None, Some(desired)) => match &desired.objects {
             Ok(objects) => {
-                Box::pin(spec::write_spec(applier, observed, desired, objects, &mut outcome)).await
+                Box::pin(spec::write_spec(applier, observed, desired, objects, &mut outcome)).await;
             }
             Err(error) => _ = outcome.duties.record::<()>(Duty::Certificates, Err(error.into())),
         },

@@ -23,7 +23,7 @@ pub(crate) async fn run_command(cli: Cli) -> Result<Outcome> {
         Command::Restart(arguments) => requests::restart(connection, &arguments).await,
         Command::ReplaceVolumes(arguments) => requests::replace_volumes(connection, &arguments).await,
         Command::Upgrade(arguments) => Box::pin(upgrade::begin_or_cancel(connection, &arguments)).await,
-        Command::Stop(arguments) => stop::stop(connection, &arguments).await,
+        Command::Stop(arguments) => Box::pin(stop::stop(connection, &arguments)).await,
         Command::Start(arguments) => stop::start(connection, &arguments).await,
         Command::Reclone(arguments) => requests::reclone(connection, &arguments).await,
         Command::Promote(arguments) => requests::promote(connection, &arguments.member).await,

@@ -22,7 +22,8 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn listen(connection: &Connection, arguments: &cli::Forward) -> Result<Outcome> {
     let cluster = connection.cluster(&arguments.cluster).await?;
-    let forwarder = Forwarder::bind(cluster, arguments.port, Destination::new(arguments.read, None)).await?;
+    let forwarder =
+        Box::pin(Forwarder::bind(cluster, arguments.port, Destination::new(arguments.read, None))).await?;
     terminal::print(&format!("{} leads to {}", forwarder.listener.local_addr()?, forwarder.first.pod))?;
     Err(Box::pin(forwarder.serve()).await)
 }

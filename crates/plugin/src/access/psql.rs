@@ -102,7 +102,7 @@ async fn open_locally(cluster: Cluster, role: &str, arguments: &cli::Psql) -> Re
     let name = find_secret(&cluster, role).await?;
     let secret = Right("get secrets").call(cluster.api::<Secret>().get(&name)).await?;
     let destination = Destination::new(arguments.read, arguments.member.as_deref());
-    let forwarder = Forwarder::bind(cluster, 0, destination).await?;
+    let forwarder = Box::pin(Forwarder::bind(cluster, 0, destination)).await?;
     let mut psql = tokio::process::Command::new("psql");
     for variable in ["PGUSER", "PGPASSWORD", "PGDATABASE"] {
         let value = secret.data.as_ref().and_then(|data| data.get(variable));

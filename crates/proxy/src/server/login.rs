@@ -154,7 +154,7 @@ impl Server {
         loop {
             match self.read().await {
                 Ok((backend::FUNCTION_RESULT, body)) => {
-                    result = body.get(4..).map(|value| Ok(value.to_vec()))
+                    result = body.get(4..).map(|value| Ok(value.to_vec()));
                 }
                 Ok((backend::READY_FOR_QUERY, _)) => return Ok(result),
                 Ok(_) => return Err(LoginError::Protocol),

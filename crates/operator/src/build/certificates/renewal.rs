@@ -40,8 +40,8 @@ pub fn renew(
     let of_members = pki::names::server_names(&name, &namespace, &services.each_ref().map(String::as_str));
     let of_proxies = pki::names::proxy_names(&names::proxy_services(&name), &namespace);
 
-    let mut renewed = stored.clone();
-    let secrets = &mut renewed.secrets;
+    let mut current = stored.clone();
+    let secrets = &mut current.secrets;
     let results = [
         renewer.renew_server(secrets.server.as_mut(), of_members),
         renewer.renew_server(secrets.proxy.server.as_mut(), of_proxies),
@@ -49,12 +49,12 @@ pub fn renew(
         renewer.renew_own(secrets.client.as_mut(), |it| Leaf::client(it.common_name)),
         renewer.renew_own(secrets.proxy.client.as_mut(), |it| Leaf::proxy(it.common_name)),
         renewer.renew_own(secrets.proxy.sidecar.as_mut(), |it| Leaf::sidecar(it.common_name)),
-        renewed
+        current
             .repository
             .as_mut()
             .map_or(Ok(()), |secret| repository::renew_certificate(cluster, secret, now)),
     ];
-    (renewed, results.into_iter().find_map(Result::err).map(CertificateError::Authority))
+    (current, results.into_iter().find_map(Result::err).map(CertificateError::Authority))
 }
 
 struct Renewer<'a> {

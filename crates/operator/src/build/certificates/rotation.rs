@@ -107,9 +107,6 @@ pub(super) fn rotate(
     let next = stored.map(|secret| read_authority(cluster, secret, NEXT)).transpose()?.flatten();
     // In a Secret that a user has restored, `CURRENT` and `NEXT` may be equal. Then there is no successor.
     let next = next.filter(|next| next.fingerprint() != current.fingerprint());
-    let published_at = stored.and_then(|secret| annotation(secret, PUBLISHED_AT));
-    // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.
-    let published_at = published_at.and_then(|at| at.parse::<Timestamp>().ok()).filter(|at| *at <= now);
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
     // A member is *silent* if it has not acknowledged the bundle. The rotation skips the silent members that
@@ -150,7 +147,7 @@ pub(super) fn rotate(
         current,
         next,
         rotated_for,
-        published_at,
+        published_at: stored.and_then(|secret| publication_time(secret, now)),
         bundle: before,
         trusted,
         left_behind,
@@ -205,6 +202,11 @@ pub(super) fn rotate(
         }
     }
     Ok(authorities)
+}
+
+/// Ignores a time in the future: it comes from a wrong clock and would stall the rotation.
+fn publication_time(authority: &Secret, now: Timestamp) -> Option<Timestamp> {
+    annotation(authority, PUBLISHED_AT)?.parse::<Timestamp>().ok().filter(|at| *at <= now)
 }
 
 /// Whether the authority's Secret says that a rotation has begun for this value of `rotate-ca`.
