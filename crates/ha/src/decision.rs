@@ -213,7 +213,7 @@ impl Reason {
             Self::RecordTampered { why } => return Some(format!("the record (Lease) is not usable: {why}")),
             Self::SuccessorLacksSlot { slot } => {
                 return Some(format!(
-                    "a switchover waits until a standby has the logical slot {slot}; start the slot's consumer, or drop the slot"
+                    "a switchover waits until a standby has the logical slot {slot}; start the slot's consumer, or drop the slot, which loses the changes that it has not delivered"
                 ));
             }
             Self::RecordUnknown { .. }
