@@ -45,7 +45,7 @@ fn are_too_few_heard(inputs: &StatusInputs<'_>) -> bool {
 
 /// Open connections outlive a certificate, but the standbys could not connect to a new primary.
 fn has_expired_certificate(inputs: &StatusInputs<'_>) -> bool {
-    let leaves = inputs.observed.objects.certificates.leaves().into_iter();
+    let leaves = inputs.certificates.secrets.leaves().into_iter();
     let mut validities = leaves.filter_map(|(_, secret)| pki::validity(&text(secret?, "tls.crt")?).ok());
     validities.any(|validity| validity.not_after <= inputs.observed.now)
 }
