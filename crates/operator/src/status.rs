@@ -25,7 +25,6 @@ use crate::{
 
 mod agent_revision;
 mod backup;
-mod backup_key;
 mod certificates;
 mod conditions;
 mod events;
@@ -43,8 +42,6 @@ mod proxy_outdated;
 mod ready;
 mod requests;
 mod restore;
-mod restore_drill;
-mod restore_skipped;
 mod storage_low;
 mod summary;
 mod volume_fault;

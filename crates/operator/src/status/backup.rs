@@ -9,6 +9,8 @@ use kubernetes::conditions::WantedCondition;
 
 use crate::dereference::ObservedCluster;
 
+pub(super) mod key;
+
 /// The directory that the last major upgrade has begun.
 pub(super) fn upgraded_directory(observed: &ObservedCluster) -> Option<String> {
     let record = observed.objects.known_record()?;

@@ -9,8 +9,7 @@ use kubernetes::{conditions::WantedCondition, nodes::NodeLookup};
 
 use super::{
     agent_revision, backup, image_conditions, import, inputs::StatusInputs, logical_slots, major_upgrade,
-    node_shared, pools, proxy, proxy_outdated, ready::ready, restore, restore_drill, restore_skipped,
-    storage_low, volume_fault, zone_loss,
+    node_shared, pools, proxy, proxy_outdated, ready::ready, restore, storage_low, volume_fault, zone_loss,
 };
 use crate::{
     build::{
@@ -54,13 +53,13 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(node_shared::node_shared(inputs.observed));
     all.extend(zone_loss::survives_zone_loss(inputs));
     all.extend(logical_slots::protected(inputs));
-    all.extend(restore_skipped::restore_skipped(inputs.observed));
+    all.extend(restore::skipped::restore_skipped(inputs.observed));
     all.extend(import::conditions(inputs.observed));
     all.extend(backup::conditions(
         &inputs.observed.cluster,
         backup::upgraded_directory(inputs.observed).as_deref(),
     ));
-    all.extend(restore_drill::passed(inputs));
+    all.extend(restore::drill::passed(inputs));
     let restored = inputs.observed.cluster.status.as_ref().and_then(|status| status.restored.as_ref());
     all.extend(restored.and_then(restore::restored));
     let superuser = inputs.superuser.clone();
@@ -84,7 +83,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
             }
         }
     }
-    super::backup_key::amend(inputs, &mut all);
+    backup::key::amend(inputs, &mut all);
     all.extend(super::summary::summarise(inputs, &all));
     all
 }

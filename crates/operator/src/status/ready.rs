@@ -6,8 +6,7 @@ use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, record::RecordRead};
 
 use super::{
-    conditions::problem, failover, first_primary::first_primary, inputs::StatusInputs, restore_skipped,
-    volume_fault,
+    conditions::problem, failover, first_primary::first_primary, inputs::StatusInputs, restore, volume_fault,
 };
 use crate::build::plan::actions::Progress;
 use crate::dereference::ObservedCluster;
@@ -57,7 +56,7 @@ fn phase_while_serving(inputs: &StatusInputs<'_>) -> Phase {
         | Progress::Restarting(_)
         | Progress::Scaling(_)
         | Progress::Upgrading(_) => Phase::Updating,
-        Progress::Settled if restore_skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
+        Progress::Settled if restore::skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
         Progress::Settled if facts.unready_side_cars().next().is_some() => Phase::Degraded,
         Progress::Settled if failover::is_blocked(inputs) => Phase::Degraded,
         Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,
@@ -129,7 +128,7 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     if facts.leadership.accepts_writes() {
         let message = format!("{name} accepts writes in epoch {epoch}");
         let ready = WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
-        return restore_skipped::not_ready(inputs.observed).unwrap_or(ready);
+        return restore::skipped::not_ready(inputs.observed).unwrap_or(ready);
     }
     if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
         let next = if has_enough_voters(inputs, record) {

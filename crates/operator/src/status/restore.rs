@@ -7,6 +7,9 @@ use api::{
 use jiff::SignedDuration;
 use kubernetes::conditions::WantedCondition;
 
+pub(super) mod drill;
+pub(super) mod skipped;
+
 /// Returns `None` if the member that restored the cluster did not say why the restore ended.
 pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
     let Restored {

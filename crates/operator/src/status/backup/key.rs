@@ -3,10 +3,10 @@
 use api::conditions::{reasons, types};
 use kubernetes::conditions::WantedCondition;
 
-use super::inputs::StatusInputs;
+use crate::status::inputs::StatusInputs;
 
 /// The loss replaces the leader's report, which stays healthy for as long as the leader uses its own copy.
-pub(super) fn amend(inputs: &StatusInputs<'_>, conditions: &mut Vec<WantedCondition>) {
+pub(in crate::status) fn amend(inputs: &StatusInputs<'_>, conditions: &mut Vec<WantedCondition>) {
     if !inputs.is_backup_key_lost {
         return;
     }

@@ -6,10 +6,10 @@ use api::{
 };
 use kubernetes::conditions::WantedCondition;
 
-use super::inputs::StatusInputs;
+use crate::status::inputs::StatusInputs;
 
 /// Returns `None` for a cluster without drills.
-pub(super) fn passed(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
+pub(in crate::status) fn passed(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     const TYPE: &str = types::RESTORE_DRILL_PASSED;
     let cluster = &inputs.observed.cluster;
     let cron = &cluster.spec.backup.as_ref()?.restore_drill.as_ref()?.cron;

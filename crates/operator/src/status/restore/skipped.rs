@@ -20,7 +20,7 @@ enum Provenance {
 }
 
 /// This condition exists only if the spec asks for a restore that this PostgresCluster has not carried out.
-pub(super) fn restore_skipped(observed: &ObservedCluster) -> Option<WantedCondition> {
+pub(in crate::status) fn restore_skipped(observed: &ObservedCluster) -> Option<WantedCondition> {
     let type_ = types::RESTORE_SKIPPED;
     Some(match provenance(observed)? {
         Provenance::SomethingElse => {
@@ -47,7 +47,7 @@ pub(super) fn restore_skipped(observed: &ObservedCluster) -> Option<WantedCondit
 }
 
 /// The condition `Ready` of a cluster that accepts writes, if its data is not what the spec asks for.
-pub(super) fn not_ready(observed: &ObservedCluster) -> Option<WantedCondition> {
+pub(in crate::status) fn not_ready(observed: &ObservedCluster) -> Option<WantedCondition> {
     (provenance(observed)? == Provenance::SomethingElse).then(|| {
         WantedCondition::new(types::READY, false, reasons::RESTORE_SKIPPED, skipped_message(observed))
     })
