@@ -18,7 +18,7 @@ use crate::common::{accepted, with_spec};
 
 const SPEC: &str = "  proxy: {}\n  services: {dnsNames: [db.example.com]}";
 
-fn day(days: i64) -> Timestamp {
+pub(crate) fn day(days: i64) -> Timestamp {
     "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap() + SignedDuration::from_hours(24 * days)
 }
 
@@ -39,11 +39,11 @@ fn from_spec(existing: &CertificateSecrets, days: i64) -> StoredCertificates {
     StoredCertificates { secrets, repository: None }
 }
 
-fn issued() -> StoredCertificates {
+pub(crate) fn issued() -> StoredCertificates {
     from_spec(&CertificateSecrets::default(), 0)
 }
 
-fn renewed(stored: &StoredCertificates, offered: Option<&Secret>, days: i64) -> StoredCertificates {
+pub(crate) fn renewed(stored: &StoredCertificates, offered: Option<&Secret>, days: i64) -> StoredCertificates {
     let (renewed, error) = renew(&with_spec(""), stored, offered, day(days));
     assert!(error.is_none(), "{error:?}");
     renewed

@@ -6,7 +6,7 @@ use crate::common::{
     MINIMAL, cluster, led_by_pg_0, member_pod, nothing, observed_at, parse, record, uninitialised_record,
     with_spec,
 };
-use crate::obstacles::waiting_container;
+use crate::{obstacles::waiting_container, renewal};
 use api::{Phase, PostgresCluster, PostgresClusterStatus};
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Condition};
@@ -581,4 +581,16 @@ fn ready_members_that_could_not_fail_over_are_not_healthy() {
     }
     alone.pods.truncate(1);
     assert_eq!(status_of(&with_spec("  instances: 1"), &alone).phase, Some(Phase::Healthy));
+}
+
+#[test]
+fn an_expired_certificate_is_not_healthy_until_it_is_renewed() {
+    let cluster = cluster(MINIMAL);
+    let objects = ObservedObjects { certificates: renewal::issued().secrets, ..healthy() };
+    let observed = observed_at(renewal::day(91), &cluster, &objects);
+    let mut inputs = StatusInputs::of_observed(&observed);
+    assert_eq!(compute_status(&inputs).phase, Some(Phase::Degraded));
+
+    *inputs.certificates = renewal::renewed(&inputs.certificates, None, 91);
+    assert_eq!(compute_status(&inputs).phase, Some(Phase::Healthy));
 }
