@@ -44,12 +44,19 @@ async fn it_follows_forks_in_one_segment(cluster: &TestCluster) -> Result<()> {
     switch_over(cluster, "pg-0", "pg-1").await?;
     let successor = cluster.member("pg-1");
     let middle = query(successor, "SELECT pg_walfile_name(pg_current_wal_lsn())").await?;
-    switch_over(cluster, "pg-1", "pg-0").await?;
+    // With archiving on, a clean stop would begin a new segment (P23).
+    successor.signal_postgres(Signal::KILL);
+    cluster.wait_for_roles("the failover", "pg-0", Some("pg-1")).await?;
+    wait_until_current(cluster, successor).await?;
     let last = query(cluster.member("pg-0"), "SELECT pg_walfile_name(pg_current_wal_lsn())").await?;
     ensure!(middle.get(8..) == last.get(8..), "the forks are in {middle} and {last}");
-    // A promotion renames the file like this if archiving is on.
+    // A promotion renames the file like this if archiving is on, and a rewind copies that name.
     let file = successor.layout.wal().join(middle);
-    fs::rename(&file, file.with_extension("partial"))?;
+    let partial = file.with_extension("partial");
+    if file.exists() {
+        fs::rename(&file, &partial)?;
+    }
+    ensure!(partial.exists(), "pg-1 lacks the segment of the forks");
     switch_over(cluster, "pg-0", "pg-1").await?;
     away.start();
     wait_until_current(cluster, away).await?;
