@@ -43,7 +43,11 @@ pub(crate) fn issued() -> StoredCertificates {
     from_spec(&CertificateSecrets::default(), 0)
 }
 
-pub(crate) fn renewed(stored: &StoredCertificates, offered: Option<&Secret>, days: i64) -> StoredCertificates {
+pub(crate) fn renewed(
+    stored: &StoredCertificates,
+    offered: Option<&Secret>,
+    days: i64,
+) -> StoredCertificates {
     let (renewed, error) = renew(&with_spec(""), stored, offered, day(days));
     assert!(error.is_none(), "{error:?}");
     renewed
