@@ -10,7 +10,10 @@ use crate::Duration;
 use crate::duration::cel_between;
 
 pub use requests::{SitePromote, SiteSwitchover};
-pub use status::{AbandonedCommits, SiteRole, SiteState, SiteStatus};
+pub use status::{
+    AbandonedCommits, PromotionStep, SitePromotion, SiteRole, SiteState, SiteStatus, SiteWarning,
+    SiteWarningReason,
+};
 
 const NAME: &str = "^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$";
 
@@ -64,6 +67,9 @@ pub enum SiteOrder {
         epoch: u64,
         /// Whether it runs although the partner accepts writes.
         stop_partner: bool,
+        /// Whether the members stop fetching what is archived. Agents before revision 5 ignore it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        skip_wait: bool,
     },
 }
 

@@ -137,8 +137,10 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
     }
     let request = wanted.site_order.map(|order| match order {
         SiteOrder::Switchover { epoch } => (epoch, SiteRequestKind::Switchover),
-        SiteOrder::Promote { epoch, stop_partner: false } => (epoch, SiteRequestKind::Promote),
-        SiteOrder::Promote { epoch, stop_partner: true } => (epoch, SiteRequestKind::PromoteAndStopPartner),
+        SiteOrder::Promote { epoch, stop_partner: false, .. } => (epoch, SiteRequestKind::Promote),
+        SiteOrder::Promote { epoch, stop_partner: true, .. } => {
+            (epoch, SiteRequestKind::PromoteAndStopPartner)
+        }
     });
     let (facts, record) = (context.site.facts.borrow(), view.newest_record());
     let is_same_group = facts.group.name == spec.group_of(&wanted.cluster.namespace, &wanted.cluster.name);

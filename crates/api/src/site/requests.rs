@@ -38,9 +38,13 @@ pub struct SitePromote {
     pub epoch: u64,
     /// Must be true.
     pub allow_data_loss: bool,
-    /// Whether the request runs although the partner accepted writes within the last minute.
+    /// Whether the request runs although the partner accepted writes within the last minute, or a
+    /// repository cannot be read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stop_partner: bool,
+    /// Whether the site takes over with the WAL that it has, although a repository holds more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_wait: bool,
 }
 
 impl Request for SitePromote {

@@ -36,6 +36,96 @@ pub struct SiteStatus {
     /// Where the commits are that this site had when its partner was promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<AbandonedCommits>,
+    /// The progress of `site promote`, and afterwards its result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<SitePromotion>,
+    /// The repositories in which this site cannot read what its partner reports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(max = 63)))]
+    pub unread_repositories: Vec<String>,
+    /// At the active site, the repositories that are not known to hold the notice that it is active. The partner
+    /// stops only when it reads that notice. Absent if that is not reported, and empty if all hold it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), inner(length(max = 63)))]
+    pub repositories_without_notice: Option<Vec<String>>,
+    /// What should be corrected before a takeover. A warning refuses nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    pub warnings: Vec<SiteWarning>,
+    /// The directories in the repositories that hold backups from before the last takeovers, the newest first.
+    /// No retention removes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32), inner(length(max = 63)))]
+    pub earlier_directories: Vec<String>,
+}
+
+/// How far the promotion of a standby site has come.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SitePromotion {
+    /// The epoch that the request names.
+    pub epoch: i64,
+    /// `Searching`, `Restoring` or `Replaying`, and at the end `Complete` or `FellShort`.
+    #[schemars(with = "String", length(max = 64))]
+    pub step: PromotionStep,
+    /// What the members are doing, or why the promotion fell short.
+    #[schemars(length(max = 2048))]
+    pub message: String,
+    /// The bytes that this step has yet to restore or replay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_left: Option<i64>,
+    /// When the last WAL was archived that a repository held at the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archived_until: Option<Time>,
+    /// The time that the data of this site has reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reached: Option<Time>,
+}
+
+/// The steps of a promotion, and its two results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PromotionStep {
+    /// The members ask the repositories what they hold.
+    Searching,
+    /// A member restores a backup, because its copy cannot reach the end of the archive.
+    Restoring,
+    /// The members fetch and replay archived WAL.
+    Replaying,
+    /// The site took over with all that the answering repositories held.
+    Complete,
+    /// The site took over although a repository holds later commits.
+    FellShort,
+    /// A step of a newer agent.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Something that would surprise the users of two sites.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SiteWarning {
+    /// `PasswordsDiffer`, `LowerLimits`, `ShortWalRetention` or `LateReports`.
+    #[schemars(with = "String", length(max = 64))]
+    pub reason: SiteWarningReason,
+    /// What would happen, and how to prevent it.
+    #[schemars(length(max = 2048))]
+    pub message: String,
+}
+
+/// The kinds of [`SiteWarning`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SiteWarningReason {
+    /// A takeover would change the password of a managed role.
+    PasswordsDiffer,
+    /// A takeover would lower a limit such as `max_connections`.
+    LowerLimits,
+    /// `archiveTimeout` uses up the room for retained WAL within a few hours.
+    ShortWalRetention,
+    /// The partner's reports are old when they arrive: a bucket is a replica, or a clock is wrong.
+    LateReports,
+    /// A warning of a newer agent.
+    #[serde(other)]
+    Unknown,
 }
 
 /// Whether a site may accept writes.

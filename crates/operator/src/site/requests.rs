@@ -34,7 +34,10 @@ pub(crate) fn promote(
     valid: Option<&ValidatedCluster>,
 ) -> Option<Verdict<SiteOrder>> {
     decide(observed, valid, |it: SitePromote| {
-        (it.cluster_uid, SiteOrder::Promote { epoch: it.epoch, stop_partner: it.stop_partner })
+        (
+            it.cluster_uid,
+            SiteOrder::Promote { epoch: it.epoch, stop_partner: it.stop_partner, skip_wait: it.skip_wait },
+        )
     })
 }
 

@@ -71,7 +71,13 @@ async fn promote(connection: &Connection, arguments: &cli::SitePromote) -> Resul
         let name = cluster.object.name_any();
         terminal::confirm(&format!("This makes {name} in {} the active site.", cluster.namespace()), &name)?;
     }
-    let request = SitePromote { cluster_uid: site.cluster_uid.clone(), epoch, allow_data_loss, stop_partner };
+    let request = SitePromote {
+        cluster_uid: site.cluster_uid.clone(),
+        epoch,
+        allow_data_loss,
+        stop_partner,
+        skip_wait: false,
+    };
     run_request(&cluster, "the promotion", &request, confirmed.operation.waiting, |it| new_leader(it, epoch))
         .await
 }

@@ -47,6 +47,11 @@ pub(super) fn describe(
         lag_bytes: comparable.and_then(|(active, standby)| {
             i64::try_from(active.position?.0.saturating_sub(standby.position?.0)).ok()
         }),
+        promotion: None,
+        unread_repositories: Vec::new(),
+        repositories_without_notice: None,
+        warnings: Vec::new(),
+        earlier_directories: Vec::new(),
         abandoned: rescued.map(|it| AbandonedCommits {
             repository: it.repository.clone(),
             cluster_uid: it.tenure.directory().to_string(),
