@@ -176,7 +176,7 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
         bootstrap::initialise_cluster(&mut ctx);
         return;
     }
-    if !upgrade::takes_over(&mut ctx) && !site::takes_over(&mut ctx) {
+    if !upgrade::overrides_role(&mut ctx) && !site::overrides_role(&mut ctx) {
         decide_by_role(&mut ctx);
         upgrade::work_when_idle(&mut ctx);
     }

@@ -1,13 +1,15 @@
 //! What the record, the promise, the view and the announcements say about standby sites (§13).
 //!
-//! A *site* is a cluster with its own record. Two sites share one database, and tell each other who may write
-//! through *notices* in object storage.
+//! A *site* is a cluster with its own record. Two sites share one database, and tell each other who may
+//! write through *notices* in object storage.
 
+mod progress;
 mod record;
 mod tenure;
 mod view;
 
-pub use record::{FormerTenure, Rescued, SiteAnswer, SitePromise, SiteRecord, SiteRefusal, Takeover};
+pub use progress::{FormerTenure, Rescued, SiteProgress, Takeover};
+pub use record::{SiteAnswer, SitePromise, SiteRecord, SiteRefusal};
 pub use tenure::{Ancestor, EndNotice, Notices, StartNotice, Tenure};
 pub use view::{
     CopyState, Feed, GroupView, Preparation, SiteNews, SiteOrders, SiteRequest, SiteRequestKind, SiteStep,

@@ -1,7 +1,8 @@
 //! The rules for standby sites (§13).
 //!
-//! Without a forced promotion, at most one site accepts writes, and a switchover loses no commit (D1). After one,
-//! the replaced site stops when it reads of that, and keeps its copies until their commits are restorable (D2).
+//! Without a forced promotion, at most one site accepts writes, and a switchover loses no commit (D1).
+//! After one, the replaced site stops when it reads of that, and keeps its copies until their commits are
+//! restorable (D2).
 
 mod copy;
 mod first_tenure;
@@ -12,7 +13,9 @@ mod switchover;
 mod takeover;
 
 use super::context::DecisionContext;
-use crate::site::{CopyState, SiteAnswer, SiteNews, SiteRecord, SiteRefusal, SiteRequest};
+use crate::site::{
+    CopyState, SiteAnswer, SiteNews, SiteProgress, SiteRecord, SiteRefusal, SiteRequest, Takeover,
+};
 use crate::{Condition, Epoch, Gate, Instant, Primary, Purpose, Record, View};
 
 pub(super) use first_tenure::{begin_unconfirmed, is_unconfirmed, may_create_data};
@@ -31,7 +34,7 @@ pub(crate) struct SiteMemory {
 }
 
 /// Decides for a member whose site or copy is not ready for the usual rules. Returns false if both are.
-pub(super) fn takes_over(ctx: &mut DecisionContext<'_>) -> bool {
+pub(super) fn overrides_role(ctx: &mut DecisionContext<'_>) -> bool {
     ctx.memory.site.has_seen_leader |=
         ctx.names_this_life() || ctx.fresh_peers().any(|said| said.condition == Condition::Leading);
     let Some(site) = ctx.record().site.as_deref() else { return false };
@@ -47,16 +50,20 @@ pub(super) fn takes_over(ctx: &mut DecisionContext<'_>) -> bool {
 /// The duties of a running leader.
 pub(super) fn lead(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let Some(site) = ctx.record().site.as_deref() else { return first_tenure::begin_with_data(ctx) };
-    if site.is_unconfirmed {
+    if site.progress.is_unconfirmed() {
         first_tenure::confirm(ctx);
     } else if primary.gate == Gate::Open && ctx.record().fence_xid.is_some() {
-        if site.takeover.is_some_and(|it| !it.has_served) {
-            amend(ctx, ctx.epoch(), |site| site.takeover.iter_mut().for_each(|it| it.has_served = true));
+        if let SiteProgress::TookOver(takeover) = site.progress
+            && !takeover.has_served
+        {
+            let served = SiteProgress::TookOver(Takeover { has_served: true, ..takeover });
+            amend(ctx, ctx.epoch(), |site| site.progress = served);
         }
         switchover::prepare(ctx);
     }
 }
 
+/// What a member announces about its site. Its peers thus learn of a successor without the API server.
 pub(crate) fn site_news(view: &View, state: Option<CopyState>) -> SiteNews {
     let known = view.newest_record().and_then(|record| record.site.as_ref());
     let replaced_by = view
@@ -80,7 +87,7 @@ fn amend(ctx: &mut DecisionContext<'_>, epoch: Epoch, change: impl FnOnce(&mut S
     ctx.swap(next, Purpose::Site);
 }
 
-/// Raises the epoch, so that the request cannot run later.
+/// Records a refusal. It raises the epoch, so that the request cannot run later.
 fn refuse(ctx: &mut DecisionContext<'_>, request: SiteRequest, refusal: SiteRefusal) {
     amend(ctx, ctx.epoch().next(), |site| site.answer = Some(SiteAnswer { request, refusal: Some(refusal) }));
 }
@@ -98,6 +105,7 @@ fn open_request(ctx: &mut DecisionContext<'_>) -> Option<(SiteRequest, Instant)>
     ctx.memory.site.request
 }
 
+/// Whether `due` has come. If not, the member decides again at that time.
 fn has_passed(ctx: &mut DecisionContext<'_>, due: Instant) -> bool {
     ctx.wake_at(due);
     ctx.now >= due

@@ -43,7 +43,7 @@ pub(super) fn observe(ctx: &mut DecisionContext<'_>) {
 }
 
 /// Decides for a member whose data directory is not ready for the usual rules. Returns false if it is ready.
-pub(super) fn takes_over(ctx: &mut DecisionContext<'_>) -> bool {
+pub(super) fn overrides_role(ctx: &mut DecisionContext<'_>) -> bool {
     new_system::moves_to_it(ctx) || awaits_commit(ctx) || attempt::converts(ctx) || reverts(ctx)
 }
 

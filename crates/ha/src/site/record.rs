@@ -2,27 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Notices, SiteRequest, StartNotice, Tenure};
-use crate::{Bootstrap, Epoch, MemberId, Phase, Position, Promise, Record};
+use super::{Notices, SiteProgress, SiteRequest, StartNotice, Tenure};
+use crate::{Bootstrap, Epoch, Phase, Promise, Record};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SiteRecord {
-    /// Those of the highest tenure that this site knows. At the active site, that is its own.
+    /// The notices of the highest tenure that this site knows. At the active site, that is its own.
     pub notices: Notices,
-    /// Set once this site has been the standby. In another group it would not hear of its partner.
+    /// The group, once this site has been the standby. In another group it would not hear of its partner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The partner may have created a database at the same time, so no client is admitted yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_unconfirmed: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub takeover: Option<Takeover>,
-    /// At a standby site, its last time as the active one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub former: Option<FormerTenure>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rescued: Option<Rescued>,
+    #[serde(flatten)]
+    pub progress: SiteProgress,
     /// What became of the last request. No decision of a member depends on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer: Option<SiteAnswer>,
@@ -30,42 +22,8 @@ pub struct SiteRecord {
 
 impl From<Notices> for SiteRecord {
     fn from(notices: Notices) -> Self {
-        Self {
-            notices,
-            group: None,
-            is_unconfirmed: false,
-            takeover: None,
-            former: None,
-            rescued: None,
-            answer: None,
-        }
+        Self { notices, group: None, progress: SiteProgress::Joined, answer: None }
     }
-}
-
-/// How this site last became the active one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Takeover {
-    pub epoch: Epoch,
-    pub is_forced: bool,
-    /// Whether a leader has opened its gate since.
-    pub has_served: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct FormerTenure {
-    pub tenure: Tenure,
-    pub leader: MemberId,
-}
-
-/// A restore from the tenure's directory in `repository` reaches `end`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Rescued {
-    pub tenure: Tenure,
-    pub end: Position,
-    pub repository: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +38,8 @@ pub struct SiteAnswer {
 #[serde(rename_all = "camelCase")]
 pub enum SiteRefusal {
     #[error(
-        "the partner accepted writes within the last minute; switch over there, which loses nothing, or add --stop-partner"
+        "the partner accepted writes within the last minute; switch over there, which loses nothing, \
+         or add --stop-partner"
     )]
     PartnerServes,
     #[error(
@@ -96,8 +55,8 @@ pub enum SiteRefusal {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SitePromise {
-    /// The tenure whose WAL this copy may hold. It is stored before any of that WAL arrives, because both sites can
-    /// choose the same timeline ID.
+    /// The tenure whose WAL this copy may hold. It is stored before any of that WAL arrives, because both
+    /// sites can choose the same timeline ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<Box<StartNotice>>,
     /// This member never again leads in a tenure that these notices outrank.
@@ -130,7 +89,7 @@ impl Record {
 
     /// The last epoch that began without this cluster's own knowledge of all earlier commits.
     pub fn last_break(&self) -> Option<Epoch> {
-        let takeover = self.site.as_ref().and_then(|site| site.takeover);
+        let takeover = self.site.as_ref().and_then(|site| site.progress.takeover());
         self.data_loss.as_ref().map(|loss| loss.epoch).max(takeover.map(|it| it.epoch))
     }
 }
@@ -147,10 +106,11 @@ impl Promise {
 
     /// Notes that the copy may receive the WAL of this tenure from now on.
     pub fn join(&mut self, start: StartNotice) {
-        (self.site.copy, self.wrote) = (Some(Box::new(start)), None);
+        self.site.copy = Some(Box::new(start));
+        self.wrote = None;
     }
 
-    /// Call this whenever `last_record` has changed.
+    /// Assigns a copy from before the first tenure to that tenure. Call this whenever `last_record` changes.
     pub fn note_first_tenure(&mut self) {
         if self.site.copy.is_none() && self.bootstrap == Bootstrap::Member {
             let first =
@@ -162,13 +122,15 @@ impl Promise {
         }
     }
 
-    /// The tenure whose archived WAL this copy may be fed now. After the partner's upgrade, that is the old version's.
+    /// The tenure whose archived WAL this copy may be fed now. After the partner's upgrade, that is the old
+    /// version's.
     pub fn fed_tenure(&self) -> Option<Notices> {
         let record =
             self.last_record.as_ref().filter(|it| it.is_standby_site() && self.sealed_below <= it.epoch)?;
-        let (newest, copy) =
-            (&record.site.as_ref()?.notices, self.site.copy.as_deref().filter(|_| self.has_whole_copy())?);
-        let (ours, theirs) = (&copy.tenure, &newest.start.tenure);
+        let newest = &record.site.as_ref()?.notices;
+        let copy = self.site.copy.as_deref().filter(|_| self.has_whole_copy())?;
+        let ours = &copy.tenure;
+        let theirs = &newest.start.tenure;
         if ours == theirs {
             return Some(newest.clone());
         }

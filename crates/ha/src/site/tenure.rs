@@ -6,7 +6,8 @@ use crate::{BackupDirectory, Position};
 
 const ANCESTORS_KEPT: usize = 8;
 
-/// One site's time as the active one. Numbers can repeat, so tenures are compared by all fields, in this order.
+/// One site's time as the active one. Numbers can repeat, so tenures are compared by all fields,
+/// in this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tenure {
@@ -76,10 +77,12 @@ impl StartNotice {
         }
     }
 
-    /// The number stays, so that a partner which was promoted meanwhile still outranks this tenure.
+    /// Notes a major upgrade. The number stays, so that a partner which was promoted meanwhile still
+    /// outranks this tenure.
     pub(crate) fn upgrade(&mut self, major: u16, system_identifier: u64) {
-        (self.tenure.major, self.tenure.is_upgraded, self.system_identifier) =
-            (major, true, system_identifier);
+        self.tenure.major = major;
+        self.tenure.is_upgraded = true;
+        self.system_identifier = system_identifier;
         self.ancestors.clear();
     }
 }
@@ -91,7 +94,8 @@ pub struct EndNotice {
     /// The UID of the only cluster that may take over.
     pub successor: String,
     pub end: Position,
-    /// The used bytes of the last segment, in base64. They hold the shutdown checkpoint, which is never archived.
+    /// The used bytes of the last segment, in base64. They hold the shutdown checkpoint,
+    /// which is never archived.
     pub tail: String,
 }
 

@@ -13,7 +13,8 @@ fn find_mistake(observed: &ObservedCluster) -> Option<String> {
     let (spec, record) = (&observed.cluster.spec, observed.objects.known_record());
     let is_standby = record.map_or_else(|| observed.cluster.is_standby_site(), ha::Record::is_standby_site);
     if spec.site.is_none() {
-        let is_unconfirmed = record.and_then(|it| it.site.as_ref()).is_some_and(|site| site.is_unconfirmed);
+        let is_unconfirmed =
+            record.and_then(|it| it.site.as_ref()).is_some_and(|site| site.progress.is_unconfirmed());
         return (is_standby || is_unconfirmed).then(|| "site: can only be removed while this site accepts writes; write it again, and switch over to this site first".to_owned());
     }
     let wanted = spec.site.as_ref()?.group_of(&observed.cluster.namespace()?, &observed.cluster.name_any());

@@ -75,7 +75,7 @@ impl Judge {
 
     pub(super) fn observe_swap(&mut self, before: &Record, after: &Record, log: &SiteLog) -> Result<()> {
         let Some((old, new)) = before.site.as_ref().zip(after.site.as_ref()) else { return Ok(()) };
-        self.rescues += usize::from(old.rescued != new.rescued);
+        self.rescues += usize::from(new.progress.rescued().is_some() && old.progress != new.progress);
         let (known, tenure, is_forced) =
             (&old.notices.start.tenure, &new.notices.start.tenure, before.data_loss != after.data_loss);
         let facts = self.tenures.entry(known.clone()).or_default();
@@ -112,7 +112,7 @@ impl Judge {
         m: usize,
     ) -> Result<()> {
         let former =
-            sites[s].record.site.as_ref().and_then(|site| self.tenures.get(&site.former.as_ref()?.tenure));
+            sites[s].record.site.as_ref().and_then(|site| self.tenures.get(&site.progress.former()?.tenure));
         let Some(last) = former
             .filter(|it| !it.may_lose)
             .and_then(|it| it.last_commit)

@@ -21,7 +21,7 @@ pub(super) struct Duties {
 pub(crate) fn is_reporter(view: &View, now: Instant) -> bool {
     let leader = view.newest_record().and_then(|record| match &record.leader {
         Some(leader) => Some(&leader.name),
-        None => Some(&record.site.as_ref()?.former.as_ref()?.leader.name),
+        None => Some(&record.site.as_ref()?.progress.former()?.leader.name),
     });
     let rank = |lacks_data, is_passive, name: &MemberName| {
         (lacks_data, is_passive, leader != Some(name), name.clone())

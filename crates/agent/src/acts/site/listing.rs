@@ -121,7 +121,7 @@ impl Exchange<'_> {
             self.write(&file.0, &file.1, &site.notices).await?;
             tracing::info!(repository = self.store.name(), notice = file.1, "told the partner site");
             self.present.push(file);
-            self.listed_at = self.listed_at.filter(|_| !site.is_unconfirmed);
+            self.listed_at = self.listed_at.filter(|_| !site.progress.is_unconfirmed());
         }
         Ok(())
     }

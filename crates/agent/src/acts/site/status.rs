@@ -31,7 +31,7 @@ pub(super) fn describe(
     let comparable = active.zip(standby).filter(|(one, other)| {
         one.is_recent() && other.is_recent() && one.standing.tenure == other.standing.tenure
     });
-    let rescued = record.site.as_ref().and_then(|site| site.rescued.as_ref());
+    let rescued = record.site.as_ref().and_then(|site| site.progress.rescued());
     SiteStatus {
         role: match record.phase {
             Phase::Uninitialised | Phase::Running => SiteRole::Joining,

@@ -46,7 +46,8 @@ pub(super) async fn join(context: &Context, start: StartNotice) -> anyhow::Resul
 
 /// Call this before a primary's gate opens. Clients of this site log in with its own Secrets.
 pub(crate) async fn prepare_opening(context: &Context, record: &Record) -> anyhow::Result<()> {
-    let Some(takeover) = record.site.as_ref().and_then(|site| site.takeover).filter(|it| !it.has_served)
+    let Some(takeover) =
+        record.site.as_ref().and_then(|site| site.progress.takeover()).filter(|it| !it.has_served)
     else {
         return Ok(());
     };

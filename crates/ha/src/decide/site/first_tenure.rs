@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::amend;
 use crate::decide::context::DecisionContext;
-use crate::site::{Notices, SiteRecord, SiteView, StartNotice, Tenure};
+use crate::site::{Notices, SiteProgress, SiteRecord, SiteView, StartNotice, Tenure};
 use crate::{Awaited, Phase, Purpose, Record, Rule};
 
 const MAX_LISTING_AGE: Duration = Duration::from_secs(30);
 
-/// Makes a cluster without data a standby site if its group has a database.
+/// Whether a cluster without data may create a database. If its group has one, it becomes a standby site.
 pub(in crate::decide) fn may_create_data(ctx: &mut DecisionContext<'_>) -> bool {
     let Some(site) = ctx.view.site.as_deref() else { return true };
     if site.creates_data && is_group_empty(ctx, site) {
@@ -36,12 +36,12 @@ fn is_group_empty(ctx: &DecisionContext<'_>, site: &SiteView) -> bool {
 /// Adds the first tenure to the record of the first leader.
 pub(in crate::decide) fn begin_unconfirmed(ctx: &DecisionContext<'_>, first: &mut Record) {
     if let Some(site) = ctx.view.site.as_deref().and_then(|site| first_tenure(site, first)) {
-        (first.phase, first.site) =
-            (Phase::Active, Some(Box::new(SiteRecord { is_unconfirmed: true, ..site })));
+        first.phase = Phase::Active;
+        first.site = Some(Box::new(SiteRecord { progress: SiteProgress::Unconfirmed, ..site }));
     }
 }
 
-/// A cluster that had data before it became a site serves throughout.
+/// Begins the first tenure of a cluster that had data before it became a site. It serves throughout.
 pub(super) fn begin_with_data(ctx: &mut DecisionContext<'_>) {
     let record = ctx.record();
     let site = ctx
@@ -58,7 +58,8 @@ pub(super) fn begin_with_data(ctx: &mut DecisionContext<'_>) {
 }
 
 fn first_tenure(site: &SiteView, record: &Record) -> Option<SiteRecord> {
-    let (origin, upgraded_to) = (record.cluster_uid.clone(), record.upgraded.as_ref().map(|it| it.major));
+    let origin = record.cluster_uid.clone();
+    let upgraded_to = record.upgraded.as_ref().map(|it| it.major);
     let tenure = Tenure {
         number: 1,
         cluster_uid: origin.clone(),
@@ -79,12 +80,14 @@ fn first_tenure(site: &SiteView, record: &Record) -> Option<SiteRecord> {
 }
 
 pub(in crate::decide) fn is_unconfirmed(ctx: &DecisionContext<'_>) -> bool {
-    ctx.record().site.as_ref().is_some_and(|site| site.is_unconfirmed) && ctx.holds(Rule::ConfirmOrigin)
+    ctx.record().site.as_ref().is_some_and(|site| site.progress.is_unconfirmed())
+        && ctx.holds(Rule::ConfirmOrigin)
 }
 
-/// Each site writes before it lists, so at least one of two sees the other.
+/// Admits clients once no store shows a second database. Each site writes its notice before it lists, so at
+/// least one of two sees the other.
 pub(super) fn confirm(ctx: &mut DecisionContext<'_>) {
     if ctx.view.site.as_ref().is_some_and(|site| site.group.is_only_ours) {
-        amend(ctx, ctx.epoch(), |site| site.is_unconfirmed = false);
+        amend(ctx, ctx.epoch(), |site| site.progress = SiteProgress::Joined);
     }
 }

@@ -15,8 +15,8 @@ const RESCUE_INTERVAL: Duration = Duration::from_secs(15);
 const TURN_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) fn needs_rescue(ctx: &DecisionContext<'_>, site: &SiteRecord, end: Position) -> bool {
-    site.former.as_ref().is_some_and(|former| Some(&former.tenure) == ctx.view.promise.tenure())
-        && !site.rescued.as_ref().is_some_and(|rescued| covers(ctx, rescued, end))
+    site.progress.former().is_some_and(|former| Some(&former.tenure) == ctx.view.promise.tenure())
+        && !site.progress.rescued().is_some_and(|rescued| covers(ctx, rescued, end))
         && ctx.holds(Rule::RescueBeforeRestore)
 }
 
@@ -25,7 +25,7 @@ fn covers(ctx: &DecisionContext<'_>, rescued: &Rescued, end: Position) -> bool {
 }
 
 pub(super) fn mend(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: &Standby) {
-    match (ctx.out.site.state, &site.former, standby.end) {
+    match (ctx.out.site.state, site.progress.former(), standby.end) {
         (Some(CopyState::AwaitsRescue), Some(former), Some(end)) => rescue(ctx, former, end),
         (Some(CopyState::Stranded), ..) if has_turn(ctx) => restore_copy(ctx),
         (Some(CopyState::Stranded), ..) => ctx.wait_for(Awaited::RestoreTurn),
@@ -39,7 +39,7 @@ fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
     if let Some(done) =
         ctx.view.site.as_ref().and_then(|it| it.rescued.as_ref()).filter(|it| covers(ctx, it, end))
     {
-        return amend(ctx, ctx.epoch(), |site| site.rescued = Some(done.clone()));
+        return amend(ctx, ctx.epoch(), |site| site.progress.note_rescue(done.clone()));
     }
     let rank = |member: &MemberId, end| (end, *member == former.leader, Reverse(member.name.clone()));
     let is_leader = *ctx.me() == former.leader;

@@ -74,7 +74,7 @@ pub(super) fn standby_record(active: &Record, site: SiteRecord, notices: Notices
         lease_millis: None,
         written: None,
         upgrade: None,
-        site: Some(Box::new(SiteRecord { notices, former, is_unconfirmed: false, ..site })),
+        site: Some(Box::new(SiteRecord { notices, progress: site.progress.resigned(former), ..site })),
         ..active.clone()
     }
 }

@@ -1,7 +1,7 @@
 //! The active site's part of a switchover to its partner.
 //!
-//! Until the swap to `Standby`, this is an ordinary switchover without a successor, so the leader starts again or
-//! is replaced if anything fails. Nothing undoes that swap, because the partner may already write.
+//! Until the swap to `Standby`, this is an ordinary switchover without a successor, so the leader starts
+//! again or is replaced if anything fails. Nothing undoes that swap, because the partner may already write.
 
 use super::{open_request, refuse, resignation};
 use crate::decide::context::DecisionContext;
@@ -10,6 +10,7 @@ use crate::site::{
 };
 use crate::{Handover, Postgres, Purpose, Reason, Record, ServerAction, StopMode};
 
+/// Lets the partner catch up while the leader still serves, so that writes stop only briefly.
 pub(super) fn prepare(ctx: &mut DecisionContext<'_>) {
     let Some((request, _)) = open_request(ctx).filter(|(it, _)| it.kind == SiteRequestKind::Switchover)
     else {
@@ -42,14 +43,14 @@ pub(in crate::decide) fn stops_for_switchover(ctx: &mut DecisionContext<'_>) -> 
     stops
 }
 
+/// Archives the last WAL of a leader that has stopped cleanly, and then offers the database to the partner.
 /// Returns false while the usual rules for a stopped leader apply, which seal it and bound its wait.
 pub(super) fn ends_tenure(ctx: &mut DecisionContext<'_>, site: &SiteRecord) -> bool {
-    let (view, record) = (ctx.view, ctx.record());
-    let (Some(successor), Postgres::Stopped(stopped), Some(facts)) =
-        (successor(record), &view.postgres, &view.site)
-    else {
-        return false;
-    };
+    let view = ctx.view;
+    let record = ctx.record();
+    let Some(successor) = successor(record) else { return false };
+    let Postgres::Stopped(stopped) = &view.postgres else { return false };
+    let Some(facts) = &view.site else { return false };
     let is_final = ctx.names_this_life() && stopped.clean && view.promise.sealed_below > record.epoch;
     let Some(end) = stopped.end.filter(|_| is_final) else { return false };
     let Some((_, tail)) = facts.last_wal.as_ref().filter(|(archived, _)| *archived == end) else {

@@ -8,8 +8,8 @@ use crate::decide::context::DecisionContext;
 use crate::decide::{forced_promotion, new_term::next_term, votes::collect_votes};
 use crate::record::HISTORY_KEPT;
 use crate::site::{
-    CopyState, EndNotice, Feed, SiteAnswer, SiteRecord, SiteRefusal, SiteRequest, SiteRequestKind, SiteView,
-    StartNotice, Takeover,
+    CopyState, EndNotice, Feed, SiteAnswer, SiteProgress, SiteRecord, SiteRefusal, SiteRequest,
+    SiteRequestKind, SiteView, StartNotice, Takeover,
 };
 use crate::{
     Announcement, Awaited, Condition, Epoch, HistoryEntry, Instant, MemberName, Phase, Position, Purpose,
@@ -180,7 +180,7 @@ fn begin_tenure(ctx: &DecisionContext<'_>, next: &mut Record, end: Position, is_
     site.notices = copy
         .forked_at(end, site.notices.start.tenure.number.saturating_add(step), &next.cluster_uid, name)
         .into();
-    (site.takeover, site.former) = (Some(Takeover { epoch: next.epoch, is_forced, has_served: false }), None);
+    site.progress = SiteProgress::TookOver(Takeover { epoch: next.epoch, is_forced, has_served: false });
 }
 
 /// Whether a leader with this log would make the published fork untrue.

@@ -1,0 +1,131 @@
+//! How far a site has come since it joined its group.
+
+use serde::{Deserialize, Serialize};
+
+use super::Tenure;
+use crate::{Epoch, MemberId, Position};
+
+/// A site begins as `Unconfirmed` or `Joined`, and then alternates between the other two.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredProgress", into = "StoredProgress")]
+pub enum SiteProgress {
+    /// The site has created a database. Its partner may have done so too, so no client is admitted yet.
+    Unconfirmed,
+    /// The site has the role in which it joined its group.
+    Joined,
+    /// The site was the standby site, and has become the active one.
+    TookOver(Takeover),
+    /// The site was the active one, and has become the standby site.
+    Resigned {
+        former: FormerTenure,
+        /// How the former tenure began, unless it was the first.
+        takeover: Option<Takeover>,
+        /// Where the commits of the former tenure were saved that the partner lacks.
+        rescued: Option<Rescued>,
+    },
+}
+
+/// How a site became the active one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Takeover {
+    pub epoch: Epoch,
+    pub is_forced: bool,
+    /// Whether a leader has opened its gate since.
+    pub has_served: bool,
+}
+
+/// A standby site's last time as the active one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FormerTenure {
+    pub tenure: Tenure,
+    pub leader: MemberId,
+}
+
+/// A restore from the tenure's directory in `repository` reaches `end`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Rescued {
+    pub tenure: Tenure,
+    pub end: Position,
+    pub repository: String,
+}
+
+impl SiteProgress {
+    pub fn is_unconfirmed(&self) -> bool {
+        *self == Self::Unconfirmed
+    }
+
+    /// The site's last takeover, also if it has resigned since.
+    pub fn takeover(&self) -> Option<Takeover> {
+        match self {
+            Self::Unconfirmed | Self::Joined => None,
+            Self::TookOver(takeover) => Some(*takeover),
+            Self::Resigned { takeover, .. } => *takeover,
+        }
+    }
+
+    pub fn former(&self) -> Option<&FormerTenure> {
+        if let Self::Resigned { former, .. } = self { Some(former) } else { None }
+    }
+
+    pub fn rescued(&self) -> Option<&Rescued> {
+        if let Self::Resigned { rescued, .. } = self { rescued.as_ref() } else { None }
+    }
+
+    /// The progress after the site's tenure has ended. Without a leader, it has no commits to rescue.
+    pub(crate) fn resigned(&self, former: Option<FormerTenure>) -> Self {
+        let takeover = self.takeover();
+        match former {
+            Some(former) => Self::Resigned { former, takeover, rescued: None },
+            None => takeover.map_or(Self::Joined, Self::TookOver),
+        }
+    }
+
+    pub(crate) fn note_rescue(&mut self, done: Rescued) {
+        if let Self::Resigned { rescued, .. } = self {
+            *rescued = Some(done);
+        }
+    }
+}
+
+/// The fields of the record's JSON, which agents of revision 4 also read and write.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredProgress {
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unconfirmed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    takeover: Option<Takeover>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former: Option<FormerTenure>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rescued: Option<Rescued>,
+}
+
+impl From<StoredProgress> for SiteProgress {
+    fn from(stored: StoredProgress) -> Self {
+        match stored {
+            StoredProgress { is_unconfirmed: true, .. } => Self::Unconfirmed,
+            StoredProgress { former: Some(former), takeover, rescued, .. } => {
+                // Revision 4 never clears `rescued`, which would send users to an earlier disaster's commits.
+                let rescued = rescued.filter(|rescued| rescued.tenure == former.tenure);
+                Self::Resigned { former, takeover, rescued }
+            }
+            StoredProgress { takeover: Some(takeover), .. } => Self::TookOver(takeover),
+            StoredProgress { .. } => Self::Joined,
+        }
+    }
+}
+
+impl From<SiteProgress> for StoredProgress {
+    fn from(progress: SiteProgress) -> Self {
+        Self {
+            is_unconfirmed: progress.is_unconfirmed(),
+            takeover: progress.takeover(),
+            former: progress.former().cloned(),
+            rescued: progress.rescued().cloned(),
+        }
+    }
+}
