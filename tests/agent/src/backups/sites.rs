@@ -1,36 +1,47 @@
-//! Tests of two sites. Each has its own API server and CA, so they can only talk through the store.
+//! Tests of two sites. Each has its own API server and CA, so they can only talk through the stores.
 
 pub(crate) mod bench;
 mod disaster;
 mod fixture;
 mod mistakes;
+mod shared_store;
 mod switchover;
 
-use futures::future::LocalBoxFuture;
+use anyhow::Result;
 use libtest_mimic::Trial;
 
 use crate::suite::trial;
-use fixture::Sites;
+use fixture::{Sites, Size};
 
-type Test = for<'a> fn(&'a Sites) -> LocalBoxFuture<'a, anyhow::Result<()>>;
-
-/// Each with the number of members at one site.
-const TESTS: &[(&str, u8, Test)] = &[
-    ("switchover", 2, |it| Box::pin(switchover::loses_no_row(it))),
-    ("pgbench", 2, |it| Box::pin(switchover::six_times_under_pgbench(it))),
-    ("killed-agents", 1, |it| Box::pin(switchover::survives_a_kill_at_each_step(it))),
-    ("store-away", 1, |it| Box::pin(switchover::outlasts_a_lost_store(it))),
-    ("disaster", 2, |it| Box::pin(disaster::old_site_returns(it))),
-    ("running-partner", 1, |it| Box::pin(disaster::running_partner_stops(it))),
-    ("mistakes", 1, |it| Box::pin(mistakes::make_no_second_database(it))),
-];
+const SMALLEST: Size = Size { members: 1, stores: 1 };
+const TWO_MEMBERS: Size = Size { members: 2, stores: 1 };
+const TWO_STORES: Size = Size { members: 1, stores: 2 };
 
 pub(super) fn trials() -> impl Iterator<Item = Trial> {
-    TESTS.iter().map(|(name, members, test)| {
-        let trial = trial(&format!("sites::{name}"), async move |binaries| {
-            let sites = Sites::new(binaries, *members).await?;
-            test(&sites).await.inspect_err(|_| sites.both().iter().for_each(|site| site.print_logs()))
-        });
-        trial.with_kind(if *name == "switchover" { "backup-tools" } else { "backup-tools long" })
-    })
+    let trials = vec![
+        quick_test("switchover", TWO_MEMBERS, switchover::loses_no_row),
+        long_test("pgbench", TWO_MEMBERS, switchover::six_times_under_pgbench),
+        long_test("killed-agents", SMALLEST, switchover::survives_a_kill_at_each_step),
+        long_test("store-away", SMALLEST, switchover::outlasts_a_lost_store),
+        long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),
+        long_test("running-partner", SMALLEST, disaster::running_partner_stops),
+        long_test("mistakes", SMALLEST, mistakes::make_no_second_database),
+    ];
+    trials.into_iter()
+}
+
+fn quick_test(
+    name: &str,
+    size: Size,
+    test: impl AsyncFnOnce(&Sites) -> Result<()> + Send + 'static,
+) -> Trial {
+    let trial = trial(&format!("sites::{name}"), async move |binaries| {
+        let sites = Sites::new(binaries, size).await?;
+        test(&sites).await.inspect_err(|_| sites.both().iter().for_each(|site| site.print_logs()))
+    });
+    trial.with_kind("backup-tools")
+}
+
+fn long_test(name: &str, size: Size, test: impl AsyncFnOnce(&Sites) -> Result<()> + Send + 'static) -> Trial {
+    quick_test(name, size, test).with_kind("backup-tools long")
 }

@@ -16,7 +16,6 @@ use crate::objects::{CLUSTER_UID, put_secret};
 use crate::test_cluster::until;
 
 pub(super) const SECRET: &str = "store";
-const ACCESS_LOG: &str = "requests.log";
 pub(super) const ACCESS_KEY: &str = "matriarch";
 /// The secret key of the store, and the passphrase of every repository.
 pub(super) const KEY: &str = "only-for-tests";
@@ -46,6 +45,17 @@ impl Store {
         Self { directory, port, server: Mutex::default() }
     }
 
+    /// Creates another stopped server that clients reach with the same Secret. Servers with the same
+    /// `directory` serve the same bucket.
+    pub(super) fn with_same_secret(&self, directory: PathBuf, port: u16) -> Self {
+        let other = Self { directory, port, server: Mutex::default() };
+        fs::create_dir_all(other.bucket()).unwrap();
+        for (from, to) in self.tls_files().into_iter().zip(other.tls_files()) {
+            fs::write(to, fs::read(from).unwrap()).unwrap();
+        }
+        other
+    }
+
     /// The files with the server's certificate and key.
     pub(super) fn tls_files(&self) -> [PathBuf; 2] {
         ["tls.crt", "tls.key"].map(|name| self.directory.join(name))
@@ -64,7 +74,7 @@ impl Store {
         let address = format!("127.0.0.1:{}", self.port);
         let server = Command::new(std::env::var("MATRIARCH_S3_SERVER")?)
             .args(["--quiet", "--port", &address, "--access-log"])
-            .arg(self.directory.join(ACCESS_LOG))
+            .arg(self.access_log())
             .args(options)
             .arg("posix")
             .arg(self.directory.join("data"))
@@ -78,8 +88,32 @@ impl Store {
         until("the store listens", listens).await
     }
 
-    pub(super) fn request_count(&self) -> usize {
-        fs::read_to_string(self.directory.join(ACCESS_LOG)).unwrap().lines().count()
+    fn access_log(&self) -> PathBuf {
+        self.directory.join(format!("requests-{}.log", self.port))
+    }
+
+    /// One line for each request that the server has answered, in the format of S3's access log.
+    pub(super) fn requests(&self) -> Vec<String> {
+        fs::read_to_string(self.access_log()).unwrap().lines().map(str::to_owned).collect()
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Makes the server accept connections, but answer nothing.
+    pub(super) fn hang(&self) {
+        self.signal(Signal::STOP);
+    }
+
+    /// Makes the server answer again, whether it is stopped or hangs.
+    pub(super) async fn resume(&self) -> anyhow::Result<()> {
+        let is_stopped = self.server.lock().unwrap().is_none();
+        if is_stopped {
+            return self.start().await;
+        }
+        self.signal(Signal::CONT);
+        Ok(())
     }
 
     pub(super) fn stop(&self) {
@@ -101,9 +135,13 @@ impl Store {
         }})
     }
 
+    pub(super) fn bucket(&self) -> PathBuf {
+        self.directory.join("data/backups")
+    }
+
     /// The cluster's directory below `prefix`.
     pub(super) fn path(&self, prefix: &str) -> PathBuf {
-        self.directory.join("data/backups").join(prefix).join(CLUSTER_UID)
+        self.bucket().join(prefix).join(CLUSTER_UID)
     }
 
     /// All files of the cluster below `prefix`, with the time at which each was written.
@@ -126,7 +164,7 @@ impl Drop for Store {
     }
 }
 
-fn collect_files(directory: &Path, files: &mut BTreeMap<PathBuf, SystemTime>) {
+pub(super) fn collect_files(directory: &Path, files: &mut BTreeMap<PathBuf, SystemTime>) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => collect_files(&entry.path(), files),

@@ -9,8 +9,7 @@ use anyhow::{Result, ensure};
 use postgres::Session;
 use serde_json::json;
 
-use super::fixture::{STORE_PORT, Sites, TestSite, execute, query};
-use crate::backups::fixture::PREFIX;
+use super::fixture::{Sites, Size, TestSite, execute, query};
 use crate::objects::LONG_TIMEOUT;
 use crate::scratch::Scratch;
 use crate::test_cluster::postgres_binaries;
@@ -22,7 +21,7 @@ const LAST_COMMIT: &str = "SELECT extract(epoch FROM max(at))::text FROM public.
 
 pub(crate) fn main() -> ExitCode {
     crate::suite::runtime().block_on(async {
-        let sites = Sites::new(&postgres_binaries(), 2).await.unwrap();
+        let sites = Sites::new(&postgres_binaries(), Size { members: 2, stores: 1 }).await.unwrap();
         measure(&sites)
             .await
             .inspect_err(|_| sites.both().iter().for_each(|site| site.print_logs()))
@@ -32,18 +31,25 @@ pub(crate) fn main() -> ExitCode {
 }
 
 async fn measure(sites: &Sites) -> Result<()> {
-    let (store, mut repository) = (DistantStore::start(STORE_PORT).await?, sites.store.repository(PREFIX));
-    repository["s3"]["endpoint"] = json!(format!("localhost:{}", store.port));
+    let store = &sites.stores[0];
     for site in sites.both() {
+        let distant = DistantStore::start(store.seen_from(site).port()).await?;
+        let mut repository = store.repository(site);
+        repository["s3"]["endpoint"] = json!(format!("localhost:{}", distant.port));
         site.change_settings(
             &json!({"backup": {"repositories": [repository]}, "site": {"archiveTimeout": null}}),
         );
     }
     sites.start().await?;
     execute(sites.east.leader(), "CREATE TABLE public.ticks (at timestamptz DEFAULT now())").await?;
-    let before = sites.store.request_count();
-    tokio::time::sleep(3 * ARCHIVE_TIMEOUT).await;
-    println!("both sites send {} requests a minute to the store", 2 * (sites.store.request_count() - before));
+    let requests_before = store.requests().len();
+    let lists_before = store.list_count();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    println!(
+        "both sites send {} requests a minute to the store, of which {} are LISTs",
+        2 * (store.requests().len() - requests_before),
+        2 * (store.list_count() - lists_before)
+    );
     let mut rounds = Vec::new();
     for round in 0..ROUNDS {
         let plain = tokio::task::spawn_blocking(time_plain_servers).await??;

@@ -21,7 +21,8 @@ async fn note(site: &TestSite, text: &str) -> Result<()> {
 }
 
 pub(super) async fn old_site_returns(sites: &Sites) -> Result<()> {
-    let Sites { east, west, store, writer } = sites;
+    let Sites { east, west, stores, writer } = sites;
+    let store = &stores[0];
     writer.stop();
     sites.start().await?;
     note(east, "before").await?;
@@ -35,7 +36,7 @@ pub(super) async fn old_site_returns(sites: &Sites) -> Result<()> {
     note(east, "extra").await?;
     east.expect(NOTES, "before extra").await?;
     east.kill();
-    store.start().await?;
+    store.resume().await?;
     west.promote().await?;
     let (old, new) = (east.record().unwrap(), west.record().unwrap());
     ensure!(old.timeline == new.timeline && new.data_loss.is_some(), "{new:?}");

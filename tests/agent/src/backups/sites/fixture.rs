@@ -1,27 +1,39 @@
-//! Two sites with one store, and the steps that their tests share.
+//! Two sites with their stores, and the steps that their tests share.
 
 use std::ops::Deref;
 
 use anyhow::{Context as _, Result};
 use api::names;
-use ha::Record;
+use ha::{Epoch, Record};
 use kubernetes::record::RECORD_ANNOTATION;
 use postgres::{Binaries, Session};
 use serde_json::{Value, json};
 
-use crate::backups::fixture::PREFIX;
-use crate::backups::store::{SECRET, Store};
+use super::shared_store::SharedStore;
+use crate::backups::store::SECRET;
 use crate::member::LocalMember;
 use crate::objects::{CLUSTER, LONG_TIMEOUT};
 use crate::suite::NETWORK;
 use crate::test_cluster::{TestCluster, until};
 use crate::writer::{RowWriter, primary_address};
 
-pub(super) const STORE_PORT: u16 = 7200;
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    /// The number of members at each site.
+    pub(super) members: u8,
+    pub(super) stores: usize,
+}
+
+/// The flags of `kubectl matriarch site promote`.
+#[derive(Clone, Copy)]
+pub(super) struct PromoteFlags {
+    pub(super) stop_partner: bool,
+    pub(super) skip_wait: bool,
+}
 
 pub(super) struct Sites {
     pub(super) writer: RowWriter,
-    pub(super) store: Store,
+    pub(super) stores: Vec<SharedStore>,
     pub(super) east: TestSite,
     pub(super) west: TestSite,
 }
@@ -42,22 +54,20 @@ impl Deref for TestSite {
 
 impl Sites {
     /// Both manifests may create the data, so that only the protocol prevents a second database.
-    pub(super) async fn new(binaries: &Binaries, members: u8) -> Result<Self> {
-        let (east, west) = (
-            TestSite::new("east", 0, binaries, members).await,
-            TestSite::new("west", 1, binaries, members).await,
-        );
-        let store = Store::new(east.root().join("store"), STORE_PORT, &east.api);
-        store.start().await?;
-        let sites = Self {
-            writer: RowWriter::start_at_any(vec![east.api.clone(), west.api.clone()]),
-            store,
-            east,
-            west,
-        };
+    pub(super) async fn new(binaries: &Binaries, size: Size) -> Result<Self> {
+        let east = TestSite::new("east", 0, binaries, size.members).await;
+        let west = TestSite::new("west", 1, binaries, size.members).await;
+        let stores = SharedStore::create(size.stores, &east);
+        for store in &stores {
+            store.resume().await?;
+        }
+        let writer = RowWriter::start_at_any(vec![east.api.clone(), west.api.clone()]);
+        let sites = Self { writer, stores, east, west };
         for (site, partner) in [(&sites.east, "west"), (&sites.west, "east")] {
             sites.connect(site);
-            site.change_settings(&json!({"site": {"name": site.name, "partner": partner, "createsData": true, "archiveTimeout": "3s"}}));
+            site.change_settings(&json!({"site": {
+                "name": site.name, "partner": partner, "createsData": true, "archiveTimeout": "3s",
+            }}));
         }
         Ok(sites)
     }
@@ -66,11 +76,11 @@ impl Sites {
         [&self.east, &self.west]
     }
 
+    /// Gives the site all stores as its repositories.
     pub(super) fn connect(&self, site: &TestSite) {
         site.api.put("secrets", self.east.api.get("secrets", SECRET).unwrap());
-        site.change_settings(
-            &json!({"backup": {"repositories": [self.store.repository(PREFIX)], "schedules": []}}),
-        );
+        let repositories: Vec<Value> = self.stores.iter().map(|store| store.repository(site)).collect();
+        site.change_settings(&json!({"backup": {"repositories": repositories, "schedules": []}}));
     }
 
     pub(super) async fn start(&self) -> Result<()> {
@@ -147,6 +157,18 @@ impl TestSite {
         self.members.iter().for_each(LocalMember::kill);
     }
 
+    /// Shuts all members down cleanly, as the deletion of their pods does.
+    pub(super) async fn stop(&self) -> Result<()> {
+        self.members.iter().for_each(LocalMember::terminate);
+        until("the site's stop", || match self.members.iter().find(|member| member.has_processes()) {
+            Some(member) => Err(format!("{} runs", member.name)),
+            None => Ok(()),
+        })
+        .await?;
+        self.kill();
+        Ok(())
+    }
+
     pub(super) fn is_standby(&self) -> bool {
         self.record().unwrap().is_standby_site()
     }
@@ -155,17 +177,61 @@ impl TestSite {
         self.member(&self.record().unwrap().leader.unwrap().name.0)
     }
 
-    /// Makes a request for the current epoch, and waits until that has ended. The request stays, as in a manifest.
-    pub(super) async fn ask(&self, mut order: Value) -> Result<()> {
+    /// Makes a request for the current epoch, and returns that epoch. The request stays, as in a manifest.
+    pub(super) fn request(&self, mut order: Value) -> Epoch {
         let epoch = self.record().unwrap().epoch;
         order["epoch"] = json!(epoch);
         self.change_settings(&json!({"siteOrder": order}));
+        epoch
+    }
+
+    /// Like [`Self::request`]. A second call changes the flags of a promotion that is under way.
+    pub(super) fn request_promotion(&self, flags: PromoteFlags) -> Epoch {
+        // A null removes the flag of an earlier request.
+        let skip_wait = flags.skip_wait.then_some(true);
+        self.request(json!({"kind": "promote", "stopPartner": flags.stop_partner, "skipWait": skip_wait}))
+    }
+
+    /// Waits until the request for `epoch` is carried out or refused. Both end that epoch.
+    pub(super) async fn wait_for_answer(&self, epoch: Epoch) -> Result<()> {
         self.wait_for_record("the answer to a request", |record| record.epoch > epoch).await
     }
 
+    pub(super) async fn ask(&self, order: Value) -> Result<()> {
+        self.wait_for_answer(self.request(order)).await
+    }
+
+    /// Promotes the site with `--stop-partner`, and waits until it accepts writes.
     pub(super) async fn promote(&self) -> Result<()> {
-        self.ask(json!({"kind": "promote", "stopPartner": true})).await?;
+        let epoch = self.request_promotion(PromoteFlags { stop_partner: true, skip_wait: false });
+        self.wait_for_answer(epoch).await?;
         self.wait_until_serving().await
+    }
+
+    /// Finishes the leader's current segment, and returns its name.
+    pub(super) async fn switch_wal(&self) -> Result<String> {
+        // `pg_switch_wal()` does nothing if the current segment is empty.
+        query(self.leader(), "SELECT pg_logical_emit_message(false, 'test', '')::text").await?;
+        query(self.leader(), "SELECT pg_walfile_name(pg_switch_wal() - 1)").await
+    }
+
+    /// Takes a full backup into this store, and waits until the status lists it.
+    pub(super) async fn take_backup(&self, store: &SharedStore) -> Result<()> {
+        let uid = format!("backup-{}", jiff::Timestamp::now().as_millisecond());
+        let requests = json!([{"uid": uid, "repository": store.name, "type": "full"}]);
+        let mut map = self.api.get("configmaps", &names::settings(CLUSTER)).unwrap();
+        map["data"][names::BACKUPS_KEY] = requests.to_string().into();
+        self.api.put("configmaps", map);
+        until("the requested backup", || {
+            let reports = self.repository_reports();
+            let is_listed = reports.iter().any(|report| report["backups"].to_string().contains(&uid));
+            is_listed.then_some(()).ok_or_else(|| json!(reports).to_string())
+        })
+        .await
+    }
+
+    fn repository_reports(&self) -> Vec<Value> {
+        self.status()["backup"]["repositories"].as_array().cloned().unwrap_or_default()
     }
 
     pub(super) async fn wait_for_record(&self, what: &str, holds: impl Fn(&Record) -> bool) -> Result<()> {
@@ -182,11 +248,15 @@ impl TestSite {
         .await
     }
 
+    /// Waits until every store has a backup of the present tenure.
     pub(super) async fn wait_for_backup(&self) -> Result<()> {
         self.wait_for_record("a backup", |record| {
             let report = &self.status()["backup"];
+            let has_backup = |repository: &Value| repository["lastBackup"].is_object();
             report["clusterUid"] == record.backup_directory().to_string()
-                && report["repositories"][0]["lastBackup"].is_object()
+                && report["repositories"]
+                    .as_array()
+                    .is_some_and(|all| !all.is_empty() && all.iter().all(has_backup))
         })
         .await
     }

@@ -163,7 +163,8 @@ pub(super) async fn survives_a_kill_at_each_step(sites: &Sites) -> Result<()> {
 }
 
 pub(super) async fn outlasts_a_lost_store(sites: &Sites) -> Result<()> {
-    let Sites { east, west, store, .. } = sites;
+    let Sites { east, west, stores, .. } = sites;
+    let store = &stores[0];
     sites.start().await?;
     for (step, is_decided) in [("handover", false), ("phase", true)] {
         let held = east
@@ -180,7 +181,7 @@ pub(super) async fn outlasts_a_lost_store(sites: &Sites) -> Result<()> {
         if !is_decided {
             sites.wait_for_writes().await?;
         }
-        store.start().await?;
+        store.resume().await?;
     }
     west.wait_until_serving().await?;
     sites.verify_rows().await
