@@ -20,6 +20,7 @@ use rustix::process::{WaitOptions, pivot_root};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, conda, images, packages};
 
+pub(crate) mod released_agent;
 pub(crate) mod slow_disk;
 
 /// The UID and GID of `postgres` in the images.
@@ -115,6 +116,7 @@ fn provide_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
         (SHARED, named(SHARED), Path::new("/tmp/shared")),
         (SUPERVISOR, named(SUPERVISOR), Path::new("/tmp/supervisor")),
         (RELEASED, named(RELEASED), Path::new("/tmp/released")),
+        (released_agent::PROGRAM, named(released_agent::PROGRAM), Path::new("/tmp/released-agent")),
         (REGRESSION_TESTS, named(REGRESSION_TESTS), Path::new("/tmp/regress")),
         ("TMPDIR", named(DISK), Path::new("/tmp/disk")),
     ] {
@@ -132,8 +134,17 @@ fn mount_inside(outside: &Path, place: &Path) -> Result<()> {
     mount_bind_recursive(outside, place).with_context(|| format!("mounting {}", outside.display()))
 }
 
-/// Unpacks the only layer of an image into `root`.
+/// Unpacks an image of PostgreSQL into `root`.
 pub(crate) fn unpack(major: u8, archive: &Path, root: &Path) -> Result<()> {
+    eprintln!("… unpack the servers of PostgreSQL {major}");
+    unpack_layer(archive, root)?;
+    let server = root.join(format!("usr/lib/postgresql/{major}/bin/postgres"));
+    ensure!(server.exists(), "there is no {} in the image", server.display());
+    Ok(())
+}
+
+/// Unpacks the only layer of an image into `root`.
+fn unpack_layer(archive: &Path, root: &Path) -> Result<()> {
     fs::create_dir_all(root).with_context(|| format!("creating {}", root.display()))?;
     let mut outer = Command::new("tar");
     outer.args(["--extract", "--to-stdout", "--wildcards", "*/layer.tar", "--file"]).arg(archive);
@@ -142,12 +153,9 @@ pub(crate) fn unpack(major: u8, archive: &Path, root: &Path) -> Result<()> {
     inner.args(["--extract", "--same-permissions", "--numeric-owner", "--file=-", "--directory"]).arg(root);
     inner.args(LEFT_OUT.map(|pattern| format!("--exclude={pattern}")));
     inner.stdin(outer.stdout.take().context("tar has no output")?);
-    eprintln!("… unpack the servers of PostgreSQL {major}");
     let unpacked = inner.status().context("starting tar")?;
     let read = outer.wait().context("waiting for tar")?;
     ensure!(unpacked.success() && read.success(), "cannot unpack {}", archive.display());
-    let server = root.join(format!("usr/lib/postgresql/{major}/bin/postgres"));
-    ensure!(server.exists(), "there is no {} in the image", server.display());
     Ok(())
 }
 
@@ -176,6 +184,9 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     mount("tmpfs", below("tmp"), "tmpfs", plain, Some(c"mode=1777")).context("mounting /tmp")?;
     mount_inside(&inside.program, &below("tmp/program"))?;
     let mut tools = provide_tools(&inside.root)?;
+    if std::env::var_os(released_agent::PROGRAM).is_some() {
+        released_agent::link_service_accounts(&inside.root)?;
+    }
     if let Ok(wanted) = std::env::var(slow_disk::VARIABLE) {
         slow_disk::mount(&inside.root, &wanted)?;
         tools.push(("TMPDIR", Path::new("/").join(slow_disk::MOUNT_POINT)));
@@ -197,7 +208,9 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     let mut program = Command::new("/tmp/program");
     program.args(&inside.rest).env_clear().env(SERVERS_VARIABLE, directory).env("PATH", "/usr/bin:/bin");
     program.envs(tools);
-    for kept in ["RUST_BACKTRACE", "RUST_LOG", "PROPTEST_CASES", "MATRIARCH_EVERY_STEP"] {
+    for kept in
+        ["RUST_BACKTRACE", "RUST_LOG", "PROPTEST_CASES", "MATRIARCH_EVERY_STEP", released_agent::CHOICE]
+    {
         if let Some(value) = std::env::var_os(kept) {
             program.env(kept, value);
         }

@@ -13,6 +13,7 @@ pub mod api_server;
 pub mod member;
 pub mod next_image;
 pub mod objects;
+mod released_agent;
 pub mod scratch;
 pub mod steps;
 pub mod under_test;

@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::next_image::NextImage;
 use crate::objects::{CLUSTER, CLUSTER_UID, NAMESPACE};
+use crate::released_agent::{self, ReleasedAgent};
 use crate::{steps, under_test};
 
 pub struct LocalMember {
@@ -23,10 +24,13 @@ pub struct LocalMember {
     root: PathBuf,
     directory: PathBuf,
     binaries: PathBuf,
+    /// The address of the fake API server.
+    api: String,
     /// Whether the agent reports its steps (actions with an outside effect) to the test.
     watched: bool,
     pool: Option<(String, PoolRole)>,
     next_image: OnceLock<NextImage>,
+    released_agent: OnceLock<ReleasedAgent>,
     supervisor: Mutex<Option<Child>>,
 }
 
@@ -40,17 +44,18 @@ impl LocalMember {
         fs::write(directory.join("kubeconfig"), kubeconfig(name, api)).unwrap();
         let layout =
             Layout::new(directory.join("volume")).with_socket(directory.join("run"), ports::POSTGRES);
-        let (name, root, binaries) = (name.to_owned(), root.to_owned(), binaries.to_owned());
         Self {
-            name,
+            name: name.to_owned(),
             address,
             layout,
-            root,
+            root: root.to_owned(),
             directory,
-            binaries,
+            binaries: binaries.to_owned(),
+            api: api.to_owned(),
             watched: true,
             pool: None,
             next_image: OnceLock::new(),
+            released_agent: OnceLock::new(),
             supervisor: Mutex::default(),
         }
     }
@@ -70,6 +75,12 @@ impl LocalMember {
     /// Gives the stopped container the image of the new major version.
     pub fn set_image(&self, image: &NextImage) {
         self.next_image.get_or_init(|| image.clone());
+    }
+
+    /// Gives the pod the agent of the last release, from its next start on. That agent reports no steps.
+    pub fn use_released_agent(&self) {
+        self.released_agent
+            .get_or_init(|| ReleasedAgent::prepare(&self.directory, &self.name, &self.api).unwrap());
     }
 
     pub fn has_new_image(&self) -> bool {
@@ -96,6 +107,10 @@ impl LocalMember {
 
     /// Starts the container with more environment variables, as a platform's webhook adds them.
     pub fn start_with(&self, variables: &[(&str, String)]) {
+        if released_agent::is_wanted_everywhere() {
+            self.use_released_agent();
+        }
+        let released_agent = self.released_agent.get();
         let at = |port: u16| format!("{}:{port}", self.address);
         let log = File::options().create(true).append(true).open(self.log_file()).unwrap();
         let steps = self.watched.then(|| (under_test::SOCKET, steps::socket(&self.root)));
@@ -104,6 +119,7 @@ impl LocalMember {
         });
         let (mut command, binaries) = match self.next_image.get() {
             Some(image) => (image.command(&self.directory, &[]), image.binaries()),
+            None if released_agent.is_some() => (ReleasedAgent::command(), self.binaries.clone()),
             None => (Command::new(std::env::current_exe().unwrap()), self.binaries.clone()),
         };
         let child = command
@@ -133,6 +149,7 @@ impl LocalMember {
             .env("MATRIARCH_DECISION_LOG", self.decisions())
             .envs(steps)
             .envs(pool)
+            .envs(released_agent.into_iter().flat_map(ReleasedAgent::variables))
             .envs(variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())

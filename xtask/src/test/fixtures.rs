@@ -14,7 +14,7 @@ use super::case::TestCase;
 use crate::cache::{self, Cache};
 use crate::images::{self, Architecture, RIG_PROFILE};
 use crate::rig::{CONTROL_PLANE_RIG, RigParts, StartedRig};
-use crate::servers::{self, ServerRoot};
+use crate::servers::{self, ServerRoot, released_agent};
 use crate::{checkout, command, end_to_end, golang, packages, prometheus, sim, workspace};
 
 /// How long the rig may take to recover from a failed scenario.
@@ -35,6 +35,8 @@ pub(super) enum Need {
     BackupTools,
     /// The agent's program.
     Supervisor,
+    /// The agent's program of the last release.
+    ReleasedAgent,
     /// The test suites of drivers and of PostgreSQL.
     Suites,
     Simulators {
@@ -137,6 +139,7 @@ impl Fixtures {
             Need::Supervisor => {
                 self.set(servers::SUPERVISOR, workspace::program("matriarch-agent", "dev")?.get_program());
             }
+            Need::ReleasedAgent => self.set(released_agent::PROGRAM, released_agent::ensure(cache)?),
             Need::Suites => drop(super::suites::root::ensure(cache)?),
             Need::Simulators { profile } => sim::build_all(profile)?,
             Need::Prometheus => self.set("MATRIARCH_PROMETHEUS", prometheus::programs()?),

@@ -9,6 +9,7 @@ use super::case::{LedgerRow, TestCase, Tier};
 use super::fixtures::Need;
 use super::{chart, environments, listing, packaging, simulators, suites};
 use crate::images::{DEFAULT_MAJOR, debian, earlier};
+use crate::servers::released_agent;
 use crate::workspace::{self, TestProgram};
 use crate::{checkout, command, tidy};
 
@@ -176,6 +177,10 @@ fn agent() -> Result<Vec<TestCase>> {
                 ..test.to_case(&program, Some(major))?
             };
             tests.push(match major {
+                // Such a run says nothing about this checkout, so the ledger ignores it.
+                _ if released_agent::is_wanted_everywhere() => {
+                    TestCase { row: LedgerRow::Nowhere, ..case.needing(Need::ReleasedAgent) }
+                }
                 DEFAULT_MAJOR => case,
                 _ if test.runs_on(DEFAULT_MAJOR) => TestCase { row: LedgerRow::Nowhere, ..case },
                 _ => case.with_own_row(),

@@ -90,6 +90,7 @@ impl ListedTest {
                 ("prometheus", _) => case.needing(Need::Prometheus),
                 ("regression-tests", _) => case.needing(Need::RegressionTests),
                 ("release", _) => case.needing(Need::ReleaseProfile),
+                ("released-agent", _) => case.needing(Need::ReleasedAgent),
                 ("simulator", _) => case.needing(Need::Simulators { profile: "release" }),
                 ("source", major) => case.needing(Need::Source(major.parse()?)),
                 ("stacks", _) => case.needing(Need::Stacks),
