@@ -4,6 +4,7 @@ pub(crate) mod bench;
 mod disaster;
 mod fixture;
 mod mistakes;
+mod mixed_releases;
 mod shared_store;
 mod switchover;
 
@@ -21,6 +22,8 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
     let trials = vec![
         quick_test("switchover", TWO_MEMBERS, switchover::loses_no_row),
         long_test("pgbench", TWO_MEMBERS, switchover::six_times_under_pgbench),
+        long_test("mixed-releases", TWO_STORES, mixed_releases::switch_over_and_back)
+            .with_kind("backup-tools long released-agent"),
         long_test("killed-agents", SMALLEST, switchover::survives_a_kill_at_each_step),
         long_test("store-away", SMALLEST, switchover::outlasts_a_lost_store),
         long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),

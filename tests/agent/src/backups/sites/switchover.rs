@@ -14,7 +14,7 @@ use crate::steps::AgentStep;
 use crate::test_cluster::{postgres_binaries, until};
 use crate::writer::primary_address;
 
-fn count_restores(site: &TestSite) -> usize {
+pub(super) fn count_restores(site: &TestSite) -> usize {
     site.members.iter().map(|it| it.log(true).matches("\"restored a backup of the active site").count()).sum()
 }
 
